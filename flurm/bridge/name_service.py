@@ -32,6 +32,7 @@ from protocol.auth.identity import TokenIdentity
 from protocol.messages.common import UserIdentity
 
 __all__ = [
+    "Lookups",
     "UserGroups",
     "clear_cache",
     "display_host_name",
@@ -95,6 +96,45 @@ class _CacheEntry(msgspec.Struct):
     refresh_s: float
 
 
+class Lookups:
+    """The cache entries that the current thread reads in a `with` block, for caching a result derived from them."""
+
+    __slots__ = ("entries",)
+
+    def __init__(self) -> None:
+        """Start with no entries. None stands for a lookup that timed out."""
+        self.entries: dict[tuple[Any, ...], _CacheEntry | None] = {}
+
+    def __enter__(self) -> Lookups:
+        """Start recording. Blocks must not be nested."""
+        _recording.lookups = self
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        """Stop recording."""
+        _recording.lookups = None
+
+    def are_current(self) -> bool:
+        """Return whether repeating the lookups now would give the same results, and start no refresh."""
+        now_s = time.monotonic()
+        for key, entry in self.entries.items():
+            if entry is None or _cache.get(key) is not entry or entry.expires_s <= now_s or entry.refresh_s <= now_s:
+                return False
+        return True
+
+
+class _Recording(threading.local):
+    """The `Lookups` block that a thread is in, if any."""
+
+    lookups: Lookups | None = None
+
+    def add(self, key: tuple[Any, ...], entry: _CacheEntry | None) -> None:
+        """Record that the thread has read an entry. If it reads two for one key, the first is out of date."""
+        if self.lookups is not None:
+            self.lookups.entries.setdefault(key, entry)
+
+
+_recording = _Recording()
 _cache: dict[tuple[Any, ...], _CacheEntry] = {}
 _eviction_size = _MIN_EVICTION_SIZE
 """The cache size at which `_evict` runs next."""
@@ -244,6 +284,7 @@ def display_host_name(address: str) -> str:
     """Resolve an address for display only, treating it as having no name if the lookup times out."""
     if _is_cached(("host", address)):
         return resolve_host_name(address)
+    _recording.add(("host", address), None)  # Another thread does the lookup, which may time out.
     future, started_s = _start_lookup(address, "looks up a host name", lambda: resolve_host_name(address))
     try:
         with blocking_section():
@@ -424,6 +465,7 @@ def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
             background_thread(
                 "refreshes cached user and group information", lambda: _refresh(key, cached, look_up), owner=APPLICATION
             ).start()
+        _recording.add(key, cached)
         return cast("T", cached.value)
     with blocking_section():
         value = look_up()
@@ -433,7 +475,8 @@ def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     with _lock:
         if len(_cache) >= _eviction_size:
             _evict(now_s)
-        _cache[key] = _new_cache_entry(value, ttl_s)
+        _cache[key] = entry = _new_cache_entry(value, ttl_s)
+    _recording.add(key, entry)
     return value
 
 

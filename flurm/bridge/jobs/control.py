@@ -274,7 +274,7 @@ def kill(record: wire.KillStep, context: Context) -> Action:
     """Handle REQUEST_KILL_JOB: cancel or signal a job or array tasks."""
     target = _request_target(record.sjob_id, record.step_id.job_id, context)
     # A daemon sets this flag for any job whose launch failed. In older versions it meant all tasks.
-    if record.flags & KillFlag.ARRAY_TASK and context.version >= Version.V24_11:
+    if record.flags and record.flags & KillFlag.ARRAY_TASK and context.version >= Version.V24_11:
         target = _narrow_to_record(target, context)
     return _build_kill(target, record, context)
 
@@ -305,6 +305,12 @@ def cancel_step(record: wire.KillStep, context: Context) -> Action:
     return _build_kill(target, record, context, batch_only=True)
 
 
+_JOB_BATCH, _FULL_JOB, _STEPS_ONLY, _HURRY = map(
+    int, (KillFlag.JOB_BATCH, KillFlag.FULL_JOB, KillFlag.STEPS_ONLY, KillFlag.HURRY)
+)
+"""Plain integers, because operations on enum flags are slow and scancel sends one request for each job."""
+
+
 def _build_kill(target: Target | None, record: wire.KillStep, context: Context, *, batch_only: bool = False) -> Action:
     """Build the command that cancels or signals `target`, with the request's signal and flags.
 
@@ -320,11 +326,11 @@ def _build_kill(target: Target | None, record: wire.KillStep, context: Context, 
             user_id=context.uid,
             target=target,
             signal=record.signal,
-            batch_only=batch_only or bool(record.flags & KillFlag.JOB_BATCH),
-            whole_job=bool(record.flags & KillFlag.FULL_JOB),
-            steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
+            batch_only=batch_only or bool(record.flags & _JOB_BATCH),
+            whole_job=bool(record.flags & _FULL_JOB),
+            steps_only=bool(record.flags & _STEPS_ONLY),
             skip_cron_jobs=_skips_cron_jobs(record.flags, context),
-            hurry=bool(record.flags & KillFlag.HURRY),
+            hurry=bool(record.flags & _HURRY),
             sibling=(record.sibling or "")[:MAX_NAME_LEN],
         )
     )

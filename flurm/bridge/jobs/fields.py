@@ -30,6 +30,7 @@ __all__ = [
     "JobField",
     "fields_from_desc",
     "fields_from_info",
+    "script_from_desc",
     "spec_to_info",
     "split_fields",
 ]
@@ -226,6 +227,21 @@ def split_fields(fields: Changes) -> tuple[Changes, Changes]:
     """Split field values into (`JobSpec` fields, `Script` fields)."""
     script_fields = {name: value for name, value in fields.items() if name in _SCRIPT_FIELDS}
     return {name: value for name, value in fields.items() if name not in script_fields}, script_fields
+
+
+def script_from_desc(record: JobDescription) -> Script:
+    """Return the `Script` record of a new job, without the fields that are computed from its contents."""
+    return Script(
+        name=record.name or "",
+        comment=record.comment or None,
+        extra=record.extra or None,
+        argv=tuple([item for item in record.argv if item is not None]),
+        submit_line=record.submit_line or None,
+        work_dir=record.work_dir or None,
+        std_in=record.std_in or None,
+        std_out=record.std_out or None,
+        std_err=record.std_err or None,
+    )
 
 
 def fields_from_desc(record: JobDescription) -> Changes:

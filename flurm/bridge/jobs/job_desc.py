@@ -34,7 +34,7 @@ from protocol.constants import NO_VAL16
 from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
 from protocol.messages import JobDescription
 
-__all__ = ["MAX_FIELD_LENGTHS", "is_too_long", "parse_dependencies", "parse_job_desc"]
+__all__ = ["MAX_FIELD_LENGTHS", "has_ordinary_texts", "is_too_long", "parse_dependencies", "parse_job_desc"]
 
 MAX_NAME_LEN, MAX_PATH_LEN, MAX_LINE_LEN = 1024, 4096, 128 * 1024
 """The maximum lengths of a name, a path and a command line, in characters."""
@@ -154,6 +154,20 @@ def is_too_long(record: JobDescription) -> bool:
     may_exceed = sum(map(len, filter(None, texts))) > _SMALLEST_LIMIT
     return (may_exceed and any(map(gt, (len(text or "") for text in texts), _LIMITS))) or any(
         sum(map(len, filter(None, getattr(record, name)))) > limit for name, limit in _MAX_LIST_LENGTHS.items()
+    )
+
+
+def has_ordinary_texts(record: JobDescription, context: Context) -> bool:
+    """Return True if it is clear that `parse_job_desc` accepts the strings that differ between similar jobs."""
+    texts = (
+        record.name, record.comment, record.work_dir, record.std_in, record.std_out, record.std_err, record.array_inx,
+        record.dependency,
+    )  # fmt: skip
+    return (
+        max(map(len, filter(None, texts)), default=0) <= _SMALLEST_LIMIT
+        and len(record.submit_line or "") <= min(context.config.max_submit_line_size, MAX_FIELD_LENGTHS["submit_line"])
+        and sum(map(len, filter(None, record.argv))) <= _MAX_LIST_LENGTHS["argv"]
+        and "?" not in (record.dependency or "")
     )
 
 

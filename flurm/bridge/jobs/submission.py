@@ -17,11 +17,12 @@ from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
 from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
-from flurm.bridge.jobs.fields import Changes, split_fields
-from flurm.bridge.jobs.job_desc import parse_dependencies, parse_job_desc
+from flurm.bridge.jobs.fields import Changes, script_from_desc, split_fields
+from flurm.bridge.jobs.job_desc import has_ordinary_texts, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.owner import authorize_owner
 from flurm.bridge.jobs.partition_access import client_host_for_display, filter_allowed_partitions
+from flurm.bridge.jobs.request_shapes import translate_once
 from flurm.bridge.nodes.identities import login_from_token
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
@@ -84,7 +85,7 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
     text = _encode(directives.insert_directives(record.script, record.burst_buffer) if has_buffers else record.script)
     if len(text) >= MAX_SCRIPT_BYTES or len(text) > context.config.max_script_size:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
-    environment = b"\0".join(_encode(item) for item in record.environment if item is not None)
+    environment = _encode("\0".join([item for item in record.environment if item is not None]))
     (script_digest, environment_digest), new_blobs = context.prepare_blobs([text, environment])
     spec, script = request
     return SubmitJob(
@@ -182,13 +183,28 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
 
     Will-run tests use this too.
     """
+    is_ordinary = has_ordinary_texts(record, context)
+    spec = translate_once(record, context, _build_spec) if is_ordinary else _build_spec(record, context)
+    if isinstance(spec, Rejected):
+        return spec
+    resolved = with_fault_tolerance(spec, record, context)
+    if isinstance(resolved, Rejected):
+        return resolved
+    labelled = with_group_label(context.cluster.settings.mcs, resolved)
+    if isinstance(labelled, Rejected):
+        return labelled
+    return RequestBudget(context.cluster).charge(spec) or (labelled, script_from_desc(record))
+
+
+def _build_spec(record: JobDescription, context: Context) -> JobSpec | Rejected:
+    """Validate a job description and convert it to a spec. `request_shapes` lists what the result may depend on."""
     owner = authorize_owner(record, context)
     if isinstance(owner, Rejected):
         return owner
     fields = _submission_fields(record, owner.uid, context)
     if isinstance(fields, Rejected):
         return fields
-    spec_fields, script_fields = split_fields(fields)
+    spec_fields, _ = split_fields(fields)
     spec = _new_job_spec(
         user_id=owner.uid,
         group_id=owner.gid,
@@ -212,14 +228,7 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
             return refusal
     if spec.acctg_freq and is_sampling_too_rare(spec, context):
         return Rejected(Refusal.INVALID_ACCT_FREQ)
-    script = Script(argv=tuple(item for item in record.argv if item is not None)).with_(**script_fields)
-    resolved = with_fault_tolerance(spec, record, context)
-    if isinstance(resolved, Rejected):
-        return resolved
-    labelled = with_group_label(context.cluster.settings.mcs, resolved)
-    if isinstance(labelled, Rejected):
-        return labelled
-    return RequestBudget(context.cluster).charge(spec) or (labelled, script)
+    return spec
 
 
 def _submission_fields(record: JobDescription, uid: int, context: Context) -> Changes | Rejected:
@@ -318,5 +327,5 @@ def _derive_num_tasks(fields: dict[str, object]) -> dict[str, object]:
 
 
 def _encode(text: str) -> bytes:
-    """Encode a job script or environment entry as UTF-8, restoring surrogate-escaped bytes."""
+    """Encode a job script or environment as UTF-8, restoring surrogate-escaped bytes."""
     return text.encode("utf-8", "surrogateescape")

@@ -11,8 +11,9 @@ from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, implicit_time_limit, qos_lists
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
+from flurm.core.jobs.passed_checks import POLICY_TABLES, PassedChecks
 from flurm.core.policy import admin_overrides, limit_usage, mcs
-from flurm.core.policy.assoc_qos_limits import AppliedLimit
+from flurm.core.policy.assoc_qos_limits import AppliedLimit, Measure
 from flurm.core.policy.effective_limits import ENFORCE_USAGE_THRES, effective_limits_of, usage_groups_in
 from flurm.core.records import text_budget
 from flurm.core.records.cluster import Cluster
@@ -23,7 +24,9 @@ from flurm.core.records.state_cache import StateCache
 from flurm.core.reservations import access
 from flurm.core.select import licenses
 
-_RESOLVED_SPECS = StateCache[JobSpec, JobSpec]("settings partitions reservations registry accounting machine_version")
+_RESOLVED_SPECS = StateCache[JobSpec, JobSpec](POLICY_TABLES)
+_UNLIMITED_SPECS = PassedChecks(f"{POLICY_TABLES} priority_state.fair_shares")
+"""The new jobs that have access, and to which no submit limit and no DenyOnLimit applies."""
 
 
 def resolve_spec(cluster: Cluster, spec: JobSpec) -> JobSpec:
@@ -57,10 +60,24 @@ def check_access(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | No
     `spec` must have its defaults filled in, and `tasks` is the number of jobs that it stands for. For an update,
     `previous` is the job before the change. A job with several QOS must pass in every one.
     """
+    if previous is None and _UNLIMITED_SPECS.has(cluster, spec):
+        return None
     for choice in spec.for_each_qos():
         if refusal := _check_access_in_qos(cluster, choice, tasks, previous):
             return refusal
+    if previous is None and not _is_limited(cluster, spec):
+        _UNLIMITED_SPECS.add(cluster, spec)
     return None
+
+
+def _is_limited(cluster: Cluster, spec: JobSpec) -> bool:
+    """Return whether a job's submission depends on the other jobs or on the nodes, through a limit."""
+    for choice in spec.for_each_qos() if cluster.accounting.enforces_limits else ():
+        for name in spec.partitions:
+            limits = effective_limits_of(cluster, choice, name)
+            if limits.denies_on_limit or any(bound.limit.measure is Measure.SUBMITTED for bound in limits.bounds):
+                return True
+    return False
 
 
 def _check_access_in_qos(cluster: Cluster, spec: JobSpec, tasks: int, previous: Job | None) -> Rejected | None:

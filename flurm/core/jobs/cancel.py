@@ -76,7 +76,7 @@ def _kill_pending(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     if job.is_het_follower and (command.target.component is not None or command.target.job_id == job.id):
         return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
-    if job.flags & JobFlag.COMPLETING:
+    if job.flags is not JobFlag.NONE and job.flags & JobFlag.COMPLETING:
         ended = cancel_requeued(cluster, job, command.now_s)
         cluster = mail.notify_end(put_job(cluster, ended), ended, command.now_s)
         return Outcome(cluster, effects=(JobEnded(job.id, ended.state.name),))

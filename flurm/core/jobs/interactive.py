@@ -44,9 +44,11 @@ def client_endpoint(job: Job) -> Srun:
 
 def notify_client(job: Job, event: SrunEvent = SrunEvent.OVER, text: str = "") -> tuple[Effect, ...]:
     """Return the effects that notify a job's salloc or srun. `job` is the record from before the event."""
+    if not job.is_interactive:
+        return ()
     ends_wait = job.allocation is None and event is not SrunEvent.MESSAGE  # the response port accepts no text
     ports = {job.spec.notice_port, job.spec.response_port if ends_wait else 0} - {0}
-    if not (job.is_interactive and ports):
+    if not ports:
         return ()
     return (
         NotifySruns(

@@ -9,6 +9,7 @@ from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected
 from flurm.core.jobs import access_checks, dependencies, invalid_dependencies, preferences
 from flurm.core.jobs.defaults import cannot_meet_time_min, misses_deadline, partition_names
+from flurm.core.jobs.passed_checks import NODE_TABLES, POLICY_TABLES, PassedChecks
 from flurm.core.outcome import is_super_user
 from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records import text_budget
@@ -26,6 +27,9 @@ from flurm.core.select.features import is_expression, names_in
 from flurm.core.select.known_features import KnownFeatures
 from flurm.core.select.node_names import has_unknown_nodes
 
+_VALID_SPECS = PassedChecks(POLICY_TABLES)
+_FEASIBLE_SPECS = PassedChecks(f"{POLICY_TABLES} {NODE_TABLES}")
+
 
 def validate_submission(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """Run all submission checks and return the first rejection, or None. Cheap enough to call before proposing."""
@@ -34,15 +38,15 @@ def validate_submission(cluster: Cluster, command: SubmitJob) -> Rejected | None
         or _check_prefer_batch_deadline(cluster, command)
         or check_against_queue(cluster, command)
         or _check_can_run(cluster, command)
-        or next(filter(None, [validate_submission(cluster, component) for component in command.other_components]), None)
-        or _check_hetjob(cluster, command)
+        or (_check_hetjob(cluster, command) if command.other_components else None)
     )
 
 
 def _check_hetjob(cluster: Cluster, command: SubmitJob) -> Rejected | None:
-    """Check the combined licenses and limits of a heterogeneous job's components."""
+    """Check a heterogeneous job's other components, and the combined licenses and limits of all."""
+    refusals = (validate_submission(cluster, component) for component in command.other_components)
     specs = [component.spec for component in (command, *command.other_components)]
-    return access_checks.check_hetjob(cluster, specs) if command.other_components else None
+    return next(filter(None, refusals), None) or access_checks.check_hetjob(cluster, specs)
 
 
 def _check_prefer_batch_deadline(cluster: Cluster, command: SubmitJob) -> Rejected | None:
@@ -101,14 +105,33 @@ def check_basic_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     if cluster.closed is not None:
         return Rejected(Refusal.SUBMISSIONS_DISABLED)
     spec = command.spec
-    for rule in (_check_partitions, _check_times, _check_sizes, _check_array, _check_dependency):
-        refusal = rule(cluster, command)
-        if refusal is not None:
-            return refusal
+    if (
+        refusal := _check_spec(cluster, command)
+        or _check_array(cluster, command)
+        or _check_dependency(cluster, command)
+    ):
+        return refusal
     if spec.features and not is_valid_constraint(cluster, spec.features):
         return Rejected(Refusal.INVALID_FEATURE)
     if len(cluster.jobs) >= cluster.settings.max_job_count:
         return Rejected(Refusal.MAX_JOBS)
+    return None
+
+
+def _check_spec(cluster: Cluster, command: SubmitJob) -> Rejected | None:
+    """Check a job's partitions, times and sizes, unless an equal job has passed."""
+    spec = command.spec
+    if _VALID_SPECS.has(cluster, spec):
+        return None
+    if (
+        refusal := _check_partitions(cluster, command)
+        or _check_times(cluster, command)
+        or _check_sizes(cluster, command)
+    ):
+        return refusal
+    counts_jobs = any(cluster.partitions[name].max_jobs_per_user is not None for name in partition_names(cluster, spec))
+    if not (counts_jobs or spec.deadline_s):
+        _VALID_SPECS.add(cluster, spec)
     return None
 
 
@@ -196,8 +219,10 @@ def _check_array(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 def _check_dependency(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """Reject a submission that depends on a job that never existed, if `command.strict` is set."""
+    if not (command.strict and command.dependencies):
+        return None
     is_invalid = any(never_existed(cluster, dependency.job_id) for dependency in command.dependencies)
-    return Rejected(Refusal.DEPENDENCY) if command.strict and is_invalid else None
+    return Rejected(Refusal.DEPENDENCY) if is_invalid else None
 
 
 @versioned
@@ -219,6 +244,16 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     spec = access_checks.resolve_spec(cluster, command.spec)
     if (refusal := access_checks.check_access(cluster, spec, command.task_count)) is not None:
         return refusal
+    options = command.hold, command.strict, command.allow_oversized
+    if _FEASIBLE_SPECS.has(cluster, command.spec, options):
+        return None
+    if (refusal := _check_feasibility(cluster, command, spec)) is None:
+        _FEASIBLE_SPECS.add(cluster, command.spec, options)
+    return refusal
+
+
+def _check_feasibility(cluster: Cluster, command: SubmitJob, spec: JobSpec) -> Rejected | None:
+    """Reject a job that no partition could ever run. `spec` has its defaults filled in."""
     if spec.time_limit_min == 0 and command.spec.time_limit_min is None:  # DefaultTime=0 makes --time mandatory
         return Rejected(Refusal.INVALID_TIME_LIMIT)
     if cannot_meet_time_min(cluster, spec):

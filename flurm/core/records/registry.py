@@ -241,7 +241,8 @@ class Registry(Record, frozen=True):
         """Return the IDs of the QOS that an association may use, including inherited ones."""
         ids: set[int] = set()
         for ancestor in reversed(list(self.lineage(association))):
-            ids = apply_id_changes(ids, ancestor.qos)
+            if ancestor.qos:
+                ids = apply_id_changes(ids, ancestor.qos)
         return ids
 
     def default_qos_of(self, association: Association) -> int:

@@ -33,10 +33,17 @@ def _string_getters(record_type: type[Record]) -> tuple[FieldGetter, FieldGetter
     }
     tuple_fields = [name for name, type_repr in field_types.items() if "tuple" in type_repr]
     get_strings = attrgetter(*(name for name in field_types if name not in tuple_fields))
+    if len(tuple_fields) > 1:
+        return get_strings, attrgetter(*tuple_fields)
     return get_strings, lambda record: tuple([getattr(record, name) for name in tuple_fields])
 
 
 _SPEC_GETTERS, _SCRIPT_GETTERS = _string_getters(JobSpec), _string_getters(Script)
+
+
+_MAX_CACHED_SIZES = 1024
+_spec_sizes: dict[JobSpec, int] = {}
+"""The sizes of recent small specs, each of which is needed several times for each of its jobs."""
 
 
 def job_text_size(spec: JobSpec, script: Script) -> int:
@@ -46,7 +53,13 @@ def job_text_size(spec: JobSpec, script: Script) -> int:
 
 def spec_text_size(spec: JobSpec) -> int:
     """Return the total length of the strings in a spec, which jobs may share."""
-    return _text_size(spec, *_SPEC_GETTERS)
+    if (known := _spec_sizes.get(spec)) is not None:
+        return known
+    if (size := _text_size(spec, *_SPEC_GETTERS)) <= MAX_UNCOUNTED_CHARS:
+        if len(_spec_sizes) >= _MAX_CACHED_SIZES:
+            _spec_sizes.clear()
+        _spec_sizes[spec] = size
+    return size
 
 
 def _text_size(record: Record, get_strings: FieldGetter, get_tuples: FieldGetter) -> int:

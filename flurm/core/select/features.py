@@ -121,7 +121,7 @@ def has_zero_count(text: str) -> bool:
 def check(text: str | None, known_features: Container[str]) -> Refusal | None:
     """Return INVALID_FEATURE if an expression is malformed or names an unknown feature, else None."""
     try:
-        names = names_in(parse_uncached(text)) if text else ()
+        names = (_short_names_in if len(text) <= _MAX_SHORT_CHARS else names_in)(text) if text else ()
     except FeatureExpressionError:
         return Refusal.INVALID_FEATURE
     return None if all(name in known_features for name in names) else Refusal.INVALID_FEATURE
@@ -134,6 +134,11 @@ def names_in(expression: Expression | str | None) -> set[str]:
     if isinstance(expression, Feature):
         return {expression.name}
     return set().union(*(names_in(part) for part in expression.parts))
+
+
+_MAX_SHORT_CHARS = 256
+_short_names_in = lru_cache(256)(names_in)
+"""Unlike `parse`, this may see the expressions of rejected jobs."""
 
 
 def masks_by_feature(groups: Iterable[tuple[Iterable[str], int]]) -> dict[str, int]:
