@@ -9,6 +9,9 @@ Effects: passes Append and StoreChunk to the log writer, Send and SendChunk to t
 to the state manager. Publishes the current leader.
 Errors: a poisoned log crashes the actor, and the restart reopens storage.
 
+Proposals that are in the mailbox together go to Raft as one batch, and so share an append and a disk sync. The batch
+ends when the mailbox is empty or another message is next, so no proposal waits for a later one.
+
 The actor does not block on a disk or a peer, so heartbeats go out on time. If the local disk stalls, it transfers
 leadership. A single controller runs the same code with no peers.
 """
@@ -44,6 +47,8 @@ MIN_STALL_MS = 20
 """A tick that is at least this late means that the actor was kept from running."""
 MAX_APPLY_LAG = 200
 """How many entries a candidate's applied state may lag behind its log. This many can be applied during an election."""
+MAX_BATCH_PROPOSALS, MAX_BATCH_BYTES = 256, 1 << 20
+"""A batch of proposals ends once it has this many commands or bytes."""
 RECOVERY_TIMEOUT_S = 5.0
 HA_RECOVERY_TIMEOUT_S = 0.5
 """With several controllers, one may start while the others are down.
@@ -82,6 +87,9 @@ class State(msgspec.Struct):
     A restarted one must call `Recover` itself, because a commit that arrived before its log replay would leave a gap.
     """
     disk_stall: DiskStallDetector = msgspec.field(default_factory=DiskStallDetector)
+    proposals: list[v.Propose] = []
+    """The batch that is being collected."""
+    proposed_bytes: int = 0
 
 
 class RecoveryTimeout(msgspec.Struct, frozen=True):
@@ -147,6 +155,7 @@ class Consensus(GenServer[ControllerEnvironment]):
 
         All but the status are answered when the operation ends.
         """
+        self._propose_batch(state)
         match request:
             case m.Recover():
                 state.recovery_waiter = sender
@@ -166,9 +175,14 @@ class Consensus(GenServer[ControllerEnvironment]):
 
         Raises StoragePoisonedError if the log must be reopened, which the actor's restart does.
         """
+        if isinstance(message, m.Propose):
+            state.proposals.append(v.Propose(message.data, message.token))
+            state.proposed_bytes += len(message.data)
+            if len(state.proposals) >= MAX_BATCH_PROPOSALS or state.proposed_bytes >= MAX_BATCH_BYTES:
+                self._propose_batch(state)
+            return NoReply(state, timeout_s=0)  # `Timeout` arrives as soon as the mailbox is empty.
+        self._propose_batch(state)
         match message:
-            case m.Propose(data, token):
-                self._step_raft(state, v.Propose(data, token))
             case MembershipInfo():
                 state.discovered = message
                 self._update_peers(state)
@@ -185,7 +199,8 @@ class Consensus(GenServer[ControllerEnvironment]):
         return NoReply(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply:
-        """Handle the timers for the Raft tick and for the timeout of the state manager's recovery."""
+        """Handle an empty mailbox, and the timers for the Raft tick and for the state manager's recovery."""
+        self._propose_batch(state)
         match message:
             case v.Tick(due_ms):
                 self._step_raft(state, is_timer_spent=due_ms == state.next_tick_ms)
@@ -200,6 +215,12 @@ class Consensus(GenServer[ControllerEnvironment]):
                 )
                 self._finish_recovery(state, sender)
         return NoReply(state)
+
+    def _propose_batch(self, state: State) -> None:
+        """Pass the collected proposals, if any, to the Raft server."""
+        if state.proposals:
+            batch, state.proposals, state.proposed_bytes = v.ProposeBatch(tuple(state.proposals)), [], 0
+            self._step_raft(state, batch)
 
     def _step_raft(self, state: State, event: v.Event | None = None, *, is_timer_spent: bool = False) -> None:
         """Pass any due tick and `event` to the Raft server, execute the effects and schedule the next tick.
@@ -247,9 +268,9 @@ class Consensus(GenServer[ControllerEnvironment]):
         """
         cluster = self.system.env.published.known_cluster
         offered = self.system.env.offered_machine_versions or self.system.env.machine_versions
-        event = v.MachineKnown(cluster.machine_version if cluster else 0, offered())
-        if event != v.MachineKnown(state.server.machine_version, state.server.supported_versions):
-            self._execute_effects(state, state.server.handle(event))
+        versions = cluster.machine_version if cluster else 0, offered()
+        if versions != (state.server.machine_version, state.server.supported_versions):
+            self._execute_effects(state, state.server.handle(v.MachineKnown(*versions)))
 
     def _execute_effects(self, state: State, effects: tuple[e.Effect, ...]) -> None:
         """Route Raft effects to the log writer, the peers, the state manager and waiting callers."""

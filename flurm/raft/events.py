@@ -55,6 +55,15 @@ class Propose(msgspec.Struct, frozen=True):
     kind: EntryKind = EntryKind.COMMAND
 
 
+class ProposeBatch(msgspec.Struct, frozen=True):
+    """Several proposals that share one append to storage and one message to each peer.
+
+    Each is accepted or rejected on its own, in order.
+    """
+
+    proposals: tuple[Propose, ...]
+
+
 class Appended(msgspec.Struct, frozen=True):
     """A report that the Raft log up to (``last_index``, ``last_term``) is durable.
 
@@ -182,6 +191,7 @@ Event: TypeAlias = (
     Recovered
     | Tick
     | Propose
+    | ProposeBatch
     | Appended
     | AppendFailed
     | Received

@@ -41,6 +41,7 @@ from flurm.raft.events import (
     FailureKind,
     MachineKnown,
     Propose,
+    ProposeBatch,
     Read,
     Received,
     Recovered,
@@ -64,7 +65,17 @@ from flurm.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from flurm.raft.records import Configuration, EntryKind, HardState, Hints, MemberStatus, Role, Status, StorageState
+from flurm.raft.records import (
+    Configuration,
+    Entry,
+    EntryKind,
+    HardState,
+    Hints,
+    MemberStatus,
+    Role,
+    Status,
+    StorageState,
+)
 
 __all__ = ["Limits", "RaftServer", "Timing"]
 
@@ -168,14 +179,16 @@ class RaftServer(Member):
         if now_ms is not None and now_ms > self.now_ms:
             self.now_ms = now_ms
         match event:
-            case Propose():
-                self._propose(event)
+            case ProposeBatch():
+                self._propose(event.proposals)
             case Appended():
                 self._on_appended(event)
             case Received():
                 self._receive(event.message)
             case Tick():
                 self._tick(event)
+            case Propose():
+                self._propose((event,))
             case AppendFailed():
                 self._on_append_failed(event)
             case Recovered():
@@ -275,20 +288,21 @@ class RaftServer(Member):
             replication.heartbeat(self)
             transfer.retry_timeout_now(self)
 
-    def _propose(self, event: Propose) -> None:
-        """Append a proposal to the log, or reject it."""
-        refusal = self._check_proposal(event)
-        if refusal is not None:
-            self.reject(event.token, refusal)
-            return
-        entries = []
-        if self.log.last_term < self.term:
-            entries.append(self.next_entry(EntryKind.NOOP))
-        entry = self.next_entry(event.kind, event.command, offset=len(entries))
-        entries.append(entry)
-        self.waiting[entry.index] = PendingProposal(event.token, len(event.command))
-        self.waiting_bytes += len(event.command)
-        self.append(entries)
+    def _propose(self, proposals: tuple[Propose, ...]) -> None:
+        """Append the acceptable proposals to the log together, and reject the others."""
+        entries: list[Entry] = []
+        for proposal in proposals:
+            if (refusal := self._check_proposal(proposal)) is not None:
+                self.reject(proposal.token, refusal)
+                continue
+            if not entries and self.log.last_term < self.term:
+                entries.append(self.next_entry(EntryKind.NOOP))
+            entry = self.next_entry(proposal.kind, proposal.command, offset=len(entries))
+            entries.append(entry)
+            self.waiting[entry.index] = PendingProposal(proposal.token, len(proposal.command))
+            self.waiting_bytes += len(proposal.command)
+        if entries:
+            self.append(entries)
 
     def _check_proposal(self, event: Propose) -> RejectReason | None:
         """Return the reason to reject a proposal, or None to accept it."""

@@ -133,11 +133,12 @@ class Acceptor(Listener):
                 self._dispatcher.unwatch(fd)
 
     def _on_connection(self, listening: Any) -> None:
-        """Accept waiting connections, and queue their requests for handlers, until one has not arrived in full."""
+        """Accept waiting connections, and queue their requests for handlers, or watch them until they arrive."""
         for _ in range(ACCEPTS_PER_POLL):
-            if (incoming := self._accept(listening)) is None:
+            if (partial := self._accept_connection(listening)) is None:
                 return
-            self.enqueue(incoming)
+            if (frame := self.read(partial)) is not None:
+                self.on_frame_complete(partial, frame)
             if not self._is_accepting:
                 return
 

@@ -296,6 +296,16 @@ class Listener:
 
         Waits briefly for the request only if another handler is idle to take the next connection.
         """
+        if (partial := self._accept_connection(listening)) is None:
+            return None
+        frame = self.read(partial, INLINE_READ_TIMEOUT_S if self._idle_handlers else 0.0)
+        if frame is None:
+            return None
+        self.counters.frames += 1
+        return IncomingRequest(partial.socket, partial.peer, frame, partial)
+
+    def _accept_connection(self, listening: socket.socket) -> PartialRequest | None:
+        """Accept one connection without reading from it. Return None if there is none or accepting fails."""
         try:
             connection, peer = accept_connection(listening)
         except (BlockingIOError, InterruptedError):
@@ -306,12 +316,7 @@ class Listener:
                 self._watcher.drop_oldest()
             return None
         self.counters.accepted += 1
-        partial = PartialRequest(connection, peer, self.max_message)
-        frame = self.read(partial, INLINE_READ_TIMEOUT_S if self._idle_handlers else 0.0)
-        if frame is None:
-            return None
-        self.counters.frames += 1
-        return IncomingRequest(connection, peer, frame, partial)
+        return PartialRequest(connection, peer, self.max_message)
 
     def set_queued(self, count: int) -> None:
         """Record how many connections wait in users' queues. They count against `max_connections`."""

@@ -7,10 +7,11 @@ import time
 
 import pytest
 
+from actors.consensus import MAX_BATCH_PROPOSALS
 from flurm.config import Config
 from flurm.controller import messages as m
 from flurm.core.commands import WakeJobs
-from flurm.otp import REST_FOR_ONE, Child, Supervisor, System
+from flurm.otp import REST_FOR_ONE, Child, Supervisor, System, debug
 from flurm.otp.errors import Crash
 from flurm.storage.layout import Store
 from tests.support.controller_environment import make_controller_env
@@ -67,6 +68,29 @@ class CoreActors:
         self._proposer.join()
         self.system.stop()
         self.store.close()
+
+
+@pytest.mark.parametrize(
+    ("count", "batches"), [(1, [1]), (20, [20]), (MAX_BATCH_PROPOSALS + 5, [MAX_BATCH_PROPOSALS, 5])]
+)
+def test_proposals_that_wait_together_share_an_append(tmp_path, monkeypatch, count, batches):
+    core = CoreActors(tmp_path)
+    try:
+        core.wait_for_progress()
+        core._stop.set()
+        core._proposer.join()
+        last_index, published = core.system.call("flurm_consensus", "status").last_index, core.system.env.published
+        appends, submit = [], published.log_writer.submit
+        monkeypatch.setattr(published.log_writer, "submit", lambda work: (appends.append(work), submit(work)))
+        core.system._timers.stop()  # A Raft tick would end the batch.
+        debug.suspend(core.system, "flurm_consensus")
+        for _ in range(count):
+            core.system.cast("flurm_consensus", m.propose(WakeJobs(now_s=1)))
+        debug.resume(core.system, "flurm_consensus")
+        core.wait_until(lambda: published.cluster_index == last_index + count)
+    finally:
+        core.close()
+    assert [len(append.entries) for append in appends] == batches
 
 
 @pytest.mark.parametrize("victim", ["flurm_state_manager", "flurm_consensus"])

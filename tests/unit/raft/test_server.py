@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.raft.effects import Append, BecameLeader, Commit, Reject, RejectReason, Send
-from flurm.raft.events import Appended, AppendFailed, FailureKind, Propose, Received, Recovered, Tick
+from flurm.raft.events import Appended, AppendFailed, FailureKind, Propose, ProposeBatch, Received, Recovered, Tick
 from flurm.raft.messages import AppendEntries, AppendReply, VoteReply
 from flurm.raft.records import Configuration, Entry, EntryKind, HardState, Role
 from flurm.raft.server import Limits, RaftServer
@@ -46,6 +46,17 @@ def test_one_durable_append_commits_everything_before_it_in_order():
     assert server.handle(Appended(3, 1)) == (Commit(entries[:2], (b"x", b"y")),)
     assert server.handle(Appended(4, 1)) == (Commit(entries[2:], (b"z",)),)
     assert server.handle(Appended(4, 1)) == ()
+
+
+def test_batch_of_proposals_shares_one_append_and_each_is_checked_on_its_own():
+    server = sole_leader(Limits(command_bytes=3, waiting_entries=2))
+    batch = ProposeBatch(tuple(Propose(payload, payload) for payload in (b"x", b"large", b"y", b"z")))
+    too_large, busy, append = server.handle(batch)
+    entries = command(2, 1, b"x"), command(3, 1, b"y")
+    assert (too_large.token, too_large.reason) == (b"large", RejectReason.TOO_LARGE)
+    assert (busy.token, busy.reason) == (b"z", RejectReason.BUSY)
+    assert append == Append(entries)
+    assert server.handle(Appended(3, 1)) == (Commit(entries, (b"x", b"y")),)
 
 
 def test_self_vote_counts_only_when_durable():
