@@ -225,11 +225,14 @@ def parse_directives(script: str) -> OptionValues:
     return values
 
 
+_ANY_CASE_DIRECTIVE = re.compile(f"#(?i:{DIRECTIVE[1:]})")
+
+
 def script_warnings(script: str) -> list[str]:
     """Return a warning for each line that looks like a `#FLURM` line but that `parse_directives` ignores."""
     if _has_cr_line_breaks(script):
         return [f"warning: {_CR_LINE_BREAKS}"]
-    if not re.search(f"#(?i:{DIRECTIVE[1:]})", script):  # Much faster than the search below.
+    if not _ANY_CASE_DIRECTIVE.search(script):  # Much faster than the search below.
         return []
     header_end = _header_end(script)
     lines = (line for line in re.finditer(f"(?m){_POSSIBLE_DIRECTIVE}|{_NESTED_HEADER}", script) if line["name"])

@@ -133,8 +133,8 @@ class BlobStore:
 
         The keys are hexadecimal SHA-256 digests and are not verified. A disk error is raised by `sync`, not here.
         """
-        for digest in contents:
-            self._touch(digest)
+        with self._lock:
+            self._touched.update(dict.fromkeys(contents, self._clock()))
         new = {digest: content for digest, content in contents.items() if not self._is_stored(digest, content)}
         if new:
             try:

@@ -146,7 +146,9 @@ class PackFiles:
 
     def stage(self, blobs: Mapping[str, bytes]) -> None:
         """Write blobs, keyed by digest, so that they are readable now and durable after `sync`."""
-        with self._exclusive_writer():
+        with self._changed:  # The write does not wait for the disk, so the lock may be held throughout.
+            while self._writing:
+                self._changed.wait()
             try:
                 self._append(blobs, sync=False)
             except OSError as error:

@@ -453,8 +453,8 @@ class RpcService:
             )
         if isinstance(reply, Submitted) and spec.form is ResponseForm.ALLOCATION:
             return (yield from self._allocation_reply(rpc_request, system))
-        if isinstance(reply, Submitted) and rpc_request.message:
-            reply = Submitted(reply.job_id, rpc_request.message)
+        if isinstance(reply, Submitted) and (message := rpc_request.message):
+            reply = Submitted(reply.job_id, message)
         return self._encode_reply(reply, rpc_request, context)
 
     def _encode_reply(self, reply: Any, rpc_request: RpcRequest, context: Context) -> ReplyFrame:
@@ -464,7 +464,7 @@ class RpcService:
         """
         frame = rpc_request.frame
         response = replies.to_wire(lookup_rpc(frame.msg_type).form, reply, context, rpc_request.record)
-        if rpc_request.message and frame.msg_type == MessageType.REQUEST_UPDATE_JOB:
+        if frame.msg_type == MessageType.REQUEST_UPDATE_JOB and rpc_request.message:
             response = replies.add_plugin_message(response, rpc_request.message)
         return self._framer.reply(frame, *response)
 

@@ -5,10 +5,9 @@ CPU-bound handlers do not cause growth, because the interpreter runs only one at
 
 from __future__ import annotations
 
-import contextlib
 import threading
-from collections.abc import Iterator
 
+import msgspec
 import structlog
 
 from flurm.otp import OtpError, Pid, SystemPort
@@ -34,23 +33,15 @@ class HandlerPool:
         self.starting = 0
         self._lock = threading.Lock()
 
-    @contextlib.contextmanager
-    def blocking(self, system: SystemPort[object]) -> Iterator[None]:
-        """Count the caller as blocked on a manager, a disk or a slow client for the duration of the block.
+    def blocking(self, system: SystemPort[object]) -> _Blocked:
+        """Return a context manager that counts the caller as blocked on a manager, a disk or a slow client."""
+        return _Blocked(self, system)
 
-        Starts a spare handler if none would be left for a new connection.
-        """
+    def add_blocked(self, system: SystemPort[object]) -> None:
+        """Count a blocked handler, and start a spare if at most one is left for new connections."""
+        if self.blocked + 2 >= self.min_size + len(self.spares) and self.reserve_spare(system):
+            self._start_spare(system)
         self.blocked += 1
-        try:
-            if self._needs_spare() and self.reserve_spare(system):
-                self._start_spare(system)
-            yield
-        finally:
-            self.blocked -= 1
-
-    def _needs_spare(self) -> bool:
-        """Return whether at most one connection handler is not blocked, so another should be started."""
-        return self.blocked >= self.min_size + len(self.spares) - 1
 
     def reserve_spare(self, system: SystemPort[object]) -> bool:
         """Reserve room for one more handler and return whether there was any. The caller then starts it."""
@@ -82,3 +73,16 @@ class HandlerPool:
         finally:
             with self._lock:
                 self.starting -= 1
+
+
+class _Blocked(msgspec.Struct):
+    """A context manager within which a connection handler counts as blocked."""
+
+    pool: HandlerPool
+    system: SystemPort[object]
+
+    def __enter__(self) -> None:
+        self.pool.add_blocked(self.system)
+
+    def __exit__(self, *_error: object) -> None:
+        self.pool.blocked -= 1

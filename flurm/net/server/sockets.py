@@ -15,6 +15,12 @@ from flurm.util.threads import blocking_section
 __all__ = ["accept_connection", "bind_sockets", "recv_available", "send_all", "send_blocks"]
 
 
+class _ListeningSocket(socket.socket):
+    """A socket whose `accept` is faster, because it does not convert the family and the type to enums each time."""
+
+    family, type = socket.SocketType.family, socket.SocketType.type  # type: ignore[assignment]
+
+
 def bind_sockets(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> list[socket.socket]:
     """Bind non-blocking sockets to the given ports without listening yet. Raises OSError.
 
@@ -25,10 +31,10 @@ def bind_sockets(host: str, ports: Iterable[int], *, in_each_family: bool = Fals
     try:
         for family, port in product(address_families(host)[: None if in_each_family else 1], ports):
             if inherited := inherited_fds.take_tcp_socket(family, bind_address(host, family), port):
-                inherited.setblocking(False)
-                sockets.append(inherited)
+                sockets.append(_ListeningSocket(fileno=inherited.detach()))
+                sockets[-1].setblocking(False)
                 continue
-            sock = socket.socket(family)
+            sock: socket.socket = _ListeningSocket(family)
             sockets.append(sock)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if sock.family == socket.AF_INET6:

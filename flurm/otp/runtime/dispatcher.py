@@ -100,7 +100,9 @@ class DispatchedProcess(ThreadProcess):
         inbox = self.actor_inbox
         inbox.budget = MAX_MESSAGES_PER_TURN
         thread_state.process = thread.process = self
-        start_cpu_s = time.thread_time()
+        # Reading this clock is a system call, so the end of one turn also serves as the start of the next.
+        is_consecutive = thread.timed_callbacks == thread.callbacks_run - 1
+        start_cpu_s = thread.timed_cpu_s if is_consecutive else time.thread_time()
         try:
             if self.starting:
                 hand_off_dispatcher()  # `init` may read files and call other processes.
@@ -108,7 +110,8 @@ class DispatchedProcess(ThreadProcess):
             else:
                 self._run_loop()
         finally:
-            self.cpu_s += time.thread_time() - start_cpu_s
+            thread.timed_callbacks, thread.timed_cpu_s = thread.callbacks_run, time.thread_time()
+            self.cpu_s += thread.timed_cpu_s - start_cpu_s
             thread_state.process = thread.process = None
         if not self.exited:
             inbox.end_turn()

@@ -51,6 +51,8 @@ class _Runner(ServiceThread, ProcessThread):
         """
         super().__init__(RUNNER_PURPOSE, lambda: main(self))
         self.callbacks_run = 0
+        self.timed_callbacks, self.timed_cpu_s = -1, 0.0
+        """`callbacks_run` and the thread's CPU time at the end of the last actor's turn."""
         self.is_polling = False
         """Whether the thread is waiting for file descriptors."""
         self.needs_wakeup = False
