@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 
 from bench.site_load.nodes import EmulatedNodes
-from bench.site_load.processes import Outcome, SiteError, as_user, run, threads_cpu_s
+from bench.site_load.processes import Outcome, SiteError, as_user, foreign_cpu_s, run, threads_cpu_s
 from bench.site_load.queries import QUERIES
 from bench.site_load.report import format_cell
 from bench.site_load.results import Measurement, RunResults, percentiles
@@ -95,6 +95,7 @@ class Driver:
             "controller's scheduler threads": threads_cpu_s(self.side.pid, scheduler_threads),
             **self.side.helpers_cpu_s(),
             "driver": time.process_time(),
+            "rest of the host": foreign_cpu_s(),
         }
 
     def probe_job(self, partition: str, nodes: int = 1, tasks: int = 1, minutes: int = 60) -> Job:

@@ -141,7 +141,7 @@ async def _multiply_backlog(driver: Driver) -> None:
     driver.record("copying the backlog", time.monotonic() - start, "s")
     await side.start_controllers()
     with driver.timed("first backfill cycle"):
-        await side.retry("""sh -c 'sdiag | grep -q "Last cycle when: .*[0-9]"'""", interval_s=2)
+        await side.wait_for_backfill(after_s=0)
     driver.record("scheduler threads' CPU", threads_cpu_s(side.pid, await side.scheduler_threads()), "s")
 
 

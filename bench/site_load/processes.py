@@ -94,6 +94,12 @@ def descendants_cpu_s(pid: int) -> float:
     return total
 
 
+def foreign_cpu_s() -> float:
+    """Return the host's busy time, without that of the processes in this PID namespace."""
+    host = psutil.cpu_times()
+    return float(host.user + host.nice + host.system + host.steal) - descendants_cpu_s(1)
+
+
 def threads_cpu_s(pid: int, threads: Iterable[int]) -> float:
     """Return the CPU time of some threads of a process."""
     return sum(int(Path(f"/proc/{pid}/task/{thread}/schedstat").read_text().split()[0]) for thread in threads) / 1e9

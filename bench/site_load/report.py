@@ -52,6 +52,7 @@ OTHER_PHASES = {
 """Targets that are shown only if their phase has run."""
 WITHOUT_TARGET = {
     "Controller CPU per short job": ["short: jobs, CPU per job, controller"],
+    "CPU of the rest of the host during the load, which should be near 0": ["busy: CPU, rest of the host"],
     "`srun true` in a running job, p50 / p99": ["busy: srun, p50", "busy: srun, p99"],
 }
 
@@ -93,7 +94,7 @@ def format_number(value: float | None) -> str:
     """Format a number with at least three significant digits."""
     if value is None:
         return "-"
-    return f"{value:,.0f}" if value >= 100 else f"{round(value, 4):.3g}"
+    return f"{value:,.0f}" if abs(value) >= 100 else f"{round(value, 4):.3g}"
 
 
 def format_cell(measurements: Sequence[Measurement | None]) -> str:

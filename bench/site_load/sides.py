@@ -72,6 +72,19 @@ class Side(ABC):
             await asyncio.sleep(interval_s)
         return outcome.stdout
 
+    async def last_backfill_s(self) -> int:
+        """Return the Unix time of the last backfill cycle, or 0."""
+        found = re.search(r"Last cycle when: .*\((\d+)\)", await self.retry("sdiag"))
+        return int(found[1]) if found else 0
+
+    async def wait_for_backfill(self, after_s: int) -> None:
+        """Wait until sdiag shows a later backfill cycle, or raise SiteError."""
+        deadline = time.monotonic() + (timeout_s := self.options.scale_timeout(120))
+        while await self.last_backfill_s() <= after_s:
+            if time.monotonic() > deadline:
+                raise SiteError(f"waited {timeout_s:g} s for a backfill cycle")
+            await asyncio.sleep(1)
+
     def write_slurm_config(self, sched_min_interval: int) -> None:
         """Write the files in /etc/slurm."""
         controllers = len(self.controller_commands())

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import itertools
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from bench.site_load.driver import Driver
@@ -21,17 +21,19 @@ from protocol import messages as wire
 
 CLIENTS = 8
 MAX_DRIVER_CPU_SHARE = 0.7
+MAX_BACKFILL_AGE_S = 18
+"""This leaves the burst 12 s of the default bf_interval."""
 
 
 async def empty(driver: Driver) -> None:
     """Submit held jobs to an empty queue, and cancel them."""
     jobs = [replace(job, is_held=True) for job in _burst_jobs(driver)]
-    await _cancel(driver, "cancellations", await _submit(driver, jobs))
+    await _submit_and_cancel(driver, jobs, driver.wait_until_idle)
 
 
 async def burst(driver: Driver) -> None:
     """Submit jobs to the full queue, and cancel them. The nodes are full, so that neither side starts a job."""
-    await _cancel(driver, "cancellations", await _submit(driver, _burst_jobs(driver)))
+    await _submit_and_cancel(driver, _burst_jobs(driver), lambda: _wait_for_backfill_pause(driver))
     driver.require_no_further_starts()
 
 
@@ -70,14 +72,25 @@ def _burst_jobs(driver: Driver) -> list[Job]:
     return list(itertools.islice(jobs, max(driver.options.jobs // 5, 1)))
 
 
-async def _submit(driver: Driver, jobs: Sequence[Job]) -> dict[int, Job]:
+async def _wait_for_backfill_pause(driver: Driver) -> None:
+    """Wait until the controller is idle and its next backfill cycle is some time away.
+
+    slurmctld accepts jobs several times more slowly during a cycle, so chance would otherwise decide the result.
+    """
+    await driver.submit_to_full_partition(1)  # Neither side runs a cycle if nothing has changed.
+    await driver.wait_until_idle(window_s=1)
+    last_s = await driver.side.last_backfill_s()
+    if time.time() - last_s > MAX_BACKFILL_AGE_S:
+        await driver.side.wait_for_backfill(after_s=last_s)
+        await driver.wait_until_idle(window_s=1)
+
+
+async def _submit_and_cancel(driver: Driver, jobs: Sequence[Job], wait: Callable[[], Awaitable[None]]) -> None:
     requests = [submission(job) for job in jobs]
-    await driver.wait_until_idle()
-    return dict(zip(map(job_id_in, await _send_all(driver, "submissions", requests)), jobs, strict=True))
-
-
-async def _cancel(driver: Driver, label: str, jobs: dict[int, Job]) -> None:
-    replies = await _send_all(driver, label, [cancellation(job_id, job.user) for job_id, job in jobs.items()])
+    await wait()
+    job_ids = map(job_id_in, await _send_all(driver, "submissions", requests))
+    requests = [cancellation(job_id, job.user) for job_id, job in zip(job_ids, jobs, strict=True)]
+    replies = await _send_all(driver, "cancellations", requests)
     if refusals := [reply for reply in replies if reply != wire.ReturnCode()]:
         raise SiteError(f"{len(refusals)} cancellations were refused: {refusals[0]}")
 
