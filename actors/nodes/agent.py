@@ -12,8 +12,8 @@ The state is disposable. Outstanding work is recorded in the cluster state, from
 
 from __future__ import annotations
 
-from collections import deque
 from functools import partial
+from math import ceil
 from typing import Any
 
 import msgspec
@@ -47,19 +47,27 @@ from flurm.core.recovery import outstanding_effects
 from flurm.storage.state import job_blob_digests
 
 RETRY_DELAYS_S = (0.5, 1.0, 2.0, 5.0, 10.0)
-GRACE_RESOLUTION_S = 0.1
-"""Launches whose grace periods end within this time share one timer."""
+TIMER_RESOLUTION_S = 0.05
+"""Retries and grace periods that end within this time share one timer. Every job has at least one of each."""
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Timer message: retry a failed RPC."""
+    """Delayed work: retry a failed RPC."""
 
     task: AgentTask
     attempt: int
 
 
-class LaunchGraceExpired(msgspec.Struct, frozen=True):
-    """Timer message: the oldest accepted launch should by now be in the cluster state."""
+class LaunchGraceEnd(msgspec.Struct, frozen=True):
+    """Delayed work: allow an accepted launch to be resent, and check that its job's client is alive."""
+
+    task: AgentTask
+
+
+class WorkDue(msgspec.Struct, frozen=True):
+    """Timer message: do the work in `State.delayed[tick]`."""
+
+    tick: int
 
 
 class FlushResults(msgspec.Struct, frozen=True):
@@ -68,7 +76,7 @@ class FlushResults(msgspec.Struct, frozen=True):
 
 Message = (
     m.ExecuteEffects | StartTasks | PingOnce | m.BecameActiveLeader | m.Reconfigured
-    | Callback | TaskResult | FlushResults | Retry | LaunchGraceExpired
+    | Callback | TaskResult | FlushResults | WorkDue
 )  # fmt: skip
 
 
@@ -81,8 +89,10 @@ class State(msgspec.Struct):
     """The tasks that have a retry timer, and whether their target responded."""
     unreached: int = 0
     """The number of tasks in `retrying` whose target did not respond."""
-    accepted: deque[tuple[float, AgentTask]] = msgspec.field(default_factory=deque)
-    """The accepted launches with the end of their grace period, until which they count as in flight."""
+    accepted: int = 0
+    """The number of launches in `in_flight` that have been accepted, and stay there for their grace period."""
+    delayed: dict[int, list[Retry | LaunchGraceEnd]] = {}
+    """The work that is due at each multiple of TIMER_RESOLUTION_S on the monotonic clock."""
     results: list[TaskResult] = []
     """The results that the node manager has yet to get."""
     signals: SignalQueues = msgspec.field(default_factory=SignalQueues)
@@ -117,11 +127,8 @@ class NodeAgent(Worker[Message, State]):
             case PingOnce(nodes, on_done):
                 for name in nodes:
                     state.pool.start(AgentTask(TaskKind.PROBE, name), 0, self.cluster, on_done)
-            case Retry(task, attempt):
-                state.unreached -= not state.retrying.pop(task, True)
-                (self._send_signal if task.kind is TaskKind.SIGNAL else self._start)(task, state, attempt)
-            case LaunchGraceExpired():
-                self._end_launch_grace(state)
+            case WorkDue(tick):
+                self.for_each(state.delayed.pop(tick, ()), lambda work: self._do_delayed(work, state))
             case m.BecameActiveLeader():
                 self._recover(state)
             case m.Reconfigured():
@@ -130,7 +137,7 @@ class NodeAgent(Worker[Message, State]):
             case _:
                 m.reject_unknown(message)
         counters = self.system.env.counters  # sdiag shows these.
-        counters.agents, counters.agent_queue = len(state.in_flight) - len(state.accepted), state.unreached
+        counters.agents, counters.agent_queue = len(state.in_flight) - state.accepted, state.unreached
 
     def task_of(self, message: Message) -> str:
         """Report a failure to resume the outstanding work separately."""
@@ -199,9 +206,8 @@ class NodeAgent(Worker[Message, State]):
             self.cast(self.pid, FlushResults())
         state.results.append(result)
         if result.done and task.kind is TaskKind.LAUNCH:
-            if not state.accepted:
-                self.send_after(LAUNCH_GRACE_S, LaunchGraceExpired())
-            state.accepted.append((self.monotonic_s() + LAUNCH_GRACE_S, task))
+            state.accepted += 1
+            self._delay(LAUNCH_GRACE_S, LaunchGraceEnd(task), state)
         else:
             state.in_flight.discard(task)
         # The next heartbeat is the retry of a ping.
@@ -230,20 +236,27 @@ class NodeAgent(Worker[Message, State]):
             state.retrying[task] = result.reached
             state.unreached += not result.reached
             delay_s = result.retry_after_s or RETRY_DELAYS_S[min(result.attempt, len(RETRY_DELAYS_S) - 1)]
-            self.send_after(delay_s, Retry(task, result.attempt + 1))
+            self._delay(delay_s, Retry(task, result.attempt + 1), state)
         if not result.reached and task.kind is TaskKind.TERMINATE:  # A job's retry must not wait for a dead node.
             self.cast(FAILURE_PROBER, ProbeJobNodes(task.job_id))
         self._report_blocked_launch(result)
 
-    def _end_launch_grace(self, state: State) -> None:
-        """Allow the launches whose grace period is over to be resent, and check that their clients are alive."""
-        now_s, ended = self.monotonic_s(), []
-        while state.accepted and state.accepted[0][0] <= now_s:
-            ended.append(state.accepted.popleft()[1])
-        state.in_flight.difference_update(ended)
-        if state.accepted:
-            self.send_after(max(state.accepted[0][0] - now_s, GRACE_RESOLUTION_S), LaunchGraceExpired())
-        self.for_each(ended, lambda task: self._start(AgentTask(TaskKind.PING_CLIENT, "", task.job_id), state))
+    def _delay(self, delay_s: float, work: Retry | LaunchGraceEnd, state: State) -> None:
+        now_s = self.monotonic_s()
+        if (tick := ceil((now_s + delay_s) / TIMER_RESOLUTION_S)) not in state.delayed:
+            state.delayed[tick] = []
+            self.send_after(tick * TIMER_RESOLUTION_S - now_s, WorkDue(tick))
+        state.delayed[tick].append(work)
+
+    def _do_delayed(self, work: Retry | LaunchGraceEnd, state: State) -> None:
+        task = work.task
+        if isinstance(work, Retry):
+            state.unreached -= not state.retrying.pop(task)
+            (self._send_signal if task.kind is TaskKind.SIGNAL else self._start)(task, state, work.attempt)
+        else:
+            state.accepted -= 1
+            state.in_flight.discard(task)
+            self._start(AgentTask(TaskKind.PING_CLIENT, "", task.job_id), state)
 
     def _report_blocked_launch(self, result: TaskResult) -> None:
         """Report a stuck launch or a missing job script, and start repairing the script.
@@ -312,7 +325,7 @@ class NodeAgent(Worker[Message, State]):
 
     def format_status(self, state: State) -> Any:
         """Return the numbers of tasks that are in flight and that await a retry."""
-        return {"in_flight": len(state.in_flight) - len(state.accepted), "retrying": len(state.retrying)}
+        return {"in_flight": len(state.in_flight) - state.accepted, "retrying": len(state.retrying)}
 
 
 def _span_of(result: TaskResult, now_s: float) -> Span:

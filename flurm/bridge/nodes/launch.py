@@ -207,7 +207,7 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
     """
     digest = job.script.environment_digest
     data = blobs.get(digest) if digest else b""
-    items = [_decode(item) for item in data.split(b"\0") if item]
+    items = [*filter(None, _decode(data).split("\0"))]
     if job.buffer is not None:
         items = list({item.partition("=")[0]: item for item in (*items, *job.buffer.variables)}.values())
     items = [_refresh_size_variable(item, job) if item.startswith(_SIZE_VARIABLES) else item for item in items]

@@ -18,13 +18,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from actors.node_manager import HeartbeatSlice, HeldRegistration, RecheckDue
-from actors.nodes.agent import Retry
 from actors.nodes.failure_prober import ProbeEvent
 from actors.nodes.step_waker import StepDebounce
 from actors.protocol_decoder import CodecCrashed
 from actors.tracer import GetRecentSpans
 from flurm.controller import messages as m
-from flurm.controller.agent import node_rpcs
 from flurm.controller.agent.actor_loop import Callback
 from flurm.controller.agent.node_probes import ProbeNodes, ProbeResult
 from flurm.controller.ha.discovery import MembershipInfo
@@ -120,7 +118,6 @@ EXTRA_MESSAGES = (
         "flurm_node_manager",
         HeldRegistration(c.RegisterNode("n1", NodeFacts(cpus=1, real_memory_mib=1), now_s=0), None),
     ),
-    ("info", "flurm_node_agent", Retry(node_rpcs.AgentTask(node_rpcs.TaskKind.REGISTER, "n1"), 1)),
     ("call", "flurm_partition_manager", m.Request(c.CreatePartition(now_s=0, user_id=ROOT, partition=DEBUG))),
     ("call", "flurm_partition_manager", m.Request(c.UpdatePartition(now_s=0, user_id=ROOT, name="debug"))),
     ("call", "flurm_partition_manager", m.Request(c.DeletePartition(now_s=0, user_id=ROOT, name="none"))),
