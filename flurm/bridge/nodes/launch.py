@@ -210,7 +210,10 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
     items = [*filter(None, _decode(data).split("\0"))]
     if job.buffer is not None:
         items = list({item.partition("=")[0]: item for item in (*items, *job.buffer.variables)}.values())
-    items = [_refresh_size_variable(item, job) if item.startswith(_SIZE_VARIABLES) else item for item in items]
+    # Searching one string is much faster than testing each of a hundred entries.
+    text = "\0".join(("", *items))
+    if any(prefix in text for prefix in _SIZE_VARIABLES):
+        items = [_refresh_size_variable(item, job) if item.startswith(_SIZE_VARIABLES) else item for item in items]
     if job.array is not None:
         items += [
             f"SLURM_ARRAY_TASK_COUNT={job.array.count}",
@@ -218,15 +221,14 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
             f"SLURM_ARRAY_TASK_MAX={job.array.highest}",
             f"SLURM_ARRAY_TASK_STEP={job.array.step}",
         ]
-    present = {item.partition("=")[0] for item in items}
     items = _set_variable(items, "SLURM_JOB_NAME", restore_text(job.script.name))
     if job.spec.segment_size:
         items = _set_variable(items, "SLURM_JOB_SEGMENT_SIZE", str(job.spec.segment_size))
-    if open_mode and "SLURM_OPEN_MODE" not in present:
+    if open_mode and "\0SLURM_OPEN_MODE=" not in text:
         items.append(f"SLURM_OPEN_MODE={'a' if open_mode == _APPEND else 't'}")
     for name, text in inherited_options.option_variables(job.spec).items():
         items = _set_variable(items, name, restore_text(text))
-    if job.spec.num_tasks and "SLURM_NTASKS" not in present:
+    if job.spec.num_tasks and "\0SLURM_NTASKS=" not in text:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
 
@@ -235,8 +237,9 @@ def _set_variable(items: list[str], name: str, value: str | None) -> list[str]:
     """Return the environment with one variable set, replacing any value inherited from a submitting job."""
     prefix = f"{name}="
     entry = f"{prefix}{value}"
-    updated = [entry if item.startswith(prefix) else item for item in items]
-    return updated if entry in updated else [*updated, entry]
+    if "\0".join(items).count(prefix) > items.count(entry):  # Some entry may have another value.
+        items = [entry if item.startswith(prefix) else item for item in items]
+    return items if entry in items else [*items, entry]
 
 
 def _refresh_size_variable(item: str, job: Job) -> str:
