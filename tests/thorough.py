@@ -53,7 +53,7 @@ PARTS = {
     ),
     "clients": SuitePart(
         "output of Slurm's and FLURM's client commands; authorization",
-        15,
+        25,
         "client bridge slurm",
     ),
     "jobs": SuitePart(

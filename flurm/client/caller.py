@@ -1,12 +1,15 @@
 """The process that the user started, which is not this one if the command runs in a warm process.
 
 A command in a warm process (`flurm.cli.warm`) can be abandoned at any time and run again in a fresh process, until it
-writes to stdout or calls `commit`. In a fresh process, these functions do nothing special.
+writes to stdout or calls `commit`. Its descriptors 0 to 2 are not the caller's, but the streams in `sys` are. In a
+fresh process, these functions do nothing special.
 """
 
 import os
 
-__all__ = ["Caller", "commit", "require_own_process", "session_id"]
+from flurm.util.output_errors import write_all
+
+__all__ = ["Caller", "commit", "is_terminal", "require_own_process", "session_id", "write"]
 
 
 class Caller:
@@ -14,6 +17,12 @@ class Caller:
 
     def session_id(self) -> int:
         return os.getsid(0)
+
+    def is_terminal(self, fd: int) -> bool:
+        return os.isatty(fd)
+
+    def write(self, fd: int, data: bytes) -> None:
+        write_all(fd, data)
 
     def commit(self) -> None:
         pass
@@ -28,6 +37,16 @@ current = Caller()
 def session_id() -> int:
     """Return the ID of the caller's session."""
     return current.session_id()
+
+
+def is_terminal(fd: int) -> bool:
+    """Return whether one of the caller's standard streams is a terminal."""
+    return current.is_terminal(fd)
+
+
+def write(fd: int, data: bytes) -> None:
+    """Write to the caller's stdout or stderr, bypassing `sys.stdout` and `sys.stderr`. Raises OSError."""
+    current.write(fd, data)
 
 
 def commit() -> None:

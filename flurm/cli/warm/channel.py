@@ -83,7 +83,7 @@ class Channel(Caller):
         streams = []
         for fd, model in enumerate((sys.__stdin__, sys.__stdout__, sys.__stderr__)):
             assert model is not None
-            file = _RemoteFile(self, fd, bool(self._terminals >> fd & 1))
+            file = _RemoteFile(self, fd)
             buffer: Any = (
                 io.BufferedReader(file) if not fd else file if model.write_through else io.BufferedWriter(file)
             )
@@ -93,6 +93,9 @@ class Channel(Caller):
 
     def session_id(self) -> int:
         return os.getsid(self._pid)
+
+    def is_terminal(self, fd: int) -> bool:
+        return bool(self._terminals >> fd & 1)
 
     def commit(self) -> None:
         if not self.is_committed:
@@ -168,8 +171,8 @@ class Channel(Caller):
 class _RemoteFile(io.RawIOBase):
     """One of the launcher's standard streams."""
 
-    def __init__(self, channel: Channel, fd: int, is_terminal: bool) -> None:
-        self.name, self._channel, self._is_terminal = fd, channel, is_terminal
+    def __init__(self, channel: Channel, fd: int) -> None:
+        self.name, self._channel = fd, channel
         self._input: io.BytesIO | None = None
 
     def fileno(self) -> int:
@@ -177,7 +180,7 @@ class _RemoteFile(io.RawIOBase):
         return self.name
 
     def isatty(self) -> bool:
-        return self._is_terminal
+        return self._channel.is_terminal(self.name)
 
     def readable(self) -> bool:
         return not self.name

@@ -7,9 +7,9 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from flurm.client import caller
 from flurm.client.errors import CommandError
 from flurm.console.sanitize import sanitize_text
-from flurm.util.output_errors import write_all
 
 __all__ = ["CommandLog"]
 
@@ -49,7 +49,7 @@ class CommandLog(NamedTuple):
 
         Control characters are escaped.
         """
-        end = "\r\n" if os.isatty(2) else "\n"  # The terminal may be in raw mode.
+        end = "\r\n" if caller.is_terminal(2) else "\n"  # The terminal may be in raw mode.
         with contextlib.suppress(OSError):
             for line in (text or "").splitlines():
-                write_all(2, os.fsencode(f"{self.name}: {level_prefix}{sanitize_text(line)}{end}"))
+                caller.write(2, os.fsencode(f"{self.name}: {level_prefix}{sanitize_text(line)}{end}"))

@@ -87,7 +87,7 @@ class VirtualEnv:
             ]
             config.write_text("\n".join(lines))
         base_env = {"PATH": f"{self.directory}/venv/bin:{os.defpath}", "HOME": str(work_dir), "FLURM_CONF": str(config)}
-        return check_output("sh", "-ec", script, cwd=work_dir, env=base_env | variables)
+        return check_output("sh", "-ec", script, cwd=work_dir, env=base_env | {"FLURM_WARM": "0"} | variables)
 
 
 @pytest.fixture(scope="module")
@@ -176,7 +176,7 @@ def test_commands_of_a_wheel_use_a_warm_process(installed, tmp_path):
     script = f"""{START_CLUSTER}; flurm install-links --clients bin >/dev/null
         bin/sbatch -Q -H -J held --wrap true; bin/squeue -h -o %j; flurm queue -h -o %j"""
     with Launchers(tmp_path) as launchers:
-        assert installed.run_script(script, tmp_path / "work", HOME=str(tmp_path)) == "held\nheld\n"
+        assert installed.run_script(script, tmp_path / "work", HOME=str(tmp_path), FLURM_WARM="60") == "held\nheld\n"
         assert len(launchers.workers()) == 2  # The names ignore Python's variables, and `flurm` does not.
 
 

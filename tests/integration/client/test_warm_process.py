@@ -2,6 +2,7 @@
 
 import os
 import pty
+import re
 import select
 import shutil
 import signal
@@ -132,6 +133,7 @@ def test_variables_directory_and_session_do_not_carry_over(shared_site):
     ("script", "status"),
     [
         ("squeue --no-such-option", 1),
+        ("sbatch -v --wrap true", 0),
         ("squeue -t all > /dev/full", 1),
         (f"{LONG_LISTING} | head -c 1; exit ${{PIPESTATUS[0]}}", 141),
         pytest.param("squeue --no-such-option 2> /dev/full", 1, marks=thorough_only),
@@ -373,6 +375,14 @@ def test_installed_launcher_is_recognized_and_needs_no_compiler(tmp_path, monkey
         assert installed.client_program("squeue", "-P").startswith(b"#!")
     monkeypatch.setattr(native_launcher, "PROGRAM", str(tmp_path / "missing"))
     assert installed.client_program("squeue", "-P").startswith(b"#!")
+
+
+def test_commands_do_not_use_the_standard_descriptors_directly():
+    direct_use = re.compile(r"\b(write_all|os\.(write|read|isatty|get_terminal_size))\(|\bsys\.__std")
+    root = Path(flurm.__file__).with_name("client")
+    users = {str(path.relative_to(root)) for path in root.rglob("*.py") if direct_use.search(path.read_text())}
+    never_warm = ("salloc/", "sattach/", "srun/", "steps/streams.py", "steps/terminal.py")
+    assert {name for name in users if not name.startswith(never_warm)} == {"caller.py"}
 
 
 LIST_STATE = """

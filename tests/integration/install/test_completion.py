@@ -91,6 +91,7 @@ def test_tab_completes_in_real_shell(shell, config, tmp_path):
         pytest.skip(f"needs {shell} and tmux (`make slurm` installs them)")
     path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
     environment = {"HOME": str(tmp_path), "PATH": path, "FLURM_CONF": str(config), "LANG": "C.UTF-8"}
+    environment["FLURM_WARM"] = "0"
     subprocess.run(["flurm", "completion", shell, "--install"], env=environment, check=True)
     (tmp_path / "my-script.sh").touch()
     terminal = Terminal(tmp_path / "tmux", ["env", f"PATH={path}", *SHELLS[shell][0].split()], environment)
