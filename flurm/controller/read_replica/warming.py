@@ -6,8 +6,11 @@ from flurm.bridge import queries, shares
 from flurm.bridge.jobs import priorities
 from flurm.controller.read_replica.view import ReplicaView
 from protocol import messages as wire
+from protocol.constants import ShowFlag
 from protocol.versions import NEWEST, is_supported
 
+SQUEUE_FLAGS = int(ShowFlag.LOCAL)
+"""The show flags of an ordinary user's plain `squeue`."""
 SAMPLED_JOBS = 64
 SHARES_INTERVAL_S = 5
 
@@ -16,8 +19,7 @@ def warm_listings(view: ReplicaView, now_s: int) -> None:
     """Update the cached listings of jobs, priorities, nodes and shares to the latest state."""
     cache, version = view.response_cache, guess_client_version(view)
     context = view.make_context(version, 0, 0, now_s)
-    # An ordinary user's squeue sets no flags.
-    for job_version, flags in dict.fromkeys([(version, 0), *cache.requested_variants()]):
+    for job_version, flags in dict.fromkeys([(version, SQUEUE_FLAGS), *cache.requested_variants()]):
         cache.warm_jobs(context.cluster, job_version, flags, context.names.user)
     priorities.priority_factors(wire.PriorityFactorsRequest(), context)
     queries.node_info(wire.NodeInfoRequest(), context)
