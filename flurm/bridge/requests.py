@@ -125,7 +125,9 @@ _SIBLINGS_ONLY = RejectingHandler(
 )
 _NO_PERSISTENCE = RejectingHandler(_EINVAL, "only federation siblings and accounting may open persistent connections")
 
-_FAST_READS = frozenset({queries.ping, job_queries.job_ready, job_queries.allocation_info})
+_FAST_READS = frozenset(
+    {queries.ping, queries.partition_info, federation_info, job_queries.job_ready, job_queries.allocation_info}
+)
 
 _UNKNOWN = RpcSpec(ANY_USER, RejectingHandler(_EINVAL, "unknown"), ServedBy.RECEIVER)
 

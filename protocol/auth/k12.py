@@ -11,7 +11,7 @@ from functools import lru_cache
 from protocol.chunked_body import Body, ChunkedBody, iter_blocks
 from protocol.native import core
 
-__all__ = ["DIGEST_SIZE", "MIN_LARGE_BYTES", "body_digest", "clear_digest_cache"]
+__all__ = ["DIGEST_SIZE", "body_digest", "clear_digest_cache"]
 
 DIGEST_SIZE = 32
 
@@ -20,7 +20,7 @@ def body_digest(msg_type: int, body: Body) -> bytes:
     """Return the K12 digest of a message's type and body. Results for tiny and large bodies are cached."""
     if len(body) <= _MAX_TINY_BYTES:
         return _cached_digest(msg_type, bytes(body))
-    if len(body) < MIN_LARGE_BYTES:
+    if len(body) < _MIN_LARGE_BYTES:
         return _compute_digest(msg_type, body)
     if isinstance(body, ChunkedBody):
         return body.digests.get(msg_type) or body.digests.setdefault(msg_type, _compute_digest(msg_type, body))
@@ -36,7 +36,7 @@ def clear_digest_cache() -> None:
 
 
 _MAX_TINY_BYTES = 4
-MIN_LARGE_BYTES = 1 << 18
+_MIN_LARGE_BYTES = 1 << 18
 _large_body_cache: dict[int, tuple[bytes, bytes]] = {}
 """The last large body and its digest, by message type. An unchanged info response reuses the same object."""
 

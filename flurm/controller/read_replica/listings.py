@@ -21,13 +21,17 @@ from flurm.bridge.context import Context
 from flurm.bridge.replies import NO_CHANGE, is_unchanged
 from flurm.bridge.requests import authorize_rpc, lookup_rpc
 from flurm.controller.read_replica.client import ReplicaClient
+from flurm.controller.read_replica.messages import FEEDER, Answer, Read
 from flurm.controller.read_replica.view import ReplicaView
 from flurm.controller.rpc.exchange import SENT, ReplyFrame, ReplyFramer, RpcRequest
+from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
 from flurm.controller.rpc.routing import queried_job_ids
 from flurm.net.server.sockets import send_blocks
+from flurm.otp import OtpError
+from flurm.util.threads import hand_off_dispatcher
 from protocol.auth.identity import TokenIdentity
-from protocol.auth.k12 import MIN_LARGE_BYTES, body_digest
-from protocol.chunked_body import Body, ChunkedBody, iter_blocks
+from protocol.auth.k12 import body_digest
+from protocol.chunked_body import BLOCK_BYTES, Body, ChunkedBody, iter_blocks
 from protocol.codec import encode_body
 from protocol.constants import MessageType
 from protocol.exchange import is_signed_reply
@@ -80,7 +84,7 @@ def is_listing(request: RpcRequest) -> bool:
 
 def serve_from_replica(
     replica: ReplicaClient, request: RpcRequest, context: Context, framer: ReplyFramer
-) -> ReplyFrame | None:
+) -> ManagerCoroutine[ReplyFrame | None]:
     """Return the replica's reply to an authorized listing request, or SENT, or None if the controller must answer."""
     frame, connection = request.frame, request.connection
     # The controller tracks the changes, so that a client gets the same verdict whoever has served it before.
@@ -92,10 +96,16 @@ def serve_from_replica(
         frame.msg_type, request.record, context.version, context.uid, context.gid, context.now_s,
         context.client_identity, context.accepts_job_export, type(connection) is socket.socket,
     )  # fmt: skip
-    if (answer := replica.ask(build_reply, query)) is None or answer.value is None:
+    try:
+        answer: Answer | None = yield ManagerCall(FEEDER, Read(build_reply, (query,)))
+    except OtpError:
+        return None
+    if answer is None or answer.value is None:
         return None
     msg_type, body = answer.value
     if not isinstance(body, _KeptBody):
+        if len(body) >= BLOCK_BYTES:  # Signing it may take a while.
+            hand_off_dispatcher()
         return framer.reply(frame, msg_type, body)
     stand_in = ChunkedBody((), (body.size,))
     stand_in.digests[msg_type] = body.digest
@@ -130,7 +140,7 @@ def build_reply(view: ReplicaView, query: _Query) -> tuple[int, bytes | _KeptBod
         return None
     msg_type, content = response
     body = content if isinstance(content, Body) else encode_body(msg_type, content, query.version)
-    if not query.has_socket or len(body) < MIN_LARGE_BYTES:
+    if not query.has_socket or len(body) < BLOCK_BYTES:
         return msg_type, bytes(body)
     digest = body_digest(msg_type, body) if is_signed_reply(msg_type, query.version) else b""
     bodies, now_s = view.kept.setdefault(send_reply, {}), time.monotonic()

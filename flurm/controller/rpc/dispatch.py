@@ -331,7 +331,8 @@ class RpcService:
         """Serve a request on this controller, and return its reply or None to close without one."""
         yield from self._read_barrier(rpc_request, system)
         frame, spec = rpc_request.frame, lookup_rpc(rpc_request.frame.msg_type)
-        if not spec.is_fast:
+        uses_replica = not spec.is_fast and is_listing(rpc_request) and self.env.read_replica.is_available()
+        if not (spec.is_fast or uses_replica):
             hand_off_dispatcher()
         context = self._request_context(rpc_request)
         if isinstance(
@@ -340,8 +341,12 @@ class RpcService:
             # Do not validate a duplicate: its own job may have used up a limit.
             return (yield from self._reply_to_command(previous_reply, rpc_request, context, system))
         early = self._intercept(rpc_request, context, system)
-        if early is None and not spec.is_fast and (listing := self._ask_read_replica(rpc_request, context)):
-            return listing
+        if uses_replica and early is None:
+            with self.pool.blocking(system):
+                listing = yield from serve_from_replica(self.env.read_replica, rpc_request, context, self._framer)
+            if listing is not None:
+                return listing
+            hand_off_dispatcher()
         call = early or self._translate(rpc_request, spec, context, system)
         if isinstance(call, _FINAL_REPLIES):
             return self._encode_reply(call, rpc_request, context)
@@ -363,13 +368,6 @@ class RpcService:
                 frame, *replies.to_wire(spec.form, self.env.control.handle_admin_request(call), context)
             )
         return (yield from self._execute_command(call, rpc_request, context, system))
-
-    def _ask_read_replica(self, rpc_request: RpcRequest, context: Context) -> ReplyFrame | None:
-        """Return the read replica's reply to an authorized request, or None if it must be answered here."""
-        replica = self.env.read_replica
-        if not (is_listing(rpc_request) and replica.is_available()):
-            return None
-        return serve_from_replica(replica, rpc_request, context, self._framer)
 
     def _intercept(
         self, rpc_request: RpcRequest, context: Context, system: SystemPort[object]

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from flurm.controller import messages as m
 from flurm.controller.base_environment import Clock
+from flurm.controller.read_replica.messages import Read
 from flurm.otp import NoProcess, SystemPort
 from flurm.util.threads import hand_off_dispatcher
 
@@ -25,7 +26,7 @@ class ManagerCall(NamedTuple):
     """A call to a manager actor that a generator asks its connection handler to make."""
 
     manager: str
-    request: m.Request | m.ConfirmLeadership | m.RenewLeases
+    request: m.Request | m.ConfirmLeadership | m.RenewLeases | Read
 
 
 T = TypeVar("T")

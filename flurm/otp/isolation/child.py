@@ -13,7 +13,7 @@ import traceback
 import weakref
 from collections import deque
 from collections.abc import Callable, MutableMapping
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
@@ -38,6 +38,7 @@ from flurm.otp.messages import NoReply, Ok, Reply, Stop
 from flurm.otp.specs import resolve_start
 from flurm.util.threads import background_thread
 
+MAX_THREADS: Final = 256
 RETIREMENT_TIMEOUT_S: Final = 60.0
 _ONE_WAY: Final = frozenset({"cast", "info", "reply", "send_request"})
 """The operations that return nothing and never wait."""
@@ -83,14 +84,18 @@ class RemoteSystem:
     def __init__(self, parent: Parent, system: Handle) -> None:
         """Stand for the parent's actor system."""
         self._perform = partial(parent.perform, system)
-        self.threads = weakref.WeakSet[threading.Thread]()
-        self.threads_lock = threading.Lock()
+        self.threads = ThreadPoolExecutor(MAX_THREADS)
 
     def beside(self, function: Callable[[], Any], purpose: str = "runs background work") -> None:
-        """Run `function` on a thread of this OS process."""
-        with self.threads_lock:
-            self.threads.add(thread := background_thread(purpose, function))
-            thread.start()
+        """Run `function` on a thread of this OS process, as soon as one of MAX_THREADS is free."""
+
+        def run() -> None:
+            try:
+                function()
+            except Exception:
+                log.exception("background thread failed", thread=purpose)
+
+        self.threads.submit(run)
 
     def __getattr__(self, name: str) -> Callable[..., Any]:
         """Return a function that calls a method of the parent's system."""
@@ -223,11 +228,8 @@ class ActorHost:
 
     def retire(self) -> None:
         """Exit once the background threads have finished."""
-        deadline_s = time.monotonic() + RETIREMENT_TIMEOUT_S
-        with self._system.threads_lock:
-            threads = list(self._system.threads)
-        for thread in threads:
-            thread.join(max(deadline_s - time.monotonic(), 0))
+        (waiting := background_thread("waits for the other threads", self._system.threads.shutdown)).start()
+        waiting.join(RETIREMENT_TIMEOUT_S)
         os._exit(0)
 
 
@@ -266,5 +268,4 @@ def main() -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     parent = Parent(callbacks, background)
     structlog.configure(processors=[structlog.processors.format_exc_info, parent.log])
-    threading.excepthook = lambda failure: log.error("background thread failed", exc_info=failure.exc_value)
     _run_or_exit(partial(_serve, parent))

@@ -8,11 +8,12 @@ from contextlib import contextmanager
 import psutil
 import pytest
 
+from actors.read_replica.feeder import ReplicaFeeder
 from flurm.client.connection import client_from_config
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr import command as sacctmgr
 from flurm.controller.read_replica import demand, listings
-from flurm.controller.read_replica.messages import FEEDER, REPLICA
+from flurm.controller.read_replica.messages import FEEDER, REPLICA, Read
 from flurm.net import rpc
 from flurm.otp import debug
 from flurm.otp.isolation import os_process
@@ -59,7 +60,9 @@ def await_replica(server):
 
 def submit(server, count):
     client = client_of(server.application)
-    return [client.submit("true", name=f"job {number}", comment="c" * 200) for number in range(count)]
+    return [
+        client.submit("true", name=f"job {number}", comment="c" * 1000, work_dir="/w" * 400) for number in range(count)
+    ]
 
 
 def client(server, uid, version=Version.V24_11):
@@ -85,22 +88,29 @@ def server(tmp_path_factory):
 @pytest.fixture
 def answers(server, monkeypatch):
     """The names of the functions that the replica has run."""
-    names, ask = [], server.env.read_replica.ask
+    names, system = [], server.application.system
+    send_request, on_response = system.send_request, ReplicaFeeder._on_response
+    functions = {}
 
-    def recording_ask(function, *args):
-        if (answer := ask(function, *args)) is not None:
-            assert not answer.has_failed
-            names.append(function.__name__)
-        return answer
+    def recording_send(process, target, request, tag):
+        if target == REPLICA and isinstance(request, Read):
+            functions[id(tag)] = request.function.__name__
+        send_request(process, target, request, tag)
 
-    monkeypatch.setattr(server.env.read_replica, "ask", recording_ask)
+    def recording_response(feeder, response, state):
+        if (name := functions.pop(id(response.tag), None)) and not response.value.has_failed:
+            names.append(name)
+        on_response(feeder, response, state)
+
+    monkeypatch.setattr(system, "send_request", recording_send)
+    monkeypatch.setattr(ReplicaFeeder, "_on_response", recording_response)
     return names
 
 
 def with_and_without_replica(server, monkeypatch, read):
     from_replica = read()
     with monkeypatch.context() as patch:
-        patch.setattr(server.env.read_replica, "ask", lambda *args: None)
+        patch.setattr(server.env.read_replica, "is_available", lambda: False)
         return from_replica, read()
 
 

@@ -1,5 +1,6 @@
 """Actors in child OS processes behave like any other process of their system."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -40,7 +41,11 @@ from tests.support.waiting import wait_until
 
 
 def children():
-    return {child.pid for child in psutil.Process().children() if os_process.ENTRY_POINT in child.cmdline()}
+    found = set()
+    for child in psutil.Process().children():
+        with contextlib.suppress(psutil.NoSuchProcess):
+            found |= {child.pid} if os_process.ENTRY_POINT in child.cmdline() else set()
+    return found
 
 
 @pytest.fixture
