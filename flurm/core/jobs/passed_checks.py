@@ -11,7 +11,7 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.state_cache import StateCache
 from flurm.core.records.text_budget import MAX_UNCOUNTED_CHARS, spec_text_size
 
-POLICY_TABLES = "settings partitions reservations registry accounting machine_version"
+POLICY_TABLES = "settings partitions reservations own_registry copied_registry accounting machine_version"
 """The tables that decide a job's defaults and what it may request."""
 NODE_TABLES = "node_order shape_version daemons_version"
 """These change with the nodes' configuration, but not with their state or their jobs."""

@@ -6,14 +6,16 @@ from immutables import Map
 
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Partition
-from flurm.core.records.text_budget import MAX_UNCOUNTED_CHARS
 from flurm.core.select.free_resources import NodeLayout
 from flurm.core.select.placement import Infeasibility, find_infeasibility
 from flurm.core.select.request import ResourceRequest
 
 __all__ = ["cached_infeasibility", "cached_layout"]
 
-MAX_ENTRIES = 1024
+MAX_ENTRIES = 8192
+"""A queue of 20,000 jobs has about 5,000 distinct requests."""
+MAX_CACHED_CHARS = 2048
+"""Longer feature and node lists are not cached, because they would stay in memory after their jobs."""
 
 
 class _FeasibilityCache(NamedTuple):
@@ -49,10 +51,9 @@ _current: list[_FeasibilityCache] = []
 def cached_infeasibility(cluster: Cluster, request: ResourceRequest, name: str) -> Infeasibility | None:
     """Return why a request can never run in the named partition, or None, using the cache."""
     cache = _cache_for(cluster)
-    # Long feature and node lists are not cached, because they would stay in memory after their jobs.
     if (
         sum(map(len, filter(None, (request.features, request.required_nodes, request.excluded_nodes))))
-        > MAX_UNCOUNTED_CHARS
+        > MAX_CACHED_CHARS
     ):
         return find_infeasibility(cluster, request, cluster.partitions[name], cache.layout)
     if (name, request) not in cache.results:
