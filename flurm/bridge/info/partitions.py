@@ -34,16 +34,18 @@ class PartitionInfoCache:
 
     def __init__(self) -> None:
         """Start with no cached records."""
-        self._current: tuple[object, list[Node], dict[tuple[str, int], PartitionInfo]] = None, [], {}
+        self._current: tuple[object, object, list[Node], dict[tuple[str, int], PartitionInfo]] = None, None, [], {}
 
     def for_state(self, cluster: Cluster) -> dict[tuple[str, int], PartitionInfo]:
         """Return the valid records by partition name and protocol version. The caller may add to them."""
-        configuration, nodes = _CONFIGURATION(cluster), list(map(cluster.nodes.__getitem__, cluster.node_order))
-        old_configuration, old_nodes, records = self._current
+        configuration, (old_configuration, old_table, old_nodes, records) = _CONFIGURATION(cluster), self._current
+        if cluster.nodes is old_table and configuration == old_configuration:
+            return records
+        nodes = list(map(cluster.nodes.__getitem__, cluster.node_order))
         changed = compress(zip(old_nodes, nodes, strict=False), map(is_not, old_nodes, nodes))
         if configuration != old_configuration or any(_HARDWARE(old) != _HARDWARE(new) for old, new in changed):
             records = {}
-        self._current = configuration, nodes, records
+        self._current = configuration, cluster.nodes, nodes, records
         return records
 
 

@@ -35,6 +35,7 @@ from protocol.chunked_body import BLOCK_BYTES, Body, ChunkedBody, iter_blocks
 from protocol.codec import encode_body
 from protocol.constants import MessageType
 from protocol.exchange import is_signed_reply
+from protocol.messages import NodeInfoResponse
 from protocol.schema import Record
 
 __all__ = ["LISTINGS", "is_listing", "serve_from_replica"]
@@ -139,6 +140,8 @@ def build_reply(view: ReplicaView, query: _Query) -> tuple[int, bytes | _KeptBod
     if type(response) is not tuple:
         return None
     msg_type, content = response
+    if isinstance(content, NodeInfoResponse):
+        content = view.node_encoder.encode(content, query.version)
     body = content if isinstance(content, Body) else encode_body(msg_type, content, query.version)
     if not query.has_socket or len(body) < BLOCK_BYTES:
         return msg_type, bytes(body)

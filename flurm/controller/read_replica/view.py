@@ -14,6 +14,7 @@ from typing import Any
 
 from flurm.bridge import name_service
 from flurm.bridge.context import Context
+from flurm.bridge.info.node_encoder import NodeEncoder
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.bridge.info.stats import Counters
@@ -48,6 +49,7 @@ class ReplicaView:
         self.loads: dict[str, NodeLoad | None] = {}
         self.job_counts = JobCountCache()
         self.response_cache = ResponseCache(lambda: self.cluster, tracks_changes=False)
+        self.node_encoder = NodeEncoder()
         self.kept: dict[object, Any] = {}
         """What reads keep for later reads, by a key of their choice."""
 

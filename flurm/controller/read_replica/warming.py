@@ -22,7 +22,8 @@ def warm_listings(view: ReplicaView, now_s: int) -> None:
     for job_version, flags in dict.fromkeys([(version, SQUEUE_FLAGS), *cache.requested_variants()]):
         cache.warm_jobs(context.cluster, job_version, flags, context.names.user)
     priorities.priority_factors(wire.PriorityFactorsRequest(), context)
-    queries.node_info(wire.NodeInfoRequest(), context)
+    if isinstance(nodes := queries.node_info(wire.NodeInfoRequest(), context)[1], wire.NodeInfoResponse):
+        view.node_encoder.encode(nodes, version)
     if abs(now_s - view.kept.get(warm_listings, 0)) >= SHARES_INTERVAL_S and shares.warm_shares(context):
         view.kept[warm_listings] = now_s
 

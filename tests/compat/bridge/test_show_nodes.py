@@ -4,7 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.bridge.info.nodes import NodeLoad, hidden_nodes, nodes_response, one_node_response, wire_node_state
+from flurm.bridge.info.node_encoder import NodeEncoder
+from flurm.bridge.info.nodes import (
+    NodeInfoCache,
+    NodeLoad,
+    hidden_nodes,
+    nodes_response,
+    one_node_response,
+    wire_node_state,
+)
 from flurm.bridge.info.partitions import in_configured_order, partition_info, partitions_response
 from flurm.bridge.info.resources import format_tres_amounts, format_tres_memory
 from flurm.bridge.state_names import format_node_state, with_cpu_usage
@@ -89,6 +97,18 @@ def test_hidden_nodes_keep_empty_slots_and_are_marked_since_24_11():
     new = nodes_response(cluster, Version.V24_11, 0, 0, lambda name: None, 0b1)
     assert [node.name for node in old.node_array] == [None, "n2", "n3", "n4"], "partitions refer to nodes by index"
     assert (new.record_count, new.node_array[0], new.hidden_nodes.mask) == (4, None, 1)
+
+
+@pytest.mark.parametrize("version", Version)
+def test_node_encoder_follows_changed_hidden_and_removed_nodes(version):
+    cluster = recorded_state.build_cluster_without_jobs("22.05", "mixed", 0x2600)
+    drained = cluster.with_(nodes=cluster.nodes.set("n2", cluster.nodes["n2"].with_(reason="fan")))
+    fewer = cluster.with_(node_order=cluster.node_order[:-1])
+    cache, encoder = NodeInfoCache(), NodeEncoder()
+    for state, hidden, load in [(cluster, 0, 1), (drained, 0, 1), (drained, 0b101, 1), (drained, 0, 2), (fewer, 0, 2)]:
+        arguments = state, version, 0, 7, {"n1": NodeLoad(load, 5)}.get, hidden
+        expected = encode_body(MessageType.RESPONSE_NODE_INFO, nodes_response(*arguments), version)
+        assert encoder.encode(nodes_response(*arguments, cache), version) == expected
 
 
 @pytest.mark.parametrize("version", Version)
