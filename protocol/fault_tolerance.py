@@ -85,6 +85,9 @@ def _duration(unit: str, unit_s: int) -> Callable[[object], int]:
     return parse
 
 
+parse_minutes_s = _duration("minutes", 60)
+
+
 def parse_duration_s(text: str) -> int | None:
     """Convert a duration with units, such as 2h or 1m30s, to seconds. Return None for other text."""
     match = re.fullmatch(r"(?ai)(?:(\d{1,9})d)?(?:(\d{1,9})h)?(?:(\d{1,9})m(?:in)?)?(?:(\d{1,9})s)?", text)
@@ -122,7 +125,7 @@ OPTIONS = (
     Option("retry-delay", "retry_delay_s", _duration("seconds", 1), "TIME", "30s",
         "Delay before the first retry, e.g. 30s or 5m. A plain number is seconds."),
     Option("fence", "fence", _flag, "", "", "Stop a lost run of the job before the next one starts."),
-    Option("stall-timeout", "stall_timeout_s", _duration("minutes", 60), "TIME", "10m",
+    Option("stall-timeout", "stall_timeout_s", parse_minutes_s, "TIME", "10m",
         "End a run that writes no output for this long, e.g. 90s or 10m. A plain number is minutes."),
     Option("heartbeat-file", "heartbeat_file", _path, "FILE", "alive-%j",
         "Detect a stall by this file's modification time instead of the output."),

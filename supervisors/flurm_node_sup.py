@@ -26,6 +26,11 @@ SPEC = Supervisor(
             "actors.nodes.health_scheduler:HealthScheduler",
             description="schedules health checks on the nodes",
         ),
+        Child(
+            "flurm_gpu_monitor",
+            "actors.nodes.gpu_monitor:GpuMonitor",
+            description="acts on idle and occupied GPUs",
+        ),
         # Last, because it may notify the others as soon as it starts.
         Child(
             "flurm_node_agent", "actors.nodes.agent:NodeAgent", description="sends launches, signals and pings to nodes"

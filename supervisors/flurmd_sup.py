@@ -38,6 +38,7 @@ SPEC = Supervisor(
             shutdown_ms=15_000,
             description="registers this node with the controller",
         ),
+        Child("flurmd_gpus", "actors.flurmd.gpus:GpuReporter", description="reports the use of this node's GPUs"),
         Child("flurmd_handler_pool", "supervisors.flurmd_handler_pool:SPEC"),
     ),
 )

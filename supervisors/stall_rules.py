@@ -23,6 +23,7 @@ CONTROLLER = {
     "flurm_failure_prober": _AUXILIARY,
     "flurm_step_waker": _AUXILIARY,
     "flurm_health_scheduler": _AUXILIARY,
+    "flurm_gpu_monitor": _AUXILIARY,
     "flurm_partition_manager": _MANAGER,
     "flurm_queue_manager": _SLOW_MANAGER,
     "flurm_config_proposer": _MANAGER,
@@ -53,6 +54,7 @@ FLURMD = {
     "flurmd_steps": StallRule(30, 300, can_restart=False, is_essential=True),
     "flurmd_reporter": _MANAGER,
     "flurmd_leases": _AUXILIARY,
+    "flurmd_gpus": _AUXILIARY,
     "flurmd_sruns": _SLOW_MANAGER,
     # It waits for HealthCheckProgram, and for each controller in turn.
     "flurmd_registrar": StallRule(300, 600),

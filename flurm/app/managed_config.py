@@ -46,6 +46,8 @@ WATCH_INTERVAL_S, RETRY_DELAY_S = 0.2, 5.0
 _VERSION_7_KEYS = (
     "proportional_defaults",
     "gpu_health_check",
+    "avoid_occupied_gpus",
+    "idle_gpu_timeout",
     "max_job_share",
     "max_retries",
     "retries_keeping_priority",

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from flurm.bridge import name_service
 from flurm.bridge.federation.sibling_status import SiblingStatus
+from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info import nodes as show_nodes
 from flurm.bridge.info import stats as show_stats
 from flurm.bridge.info.response_cache import ResponseCache
@@ -86,6 +87,7 @@ class Context:
     """The time at which this controller became the active leader."""
     controller_index: int = 0
     sackds: SackdTable = field(default_factory=SackdTable)
+    gpu_samples: GpuSampleTable = field(default_factory=GpuSampleTable)
     config_files: ConfigFiles | None = None
     """The files served to hosts without a slurm.conf, or None if configless mode is disabled."""
     members: Configuration | None = None

@@ -11,13 +11,15 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.bridge import run_records, tokens
-from flurm.bridge.authorization import ANY_USER, CONTROLLERS, DAEMONS, OWNER, Permission, check_permission
+from flurm.bridge.authorization import ANY_USER, CONTROLLERS, DAEMONS, OWNER, VIEW_NODES, Permission, check_permission
 from flurm.bridge.context import Context
+from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
 from flurm.bridge.jobs import run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol.extensions import extension_name
+from protocol.gpu_samples import LISTING_ADDRESS, SAMPLES_ADDRESS
 from protocol.leases import LEASE_ADDRESS, LeaseRequest
 from protocol.logout import LOGOUT_PREFIX
 from protocol.messages.launch import ForwardData
@@ -54,6 +56,8 @@ def _job_runs(request: ForwardData, context: Context) -> RpcResponse:
 
 TABLE: dict[str, Extension] = {
     HEALTH_ADDRESS: Extension(DAEMONS, health_reports.handle_report, "Get a node's health checks, or report a result"),
+    SAMPLES_ADDRESS: Extension(DAEMONS, gpus.handle_report, "Report the use of a node's GPUs"),
+    LISTING_ADDRESS: Extension(VIEW_NODES, gpus.handle_listing, "List the GPUs with their jobs and use"),
     LEASE_ADDRESS: Extension(DAEMONS, _renew_leases, "Renew the leases of a node's fenced runs"),
     RUN_ADDRESS: Extension(DAEMONS, run_reports.handle_run_message, "Get a run's time left, or report on the run"),
     run_records.ADDRESS_PREFIX: Extension(OWNER, _job_runs, "Get a job's run history"),

@@ -9,7 +9,7 @@ import re
 import msgspec
 
 from flurm.core.records.enums import JobState
-from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.fault_tolerance import IdleGpus, JobRun, RunCause
 
 ADDRESS_PREFIX = "/dev/null/flurm-runs/"
 _COMMENT_PREFIX = "flurm-run:"
@@ -65,6 +65,7 @@ class RunComment(msgspec.Struct, omit_defaults=True):
     stall_timeout_s: int = 0
     output_ends: dict[int, tuple[int | None, int | None]] = {}
     """The `stdout_end` and `stderr_end` of earlier runs, by run number. They were unknown when those runs ended."""
+    idle_gpus: IdleGpus | None = None
 
 
 def encode_comment(comment: RunComment) -> str:

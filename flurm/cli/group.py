@@ -26,6 +26,7 @@ COMMAND_GROUPS = {
         "retry": "Submit a failed job or failed array tasks again.",
         "cancel": "Cancel jobs.",
         "plan": "Show when and where jobs are expected to run.",
+        "gpus": "List the GPUs with their jobs and measured use.",
         "stats": "Summarize your recent jobs and CPU usage.",
         "login": "Print a login link for the web UI.",
     },

@@ -256,6 +256,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     quarantine_min_free_space: int = 100
     quarantine_check_gpus: bool = True
     gpu_health_check: bool = False
+    gpu_sample_interval: int = 10
+    avoid_occupied_gpus: bool = False
+    idle_gpu_timeout: str = "0"
     node_down_threshold: int = 3
     probe_nodes_on_failure: bool = True
     fence_lease: int = 10

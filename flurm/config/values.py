@@ -137,6 +137,19 @@ def _parse_time_s(value: object, unit: str) -> int:
     return int(days or 0) * 86400 + hours * 3600 + mins * 60 + secs
 
 
+def time_span(value: object) -> str:
+    """Check a duration with units or a Slurm time string, and return it as text for `time_span_s`."""
+    time_span_s(str(value))
+    return str(value)
+
+
+def time_span_s(value: str) -> int:
+    """Convert a duration such as 90s, 30m or 1:30:00 to seconds. A bare number is minutes, and unlimited is 0."""
+    from protocol.fault_tolerance import parse_minutes_s  # Most commands never need this module.
+
+    return 0 if is_unlimited(value) or value == "off" else parse_minutes_s(value)
+
+
 def over_time_limit(value: object) -> int:
     """Parse OverTimeLimit in minutes. Unlimited becomes 65535, to distinguish it from unset (None)."""
     limit = minutes(value)

@@ -14,6 +14,7 @@ from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.outbox import Outbox
 from flurm.bridge.admin_requests import AdminRequest
 from flurm.bridge.configure import LoadedConfig
+from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.sackds import SackdTable
 from flurm.config import Config, ConfigFiles
@@ -97,6 +98,8 @@ class BaseEnvironment(Environment):
     control: ApplicationControl
     counters: Counters
     """The statistics that sdiag shows."""
+    gpu_samples: GpuSampleTable
+    """The latest GPU samples of the nodes, which only the leader receives."""
     sackds: SackdTable
     """The sackd daemons that have requested the configuration files."""
     started_s: int

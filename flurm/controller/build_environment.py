@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.sackds import SackdTable
 from flurm.config import Config
@@ -61,6 +62,7 @@ def attach_environment(
         published=published,
         counters=Counters(since_s=now_s),
         sackds=SackdTable(),
+        gpu_samples=GpuSampleTable(),
         started_s=now_s,
         started_monotonic_s=clock.monotonic(),
         clock=clock,

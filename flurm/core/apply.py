@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from flurm.core import commands as c
-from flurm.core import configuration, logins, request_dedup, versions
+from flurm.core import configuration, gpu_use, logins, request_dedup, versions
 from flurm.core.burst_buffer import script_results as buffer_answers
 from flurm.core.burst_buffer import stages as buffer_stages
 
@@ -119,6 +119,9 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.UpdateNode: node_updates.update,
     c.QuarantineNode: quarantine.drain,
     c.ReleaseNode: quarantine.release,
+    c.SetOccupiedGpus: gpu_use.set_occupied,
+    c.SetIdleWarning: gpu_use.set_idle_warning,
+    c.EndIdleJob: gpu_use.end_idle_job,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
     c.ClaimFutureNode: future.claim,

@@ -20,7 +20,7 @@ from flurm.core.records.burst_buffer import BufferPool
 from flurm.core.records.cluster import AccountingSettings, ConfigRevision, EnrolledHost, KeyRotation, Settings
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
-from flurm.core.records.fault_tolerance import RunCause
+from flurm.core.records.fault_tolerance import IdleGpus, RunCause
 from flurm.core.records.federation_messages import SiblingMessage, SiblingRequeue, SiblingSync, VerbatimMessage
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script, UndeliveredSignal
@@ -611,6 +611,29 @@ class ReleaseNode(Command, frozen=True):
     name: str
 
 
+class SetOccupiedGpus(Command, frozen=True):
+    """Replace the indexes of a node's GPUs that processes outside FLURM occupy. Reply: Done."""
+
+    node: str
+    indexes: tuple[int, ...]
+
+
+class SetIdleWarning(Command, frozen=True):
+    """Warn the run with this restart count that its GPUs are idle. None withdraws the warning. Reply: Done."""
+
+    job_id: int
+    run: int
+    evidence: IdleGpus | None
+
+
+class EndIdleJob(Command, frozen=True):
+    """End the run with this restart count, whose GPUs have stayed idle since its warning. Reply: Done."""
+
+    job_id: int
+    run: int
+    evidence: IdleGpus
+
+
 class CreateNodes(Command, frozen=True):
     """Create dynamic nodes (`scontrol create nodename=`). Reply: Done or Rejected."""
 
@@ -915,7 +938,7 @@ AnyCommand = (
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
-    | QuarantineNode | ReleaseNode
+    | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked

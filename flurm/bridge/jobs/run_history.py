@@ -15,7 +15,7 @@ from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, JobRun
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, JobRun, RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import MessageType
@@ -73,9 +73,12 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
     job = cluster.jobs.get(job_id)
     if job is None or not job.runs or job.runs[-1].number != number:
         return None
-    options = job.spec.fault_tolerance
+    options, last = job.spec.fault_tolerance, job.runs[-1]
     shares_files = any(run.stdout_end or run.stderr_end for run in job.runs)
-    if options == NO_FAULT_TOLERANCE and not (shares_files and cluster.settings.accounts_output_positions):
+    has_positions = shares_files and cluster.settings.accounts_output_positions
+    if options == NO_FAULT_TOLERANCE and not has_positions and last.cause is not RunCause.IDLE_GPUS:
         return None
     ends = {run.number: (run.stdout_end, run.stderr_end) for run in job.runs[:-1]}
-    return encode_comment(RunComment(job.runs[-1].cause, options.retries or 0, options.stall_timeout_s or 0, ends))
+    return encode_comment(
+        RunComment(last.cause, options.retries or 0, options.stall_timeout_s or 0, ends, last.idle_gpus)
+    )

@@ -110,5 +110,6 @@ def _to_run(record: DbJob, number: int, start_s: int) -> JobRun:
         _nodes(record),
         record.exitcode,
         failed_nodes=(record.failed_node,) if record.failed_node else (),
+        idle_gpus=comment.idle_gpus if comment else None,
         peak_memory_bytes=max([0, *peaks]),
     )

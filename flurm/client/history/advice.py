@@ -33,7 +33,8 @@ def advise_on_runs(job: JobRuns, runs: Sequence[RunInfo]) -> Iterator[str]:
     if last.cause != RunCause.OUT_OF_MEMORY and limit_mib and (last.peak_mem_mib or 0) >= NEAR_LIMIT * limit_mib:
         yield f"Peak memory was {last.peak_mem_mib:,} MiB, and the limit is {limit_mib:,} MiB per node. Raise --mem."
     percent = last.gpu_percent
-    if percent is not None and percent < IDLE_GPU_PERCENT and last.ended - last.started >= MIN_GPU_TIME:
+    is_idle = percent is not None and percent < IDLE_GPU_PERCENT and last.ended - last.started >= MIN_GPU_TIME
+    if is_idle and last.cause != RunCause.IDLE_GPUS:
         yield f"The GPUs were {percent}% busy. Check that the program uses them and is not waiting for data."
 
 
@@ -49,6 +50,8 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
         case RunCause.STALL:
             period = f" for {format_duration(job.stall_timeout_s)}" if job.stall_timeout_s else ""
             return f"The job showed no progress{period}. If it was working, flush its output or raise --stall-timeout."
+        case RunCause.IDLE_GPUS:
+            return "The cluster ends jobs with idle GPUs (idle_gpu_timeout). Do long CPU work in a job without GPUs."
         case RunCause.NODE_FAILURE if not job.retries:
             return "The job lost a node. With checkpoints and --retries, it can continue on other nodes."
         case RunCause.LAUNCH_FAILURE:

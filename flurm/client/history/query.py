@@ -115,11 +115,12 @@ def _add_stored_runs(job: JobRuns, stored: JobRuns) -> None:
 
 def _to_run_info(job: JobRuns, run: JobRun, output: RunOutput) -> RunInfo:
     gpu_percent, gpu_mem_mib = job.gpu_usage.get(run.number, (None, None))
+    description = describe_cause(run.cause, run.exit_status, run.failed_nodes)
     return RunInfo(
         job=job.display_id,
         number=run.number + 1,
         cause=run.cause.value,
-        description=describe_cause(run.cause, run.exit_status, run.failed_nodes),
+        description=f"{description}: {run.idle_gpus}" if run.idle_gpus else description,
         exit_code=exit_code(run.cause, run.exit_status),
         nodes=run.nodes,
         failed_nodes=run.failed_nodes,

@@ -13,6 +13,7 @@ from flurm.config.managed.editing import has_key, set_key
 DEFAULTS = {
     "proportional_defaults": "true",
     "gpu_health_check": "true",
+    "avoid_occupied_gpus": "true",
     "max_job_share": "0.5",
     "max_retries": "20",
     "retries_keeping_priority": "2",

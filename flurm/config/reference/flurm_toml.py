@@ -59,6 +59,7 @@ _TYPES = {
     "seconds_or_never": "seconds",
     "strings": "list",
     "text": "string",
+    "time_span": "time, such as `30m`",
     "weights": "string",
     "_user_map": "table",
     "_webhooks": "array of tables",

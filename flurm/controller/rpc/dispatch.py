@@ -577,6 +577,7 @@ class RpcService:
             config_files=self.env.config_files,
             members=self.published.members,
             sackds=self.env.sackds,
+            gpu_samples=self.env.gpu_samples,
             loads=self.published.loads.get,
             read_blob=store.blobs.get,
             prepare_blobs=store.blobs.find_new,

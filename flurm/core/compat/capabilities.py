@@ -141,6 +141,11 @@ def supports_gpu_health_check(cluster: Cluster) -> bool:
     return cluster.machine_version >= 7
 
 
+def supports_gpu_use(cluster: Cluster) -> bool:
+    """Return whether the state can record occupied GPUs, and jobs can be warned and ended for idle GPUs."""
+    return cluster.machine_version >= 7
+
+
 def supports_host_credentials(cluster: Cluster) -> bool:
     """Return whether hosts can enrol a credential, and the cluster's keys can be replaced."""
     return cluster.machine_version >= 7

@@ -517,6 +517,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         restarts=job.restarts + 1,
         kill_requested_s=0,
         unconfirmed_cause=None,
+        idle_gpus=None,
     )
     if hold:
         hold_text = job.reason_text if job.reason_text == TOO_MANY_LAUNCHES_HELD else LAUNCH_FAILED_HELD

@@ -30,6 +30,8 @@ def record_run(
     run = JobRun(
         job.restarts, cause, job.start_s, max(now_s, job.start_s), job.node_names, job.exit_status, failed_nodes
     )
+    if cause is RunCause.IDLE_GPUS:
+        run = run.with_(idle_gpus=job.idle_gpus)
     if job.id in cluster.steps:
         run = run.with_(peak_memory_bytes=cluster.steps[job.id].peak_memory_bytes)
     cluster = failures.record_run(cluster, job, run)

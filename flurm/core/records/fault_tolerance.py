@@ -19,6 +19,8 @@ class RunCause(enum.StrEnum):
     REQUEUED = "requeued"
     CANCELLED = "cancelled"
     COMPLETED = "completed"
+    IDLE_GPUS = "idle-gpus"
+    """All of the job's GPUs stayed idle for `idle_gpu_timeout`."""
 
     @property
     def is_failure(self) -> bool:
@@ -61,6 +63,37 @@ class RunLease(Record, frozen=True):
     """Whether the nodes must kill the run without waiting for KillWait."""
 
 
+class IdleGpus(Record, frozen=True):
+    """The evidence that all GPUs of a job were idle in every sample from `since_s` to `until_s`."""
+
+    since_s: int
+    until_s: int
+    gpus: int
+    samples: int
+    """The number of samples of the GPU that has the fewest."""
+    memory_mib: int
+    """The memory in use on all of the GPUs in the last sample."""
+    deadline_s: int
+    """The time at which the job is ended if they stay idle."""
+
+    def __str__(self) -> str:
+        """Describe the measurements in a clause about the job."""
+        subject = "its GPU was" if self.gpus == 1 else f"its {self.gpus} GPUs were"
+        return (
+            f"{subject} at 0% utilization in all {self.samples} samples over "
+            f"{_format_span(self.until_s - self.since_s)}, with {self.memory_mib:,} MiB of GPU memory in use"
+        )
+
+    def warning(self, now_s: int) -> str:
+        """Return the warning for the job's owner."""
+        left = _format_span(max(0, self.deadline_s - now_s))
+        return f"This job will be ended in {left} unless it uses a GPU (idle_gpu_timeout): {self}"
+
+
+def _format_span(seconds: int) -> str:
+    return f"{seconds} s" if seconds < 120 else f"{round(seconds / 60)} min"
+
+
 class JobRun(Record, frozen=True):
     """A run of a job that has ended."""
 
@@ -83,3 +116,5 @@ class JobRun(Record, frozen=True):
     run before it. They are 0 if the next run truncated the files. They are None if no later run has reported them or
     each run has its own files; the output then extends to the end of the file.
     """
+    idle_gpus: IdleGpus | None = None
+    """The evidence, if the cause is IDLE_GPUS."""

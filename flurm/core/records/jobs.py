@@ -9,7 +9,7 @@ from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
-from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, JobRun, RunCause
+from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
@@ -505,6 +505,8 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """How many of its --retries the job has used. Requeueing a finished job resets it."""
     unconfirmed_cause: RunCause | None = None
     """How the script ended, while the job's other nodes are being probed (`flurm.core.nodes.failure_probes`)."""
+    idle_gpus: IdleGpus | None = None
+    """The evidence with which this run has been warned that its GPUs are idle (`flurm.core.gpu_use`)."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

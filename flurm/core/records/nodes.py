@@ -8,7 +8,7 @@ from flurm.aliases import install_aliases
 from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, SleepState
-from flurm.core.records.gres import Devices, Grants, parse_node_gres, usable_devices
+from flurm.core.records.gres import GPU, Devices, Grants, parse_node_gres, sum_grants, usable_devices
 from flurm.core.records.record import UNLIMITED, Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
 
@@ -195,6 +195,8 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     """The node's own SuspendTime, which overrides those of its partitions and the cluster."""
     displaced_from: str | None = None
     """The node's `endpoint` at the time when another node registered there, until this one registers again."""
+    occupied_gpus: tuple[int, ...] = ()
+    """The indexes of the GPUs that are not allocated because processes outside FLURM compute on them."""
 
     def __post_init__(self) -> None:
         """Convert the node's core sets to `Mask` if they were given as plain integers."""
@@ -247,6 +249,14 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
         return (
             parse_node_gres(self.gres) if self.reported_gres is None else usable_devices(self.gres, self.reported_gres)
         )
+
+    @property
+    def unavailable_gres(self) -> Grants:
+        """The GRES that jobs hold, and the GPUs that processes outside FLURM occupy."""
+        if not self.occupied_gpus:
+            return self.used_gres
+        occupied = (gpu.grant(1) for gpu in self.devices if gpu.name == GPU and gpu.index in self.occupied_gpus)
+        return sum_grants((*self.used_gres, *occupied))
 
     @property
     def has_valid_gres(self) -> bool:

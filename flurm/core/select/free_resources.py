@@ -114,8 +114,8 @@ class FreeResources:
         if node.gres or node.reported_gres:
             self.set_granted(node.index, ())
         self.granted.pop(node.index, None)
-        if node.used_gres:
-            self.granted[node.index] = node.used_gres
+        if unavailable := node.unavailable_gres:
+            self.granted[node.index] = unavailable
         if (node.gres or node.reported_gres) and not node.has_valid_gres:
             self.grant(node.index, tuple(device.grant(device.count) for device in node.devices))
 

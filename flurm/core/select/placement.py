@@ -225,7 +225,7 @@ def is_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> boo
         if share.cores >> node.cores or share.held.memory_mib > node.job_memory_mib - node.used.memory_mib:
             return False
         if share.gres and not gres_select.has_all(
-            gres_select.available_devices(node.devices, node.used_gres), share.gres
+            gres_select.available_devices(node.devices, node.unavailable_gres), share.gres
         ):
             return False
         if allocation.whole_nodes and node.used_cores:

@@ -113,6 +113,36 @@ def sample_usage(window_s: float) -> list[tuple[int, int, float]]:
     return rows
 
 
+def sample_gpus(gpus: list[tuple[str, str]], window_s: float) -> list[dict[str, Any] | None]:
+    """Measure each GPU, given as (PCI address, UUID). The result is None for one that cannot be opened."""
+    results: list[dict[str, Any] | None] = []
+    for address, uuid in gpus:
+        try:
+            gpu = _open(address, uuid)
+        except pynvml.NVMLError:
+            gpu = None
+        results.append(None if gpu is None else _sample_gpu(gpu, window_s))
+    return results
+
+
+def _sample_gpu(gpu: object, window_s: float) -> dict[str, Any]:
+    """Return utilization readings, memory in bytes, and (PID, bytes, whether it also draws) of compute processes."""
+    # The current rate covers a second at most. The driver's buffer also has the bursts between two samples.
+    since_us = int((time.time() - window_s) * 1e6)
+    _, buffered = _ask("GetSamples", gpu, pynvml.NVML_GPU_UTILIZATION_SAMPLES, since_us) or (0, ())
+    rates = _ask("GetUtilizationRates", gpu)
+    # Only version 2 leaves out the memory that the driver reserves, as nvidia-smi does.
+    memory = _ask("GetMemoryInfo", gpu, pynvml.nvmlMemory_v2) or _ask("GetMemoryInfo", gpu)
+    drawing = {each.pid for each in _ask("GetGraphicsRunningProcesses", gpu) or ()}
+    computing = _ask("GetComputeRunningProcesses", gpu) or ()
+    return {
+        "percents": [*(each.sampleValue.uiVal for each in buffered), *([] if rates is None else [rates.gpu])],
+        "used": memory and memory.used,
+        "total": memory and memory.total,
+        "processes": [(each.pid, each.usedGpuMemory or 0, each.pid in drawing) for each in computing],
+    }
+
+
 def _ask(function: str, *arguments: object, raises: tuple[int, ...] = ()) -> Any:
     """Call an nvmlDevice function. Return None after an error, unless `raises` lists it."""
     try:
@@ -123,4 +153,9 @@ def _ask(function: str, *arguments: object, raises: tuple[int, ...] = ()) -> Any
         return None
 
 
-QUERIES: dict[str, Callable[..., Any]] = {"list": list_gpus, "check": check_gpus, "usage": sample_usage}
+QUERIES: dict[str, Callable[..., Any]] = {
+    "list": list_gpus,
+    "check": check_gpus,
+    "usage": sample_usage,
+    "sample": sample_gpus,
+}

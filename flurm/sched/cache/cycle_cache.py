@@ -24,7 +24,7 @@ scheduling_config_of = attrgetter(
 _HELD_BY_JOB = attrgetter("spec", "partition", "allocation", "state", "is_completing", "end_s")
 _NODE_USE = attrgetter("jobs", "used_cores", "used", "used_gres")
 _NODE_CONFIG = attrgetter("node_order", "shape_version", "daemons_version", "machine_version", "partitions", "settings")
-_AVAILABILITY = attrgetter("is_schedulable", "has_valid_gres")
+_AVAILABILITY = attrgetter("is_schedulable", "has_valid_gres", "occupied_gpus")
 
 
 class Changes(NamedTuple):

@@ -184,6 +184,9 @@ def _describe_not_queued(cluster: Cluster, job: Job, now_s: int) -> str | None:
         return "is assigned to another cluster of the federation; `squeue --federation` shows which one"
     if job.state is JobState.RUNNING and job.preempted_s:
         return f"is being preempted and may run for another {pluralize(max(0, job.end_s - now_s), 'second')}"
+    if job.state is JobState.RUNNING and job.idle_gpus:
+        left = pluralize(max(0, job.idle_gpus.deadline_s - now_s), "second")
+        return f"is running, but will be ended in {left} unless it uses a GPU (idle_gpu_timeout): {job.idle_gpus}"
     if text := _describe_not_pending(cluster, job, now_s):
         return text
     if not job.priority:

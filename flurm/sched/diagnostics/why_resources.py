@@ -122,9 +122,8 @@ def _lacks_default_memory(demand: Demand, totals: dict[GresRequest, int], node: 
 
 def _describe_idle_gres(request: GresRequest, per_node: int, nodes: list[Node]) -> str:
     """Describe how many requested devices are idle and why a job that needs `per_node` cannot use them."""
-    counts = [
-        gres_select.max_count(gres_select.available_devices(node.devices, node.used_gres), request) for node in nodes
-    ]
+    counts = [gres_select.free_count(node.devices, node.unavailable_gres, node.used_gres, request) for node in nodes]
+    unallocated = sum(gres_select.free_count(node.devices, node.used_gres, node.used_gres, request) for node in nodes)
     usable = [
         min(count, cpus // request.cpus_per_gres) if request.cpus_per_gres else count
         for count, cpus in zip(counts, map(_idle_cpus, nodes), strict=True)
@@ -137,7 +136,9 @@ def _describe_idle_gres(request: GresRequest, per_node: int, nodes: list[Node]) 
         else ""
     )
     largest = max(usable, default=0)
-    return f"{text}, at most {largest} on one node" if largest < per_node <= sum(usable) else text
+    text += f", at most {largest} on one node" if largest < per_node <= sum(usable) else ""
+    occupied = unallocated - sum(counts)
+    return f"{text}; {occupied} occupied by processes outside FLURM, see `flurm gpus`" if occupied else text
 
 
 def _describe_free_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node]) -> str:

@@ -22,14 +22,21 @@ static FILE *open_state(const char *name)
     return fopen(path, "r");
 }
 
+/* Open the file NAME.INDEX, or else NAME. */
+static FILE *open_own_state(const char *name, const struct gpu *gpu)
+{
+    char own[128];
+    snprintf(own, sizeof own, "%s.%d", name, gpu ? (int)gpu->index : -1);
+    FILE *file = open_state(own);
+    return file ? file : open_state(name);
+}
+
 /* Return the number in the file NAME.INDEX or NAME, or 0. */
 static int setting(const char *name, const struct gpu *gpu)
 {
-    char own[128];
     int value = 0;
-    snprintf(own, sizeof own, "%s.%d", name, gpu ? (int)gpu->index : -1);
-    FILE *file = open_state(own);
-    if (file || (file = open_state(name))) {
+    FILE *file = open_own_state(name, gpu);
+    if (file) {
         if (fscanf(file, "%d", &value) != 1)
             value = 0;
         fclose(file);

@@ -66,7 +66,8 @@ class MockNvidia:
     def set(self, gpu: int | None = None, **values: object) -> None:
         """Set the status of functions or the value of properties, for one GPU or for all."""
         for name, value in values.items():
-            (self.directory / (name if gpu is None else f"{name}.{gpu}")).write_text(str(value))
+            (draft := self.directory / "draft").write_text(str(value))  # A query must not read half of it.
+            draft.replace(self.directory / (name if gpu is None else f"{name}.{gpu}"))
 
     def log_xid(self, bus: int, xid: int, age_s: float = 0) -> None:
         """Append an Xid event to the kernel log."""

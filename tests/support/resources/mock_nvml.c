@@ -1,4 +1,5 @@
-/* A stand-in for libnvidia-ml.so.1. Each line "PID BYTES PERCENT" of the file "processes" is a process on all GPUs. */
+/* A stand-in for libnvidia-ml.so.1. Each line "PID BYTES PERCENT" of the file "processes.INDEX", or else "processes",
+ * is a compute process. Graphics processes are in "graphics.INDEX". */
 #include "mock_gpus.h"
 
 enum { NOT_SUPPORTED = 3, NOT_FOUND = 6, INSUFFICIENT_SIZE = 7, MAX_PROCESSES = 8 };
@@ -89,28 +90,59 @@ int nvmlDeviceGetFieldValues(struct gpu *gpu, int count, struct field *fields)
     return 0;
 }
 
-static int read_table(unsigned *count, struct process *processes, struct sample *samples)
+static int read_table(const char *name, struct gpu *gpu, unsigned *count, struct process *processes, struct sample *samples)
 {
     unsigned pid, percent, room = processes || samples ? *count : MAX_PROCESSES;
     unsigned long long bytes;
-    FILE *table = open_state("processes");
-    for (*count = 0; *count < room && fscanf(table, "%u %llu %u", &pid, &bytes, &percent) == 3; ++*count) {
+    FILE *table = open_own_state(name, gpu);
+    for (*count = 0; table && *count < room && fscanf(table, "%u %llu %u", &pid, &bytes, &percent) == 3; ++*count) {
         if (processes)
             processes[*count] = (struct process){.pid = pid, .bytes = bytes};
         if (samples)
             samples[*count] = (struct sample){.pid = pid, .percent = percent};
     }
-    fclose(table);
+    if (table)
+        fclose(table);
     return processes || samples ? 0 : INSUFFICIENT_SIZE;
 }
 
 int nvmlDeviceGetComputeRunningProcesses_v3(struct gpu *gpu, unsigned *count, struct process *processes)
 {
     MAY_FAIL(gpu);
-    return read_table(count, processes, NULL);
+    return read_table("processes", gpu, count, processes, NULL);
 }
 
 int nvmlDeviceGetProcessUtilization(struct gpu *gpu, struct sample *samples, unsigned *count, unsigned long long since)
 {
-    return read_table(count, NULL, samples);
+    return read_table("processes", gpu, count, NULL, samples);
+}
+
+int nvmlDeviceGetGraphicsRunningProcesses_v3(struct gpu *gpu, unsigned *count, struct process *processes)
+{
+    return read_table("graphics", gpu, count, processes, NULL);
+}
+
+int nvmlDeviceGetUtilizationRates(struct gpu *gpu, unsigned rates[2])
+{
+    MAY_FAIL(gpu);
+    rates[0] = setting("utilization", gpu);
+    return 0;
+}
+
+/* With "burst", the driver's buffer has one reading of that many percent. */
+int nvmlDeviceGetSamples(struct gpu *gpu, int kind, unsigned long long since, int *type, unsigned *count,
+                         unsigned long long (*samples)[2])
+{
+    *count = 1;
+    if (samples)
+        samples[0][1] = setting("burst", gpu);
+    return setting("burst", gpu) ? 0 : NOT_FOUND;
+}
+
+int nvmlDeviceGetMemoryInfo(struct gpu *gpu, unsigned long long bytes[3])
+{
+    MAY_FAIL(gpu);
+    bytes[0] = 40ULL << 30;
+    bytes[2] = (unsigned long long)setting("memory_mib", gpu) << 20;
+    return 0;
 }

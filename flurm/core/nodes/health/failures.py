@@ -11,7 +11,7 @@ from flurm.core.records.node_health import NodeFailure
 MAX_FAILURES_PER_NODE = 16
 MAX_NODES_PER_FAILURE = 16
 """A wider run says little about any one node, so its failure is recorded for the first node only."""
-FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure)
+FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure) - {RunCause.IDLE_GPUS}
 
 
 def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:

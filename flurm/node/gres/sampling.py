@@ -1,0 +1,108 @@
+"""Measurement of a node's GPUs: utilization, memory, and the processes on them that belong to no job.
+
+NVIDIA GPUs are read through NVML, and AMD GPUs from sysfs, which lists no processes. MIG instances report nothing.
+"""
+
+from __future__ import annotations
+
+import pwd
+import re
+from collections.abc import Callable, Container, Iterator, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from flurm.core.records.gres import GPU
+from flurm.node import processes
+from flurm.node.gres.detect import GpuHost, detect_gpus
+from flurm.node.gres.device import GresDevice, present_devices
+from flurm.node.gres.host import read_text
+from flurm.node.nvml import client
+from flurm.portable import processes as process_table
+from protocol.gpu_samples import MAX_NAME_CHARS, MAX_PROCESSES, GpuSample, OutsideProcess
+
+TIMEOUT_S = 30.0
+MAX_DESKTOP_BYTES = 1 << 30
+"""A process that also draws and holds less memory than this is part of a desktop, such as a browser."""
+_SERVERS = re.compile(r"X|Xorg|Xwayland|Xvnc|gnome-shell|gnome-remote-de|kwin_\w+|nvidia-cuda-mps")
+"""Display servers, and the MPS server, which works for jobs. The kernel cuts names to 15 characters."""
+
+
+class GpuSampler:
+    """Successive measurements of the GPUs below `root`."""
+
+    def __init__(self, root: Path = Path("/")) -> None:
+        """Start without having seen any process."""
+        self._host = GpuHost(root=root)
+        self._unidentified: set[int] = set()
+
+    def sample(
+        self, devices: Sequence[GresDevice], window_s: float, find_job_pids: Callable[[], Container[int]]
+    ) -> tuple[GpuSample, ...]:
+        """Measure the GPUs among `devices` over the last `window_s`. Raises NvmlError or OSError."""
+        gpus = [device for device in present_devices(devices) if device.name == GPU and device.files]
+        return (*self._sample_nvidia(gpus, window_s, cache(find_job_pids)), *self._sample_amd(gpus))
+
+    def _sample_nvidia(
+        self, gpus: list[GresDevice], window_s: float, job_pids: Callable[[], Container[int]]
+    ) -> Iterator[GpuSample]:
+        whole = {
+            index: device
+            for index, device in enumerate(gpus)
+            if len(device.files) == 1 and re.fullmatch(r"nvidia\d+|dxg", Path(device.files[0]).name)
+        }
+        if not whole:
+            return
+        by_file = {device.files[0]: device for device in detect_gpus(self._host, "nvidia")}
+        known = [device if device.pci_address else by_file.get(device.files[0], device) for device in whole.values()]
+        results = client.query("sample", TIMEOUT_S, [(gpu.pci_address, gpu.vendor_uuid) for gpu in known], window_s)
+        seen_before, self._unidentified = self._unidentified, set()
+        for index, result in zip(whole, results or (), strict=False):
+            if result is not None:
+                outside = tuple(self._find_outside(result["processes"], job_pids, seen_before))
+                yield _build_sample(index, result["percents"], result["used"], result["total"], outside)
+
+    def _find_outside(
+        self, listed: list[Any], job_pids: Callable[[], Container[int]], seen_before: set[int]
+    ) -> Iterator[OutsideProcess]:
+        for pid, size, also_draws in listed:
+            if (also_draws and size < MAX_DESKTOP_BYTES) or pid in job_pids():
+                continue
+            name, uid = process_table.name_of(pid), process_table.user_of(pid)
+            if name is None or uid is None or processes.start_time(pid) is None:
+                # Either it has just ended, or it is in another PID namespace and is listed again next time.
+                self._unidentified.add(pid)
+                yield from [OutsideProcess(pid)] if pid in seen_before else ()
+            elif not _SERVERS.fullmatch(name):
+                yield OutsideProcess(pid, _printable(name), uid, _printable(_user_name(uid)))
+
+    def _sample_amd(self, gpus: list[GresDevice]) -> Iterator[GpuSample]:
+        for index, device in enumerate(gpus):
+            directory = self._host.root / "sys/class/drm" / Path(device.files[0]).name / "device"
+            texts = (read_text(directory / name) for name in ("gpu_busy_percent", *_AMD_MEMORY_FILES))
+            percent, used, total = (int(text) if text.strip().isdecimal() else None for text in texts)
+            if percent is not None:
+                yield _build_sample(index, [percent], used, total, ())
+
+
+_AMD_MEMORY_FILES = ("mem_info_vram_used", "mem_info_vram_total")
+
+
+def _build_sample(
+    index: int, percents: list[int], used: int | None, total: int | None, outside: tuple[OutsideProcess, ...]
+) -> GpuSample:
+    percents = [min(100, percent) for percent in percents]
+    mean = round(sum(percents) / len(percents)) if percents else None
+    used_mib, total_mib = (None if size is None else size >> 20 for size in (used, total))
+    return GpuSample(index, mean, max(percents, default=None), used_mib, total_mib, outside[:MAX_PROCESSES])
+
+
+def _user_name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+def _printable(text: str) -> str:
+    return "".join(char if char.isprintable() else "?" for char in text[:MAX_NAME_CHARS])

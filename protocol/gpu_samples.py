@@ -1,0 +1,124 @@
+"""FLURM extensions for the use of GPUs: the samples that nodes send, and the listing that users get.
+
+Both are a REQUEST_FORWARD_DATA to the leader. flurmd sends a `GpuReport` as JSON to `SAMPLES_ADDRESS`, and the reply is
+a `NextReport`. A request to `LISTING_ADDRESS` has no data, and the reply is a list of `GpuInfo`. Replies are JSON in a
+RESPONSE_BATCH_SCRIPT. None means that a value was not measured.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Annotated
+
+import msgspec
+
+SAMPLES_ADDRESS = "/dev/null/flurm-gpusamples"
+LISTING_ADDRESS = "/dev/null/flurm-gpus"
+MAX_GPUS, MAX_PROCESSES, MAX_NAME_CHARS = 1024, 8, 64
+MAX_REPORT_BYTES = 1 << 20
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+_Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
+_Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME_CHARS)]
+
+
+class OutsideProcess(msgspec.Struct, frozen=True):
+    """A process that computes on a GPU and belongs to no job. Without `uid`, it is in another PID namespace."""
+
+    pid: _Count | None = None
+    name: _Name | None = None
+    uid: _Count | None = None
+    user: _Name | None = None
+
+    def __str__(self) -> str:
+        """Name the process as far as it is known."""
+        if self.pid is None:
+            return "a process"
+        return f"{self.name} (pid {self.pid})" if self.name else f"pid {self.pid}"
+
+
+class GpuSample(msgspec.Struct, frozen=True):
+    """One measurement of the GPU with this GRES index. Utilization covers the time since the previous one."""
+
+    index: _Count
+    mean_percent: _Percent | None = None
+    peak_percent: _Percent | None = None
+    memory_used_mib: _Count | None = None
+    memory_total_mib: _Count | None = None
+    outside: Annotated[tuple[OutsideProcess, ...], msgspec.Meta(max_length=MAX_PROCESSES)] = ()
+
+
+class GpuReport(msgspec.Struct, frozen=True):
+    """The samples of one node. A gap in `sequence` tells the leader that a report is missing."""
+
+    node: str
+    sequence: _Count
+    samples: Annotated[tuple[GpuSample, ...], msgspec.Meta(max_length=MAX_GPUS)]
+
+
+class NextReport(msgspec.Struct, frozen=True):
+    """The interval at which the leader wants a node's reports."""
+
+    interval_s: Annotated[int, msgspec.Meta(ge=1, le=86400)]
+
+
+class GpuState(enum.StrEnum):
+    """Whether a job could have a GPU. The first member that applies is its state."""
+
+    ALLOCATED = "allocated"
+    OCCUPIED = "occupied"
+    """A process outside FLURM computes on it."""
+    UNAVAILABLE = "unavailable"
+    """Its node is down or drained."""
+    FREE = "free"
+
+
+class GpuJob(msgspec.Struct, frozen=True):
+    """A job that holds a GPU or a share of it. `ends_s` is when it will be ended if its GPUs stay idle."""
+
+    job: str
+    user: str
+    name: str
+    ends_s: int | None = None
+
+
+class GpuInfo(msgspec.Struct, frozen=True):
+    """One GPU in a listing. `index` is None if the node only declares a count. Private jobs are left out."""
+
+    node: str
+    index: int | None
+    model: str
+    state: GpuState
+    jobs: tuple[GpuJob, ...] = ()
+    outside: tuple[OutsideProcess, ...] = ()
+    utilization_percent: int | None = None
+    memory_used_mib: int | None = None
+    memory_total_mib: int | None = None
+    idle_s: int | None = None
+
+
+class ModelTotal(msgspec.Struct, frozen=True):
+    """The number of GPUs of one model in each state, and the mean utilization of those that were measured."""
+
+    model: str
+    total: int
+    allocated: int
+    occupied: int
+    unavailable: int
+    free: int
+    utilization_percent: int | None
+
+
+def total_by_model(gpus: list[GpuInfo]) -> list[ModelTotal]:
+    """Return the totals of a listing, in order of model."""
+    by_model: dict[str, list[GpuInfo]] = {}
+    for gpu in gpus:
+        by_model.setdefault(gpu.model, []).append(gpu)
+    return [_total(model, by_model[model]) for model in sorted(by_model)]
+
+
+def _total(model: str, gpus: list[GpuInfo]) -> ModelTotal:
+    measured = [gpu.utilization_percent for gpu in gpus if gpu.utilization_percent is not None]
+    counts = {state.value: sum(gpu.state is state for gpu in gpus) for state in GpuState}
+    mean = round(sum(measured) / len(measured)) if measured else None
+    return ModelTotal(model, len(gpus), **counts, utilization_percent=mean)

@@ -1,0 +1,88 @@
+"""A node's measurement of its GPUs, through the real NVML bindings and a stand-in library."""
+
+import getpass
+import os
+import shutil
+import subprocess
+
+import pynvml
+import pytest
+
+from flurm.node.gres.detect import GpuHost, detect_gpus
+from flurm.node.gres.device import GresDevice
+from flurm.node.gres.sampling import GpuSampler
+from flurm.portable import IS_LINUX
+from protocol.gpu_samples import GpuSample, OutsideProcess
+from tests.support.resources.mock_nvidia import MockNvidia
+
+pytestmark = pytest.mark.skipif(not IS_LINUX, reason="NVML needs Linux")
+GIB, NO_SUCH_PID = 1 << 30, 1 << 23
+
+
+@pytest.fixture
+def nvidia(tmp_path, monkeypatch):
+    nvidia = MockNvidia(tmp_path / "lib", tmp_path).activate(monkeypatch)
+    nvidia.add_gpus(2, 0, 1, 3)
+    return nvidia
+
+
+@pytest.fixture
+def start_as(tmp_path):
+    """Return a function that starts a process with a name and returns its PID."""
+    started = []
+
+    def start(name):
+        (tmp_path / name).symlink_to(shutil.which("cat"))
+        started.append(subprocess.Popen(["cat"], executable=tmp_path / name, stdin=subprocess.PIPE))
+        return started[-1].pid
+
+    yield start
+    for process in started:
+        process.communicate()
+
+
+def measure(nvidia, sampler=None, job_pids=()):
+    devices = detect_gpus(GpuHost(root=nvidia.root), "nvidia")
+    return (sampler or GpuSampler(nvidia.root)).sample(devices, 10, lambda: job_pids)
+
+
+def test_each_gpu_is_measured_under_its_gres_index(nvidia):
+    nvidia.set(0, utilization=90, memory_mib=2000)
+    nvidia.set(1, burst=80)
+    nvidia.set(2, nvmlDeviceGetUtilizationRates=pynvml.NVML_ERROR_NOT_SUPPORTED)
+    nvidia.set(3, open=pynvml.NVML_ERROR_GPU_IS_LOST)
+    assert measure(nvidia) == (
+        GpuSample(0, 90, 90, 2000, 40960),
+        GpuSample(1, 40, 80, 0, 40960),
+        GpuSample(2, None, None, 0, 40960),
+    )
+
+
+def test_only_computation_outside_jobs_and_desktops_is_reported(nvidia, start_as):
+    job, xorg, browser, trainer, simulator = map(start_as, ("job", "Xorg", "chrome", "python", "sim\x1b"))
+    nvidia.set(0, processes=f"{job} {GIB} 90")
+    nvidia.set(1, processes=f"{xorg} {2 * GIB} 5\n{browser} {GIB // 4} 5", graphics=f"{browser} 0 0\n1 {GIB} 0")
+    nvidia.set(2, processes=f"{trainer} 1000 0")
+    nvidia.set(3, processes=f"{simulator} {8 * GIB} 90", graphics=f"{simulator} 0 0")
+    me = os.geteuid(), getpass.getuser()
+    assert [sample.outside for sample in measure(nvidia, job_pids={job})] == [
+        (),
+        (),
+        (OutsideProcess(trainer, "python", *me),),
+        (OutsideProcess(simulator, "sim?", *me),),
+    ]
+
+
+def test_process_that_cannot_be_found_counts_from_its_second_sample(nvidia):
+    nvidia.set(0, processes=f"{NO_SUCH_PID} {GIB} 90")
+    sampler = GpuSampler(nvidia.root)
+    assert [measure(nvidia, sampler)[0].outside for _ in range(2)] == [(), (OutsideProcess(NO_SUCH_PID),)]
+
+
+def test_amd_gpu_is_read_from_sysfs(tmp_path):
+    (tmp_path / "renderD128").touch()
+    (directory := tmp_path / "sys/class/drm/renderD128/device").mkdir(parents=True)
+    for name, value in {"gpu_busy_percent": 35, "mem_info_vram_used": GIB, "mem_info_vram_total": 8 * GIB}.items():
+        (directory / name).write_text(f"{value}\n")
+    devices = [GresDevice(files=(str(tmp_path / "renderD128"),))]
+    assert GpuSampler(tmp_path).sample(devices, 10, set) == (GpuSample(0, 35, 35, 1024, 8192),)
