@@ -27,7 +27,7 @@ COMMAND_GROUPS = {
         "cancel": "Cancel jobs.",
         "plan": "Show when and where jobs are expected to run.",
         "gpus": "List the GPUs with their jobs and measured use.",
-        "stats": "Summarize your recent jobs and CPU usage.",
+        "stats": "Summarize your recent jobs and their CPU and GPU use.",
         "login": "Print a login link for the web UI.",
     },
     "Cluster": {

@@ -73,10 +73,10 @@ class JobCommand(click.Command):
         super().format_options(ctx, formatter)
 
 
-def run_slurm_command(config_path: Path | None, name: str, *args: str) -> int:
+def run_slurm_command(config_path: Path | None, name: str, *args: str, **keywords: bool) -> int:
     """Run FLURM's implementation of the Slurm command `name` and return its exit status."""
     _export_config_path(config_path)
-    return run(name, list(args))
+    return run(name, list(args), **keywords)
 
 
 @contextlib.contextmanager

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -33,19 +34,25 @@ def command() -> None:
 def list_nodes(config_path: Path | None, as_json: bool) -> None:
     """List the nodes with their state and resource usage.
 
-    CPUs and memory are shown as allocated/total. REASON says why a node is down or drained. Ordinary users see the same
-    nodes as in sinfo.
+    CPUs, memory and, on a terminal, GPUs are shown as allocated/total. REASON says why a node is down or drained.
+    Ordinary users see the same nodes as in sinfo.
 
     \b
     Example:
       flurm nodes list
     """
     try:
-        evaluate_and_print(read_config(config_path), "node_manager.list_nodes()", as_json, formatter=format_table)
+        evaluate_and_print(read_config(config_path), "node_manager.list_nodes()", as_json, formatter=_format_nodes)
     except NoControlAccessError as denied:
         from flurm.cli import user_view
 
-        user_view.print_view(config_path, denied, user_view.fetch_node_rows, None if as_json else format_table)
+        user_view.print_view(config_path, denied, user_view.fetch_node_rows, None if as_json else _format_nodes)
+
+
+def _format_nodes(rows: list[dict[str, Any]]) -> str:
+    """Format the table of nodes. Scripts rely on the columns of output to a pipe."""
+    hidden = () if sys.stdout.isatty() else ("gpus",)
+    return format_table([{name: cell for name, cell in row.items() if name not in hidden} for row in rows])
 
 
 @command.command("available-resources")

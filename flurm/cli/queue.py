@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import click
@@ -16,11 +17,12 @@ from flurm.cli.group import config_option
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """List pending and running jobs.
 
-    This command accepts the options of squeue; see `flurm squeue --help`.
+    This command accepts the options of squeue; see `flurm squeue --help`. On a terminal, it adds the column GPUS if a
+    listed job has requested any.
 
     \b
     Examples:
       flurm queue
       flurm queue --me --states PENDING
     """
-    return job_commands.run_slurm_command(config_path, "squeue", *words)
+    return job_commands.run_slurm_command(config_path, "squeue", *words, shows_gpus=sys.stdout.isatty())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import statistics
+import sys
 import time
 from collections import defaultdict
 from datetime import date
@@ -19,6 +20,7 @@ from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
 from flurm.client.accounting.connection import open_accounting, parse_uid
+from flurm.client.history.accounting import measure_gpu_usage
 from flurm.client.sacct.fields import SacctRow, expand_array_tasks
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
@@ -42,7 +44,8 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
     """Summarize a user's finished jobs by day.
 
     The table shows the number of jobs, the CPU time allocated (CPU HELD) and consumed (CPU USED), their ratio
-    (EFFICIENCY) and the median time in the queue (WAIT). A job counts on the day on which it ended.
+    (EFFICIENCY) and the median time in the queue (WAIT). A job counts on the day on which it ended. On a terminal, GPU
+    jobs add the GPU time allocated (GPU HELD) and its mean measured utilization (GPU UTIL).
 
     \b
     Example:
@@ -60,16 +63,19 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
         for job in session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond):
             if job.end:
                 by_day[date.fromtimestamp(job.end).isoformat()].append(SacctRow(job, None, session))
-    summaries = {day: _summarize(runs) for day, runs in sorted(by_day.items())}
-    total = _summarize([run for runs in by_day.values() for run in runs])
+        tres_ids = {name: number for number, name in session.tres.items()}
+    summaries = {day: _summarize(runs, tres_ids) for day, runs in sorted(by_day.items())}
+    total = _summarize([run for runs in by_day.values() for run in runs], tres_ids)
     if as_json:
         click.echo(json.dumps({"days": summaries, "total": total}, indent=2))
     else:
-        click.echo(format_table([_format_row(day, summary) for day, summary in (summaries | {"total": total}).items()]))
+        shows_gpus = total["gpu_held_s"] > 0 and sys.stdout.isatty()  # Scripts rely on the columns of output to a pipe.
+        rows = (summaries | {"total": total}).items()
+        click.echo(format_table([_format_row(day, summary, shows_gpus=shows_gpus) for day, summary in rows]))
 
 
-def _summarize(runs: list[SacctRow]) -> dict[str, Any]:
-    """Return job counts, CPU usage and median wait. A requeued job has one entry in `runs` per run."""
+def _summarize(runs: list[SacctRow], tres_ids: dict[str, int]) -> dict[str, Any]:
+    """Return job counts, CPU and GPU usage and median wait. A requeued job has one entry in `runs` per run."""
     allocated_s, used_s = (
         sum(run.job.elapsed * run.allocated(CPU) for run in runs),
         sum(run.cpu_us() for run in runs) / 1e6,
@@ -82,13 +88,25 @@ def _summarize(runs: list[SacctRow]) -> dict[str, Any]:
         "cpu_used_s": round(used_s, 3),
         "efficiency": round(used_s / allocated_s, 3) if allocated_s else None,
         "wait_s": statistics.median(waits or [0]),
-    }
+    } | _summarize_gpus(runs, tres_ids)
 
 
-def _format_row(day: str, summary: dict[str, Any]) -> dict[str, object]:
+def _summarize_gpus(runs: list[SacctRow], tres_ids: dict[str, int]) -> dict[str, Any]:
+    """Return the allocated GPU time, and the mean utilization over the part of it that was measured."""
+    held_s = measured_s = busy_s = 0.0
+    for run in runs:
+        held_s += (gpu_s := run.job.elapsed * run.allocated(tres_ids.get("gres/gpu", 0)))
+        if usage := measure_gpu_usage(run.job, tres_ids):
+            measured_s, busy_s = measured_s + gpu_s, busy_s + gpu_s * usage[0] / 100
+    return {"gpu_held_s": int(held_s), "gpu_util": round(busy_s / measured_s, 3) if measured_s else None}
+
+
+def _format_row(day: str, summary: dict[str, Any], *, shows_gpus: bool) -> dict[str, object]:
     """Format one day's job statistics as a table row of `flurm stats`, keyed by column name."""
     cells = {
         name.removesuffix("_s"): format_full_duration(round(n)) if name.endswith("_s") else n
         for name, n in summary.items()
+        if shows_gpus or not name.startswith("gpu_")
     }
-    return {"day": day} | cells | {"efficiency": "-" if cells["efficiency"] is None else f"{cells['efficiency']:.0%}"}
+    ratios = {name: f"{cells[name]:.0%}" for name in ("efficiency", "gpu_util") if cells.get(name) is not None}
+    return {"day": day} | cells | ratios

@@ -27,6 +27,7 @@ from flurm.client.nodes import load_nodes
 from flurm.config.records import bracket_ipv6
 from flurm.console import unavailable_nodes
 from flurm.core.records.enums import NodeFlag
+from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NODE_STATE_BASE, JobState, MessageType, NodeState, NodeStateFlag
@@ -106,6 +107,7 @@ def fetch_node_rows(controller: ControllerClient) -> list[dict[str, Any]]:
         {
             "node": node.name,
             "state": _format_node_state(node.node_state),
+            **({"gpus": f"{_count_gpus(node.gres_used)}/{gpus}"} if (gpus := _count_gpus(node.gres)) else {}),
             "cpus": f"{node.select_nodeinfo.alloc_cpus}/{node.cpus}",
             "memory_mib": f"{node.select_nodeinfo.alloc_memory}/{node.real_memory}",
             "jobs": job_counts[node.name or ""],
@@ -113,6 +115,10 @@ def fetch_node_rows(controller: ControllerClient) -> list[dict[str, Any]]:
         }
         for node in nodes
     ]
+
+
+def _count_gpus(gres: str | None) -> int:
+    return gres_totals(parse_node_gres(gres))[GPU]
 
 
 def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:

@@ -37,12 +37,15 @@ _TIME_FORMAT_COMMANDS = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
 
-def run(name: str, argv: list[str]) -> int:
-    """Run a client command such as squeue and return its exit status. `argv` excludes `name`."""
+def run(name: str, argv: list[str], **keywords: bool) -> int:
+    """Run a client command such as squeue and return its exit status.
+
+    `argv` excludes `name`. `keywords` go to the command's own `run`.
+    """
     if name not in COMMANDS:
         raise ValueError(f"unknown command {name!r}; valid commands are {', '.join(COMMANDS)}")
     controller = _LazyController()
-    status = _run(name, argv, controller)
+    status = _run(name, argv, controller, keywords)
     if (
         status
         and (hint := terminal_hint(_NO_CONTROLLER_HINT))
@@ -61,7 +64,7 @@ def run(name: str, argv: list[str]) -> int:
     return status
 
 
-def _run(name: str, argv: list[str], controller: _LazyController) -> int:
+def _run(name: str, argv: list[str], controller: _LazyController, keywords: dict[str, bool]) -> int:
     """Handle help options or run the command, and convert expected errors to exit statuses."""
     try:
         argv = _extract_config_option(name, list(argv))
@@ -84,7 +87,7 @@ def _run(name: str, argv: list[str], controller: _LazyController) -> int:
             if name in _TIME_FORMAT_COMMANDS and (time_format := os.environ.get("SLURM_TIME_FORMAT")):
                 _check_time_format(name, time_format)
             _warn_unsupported_env_vars(name)
-            status: int = import_module(f"flurm.client.{name}.command").run(argv, controller)
+            status: int = import_module(f"flurm.client.{name}.command").run(argv, controller, **keywords)
             sys.stdout.flush()
             return status
     except UsageError as error:

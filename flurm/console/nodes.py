@@ -13,7 +13,7 @@ from flurm.controller.agent import node_rpcs
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
-from flurm.core.records.gres import GPU
+from flurm.core.records.gres import GPU, gres_totals
 from flurm.core.records.nodes import Node
 from flurm.core.reservations import access
 from flurm.core.select.free_resources import FreeResources
@@ -159,9 +159,11 @@ def _node_row(node: Node, extra_flags: int) -> dict[str, Any]:
 
     `extra_flags` holds Slurm's MAINT, RES and PLANNED bits, which are derived from the cluster state.
     """
+    used_gpus, gpus = (gres_totals(gres)[GPU] for gres in (node.used_gres, node.devices))
     return {
         "node": node.name,
         "state": _format_state(node, extra_flags),
+        **({"gpus": f"{used_gpus}/{gpus}"} if gpus else {}),
         "cpus": f"{node.occupied_cpus}/{node.cpus}",
         "memory_mib": f"{node.used.memory_mib}/{node.real_memory_mib}",
         "jobs": len(node.jobs),

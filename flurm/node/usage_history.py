@@ -1,8 +1,9 @@
-"""CPU and memory usage of this node's jobs over time, for the web UI.
+"""CPU, GPU and memory usage of this node's jobs over time, for the web UI.
 
 The spool has one file per recent job, which outlives the job. Each step appends lines at an interval that grows with
-its age. A line holds the start and end time, the CPU milliseconds in between, and the memory in bytes. Recording is
-best effort, and a step that ends before its first sample writes nothing. Standard library only.
+its age. A line holds the start and end time, the CPU milliseconds in between, and the memory in bytes. A line that
+starts with `GPU_PREFIX` has the same for the step's GPUs. Recording is best effort, and a step that ends before its
+first sample writes nothing. Standard library only.
 """
 
 from __future__ import annotations
@@ -13,20 +14,21 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["UsageHistory", "read_usage_history"]
+__all__ = ["GPU_PREFIX", "UsageHistory", "read_usage_history"]
 
 USAGE_DIR = "usage"
+GPU_PREFIX = "gpu "
 MAX_FILES, MAX_FILE_BYTES = 1000, 128 << 10
-"""A step that runs for a month fills a tenth of one file."""
+"""A step that runs for a month fills a tenth of one file, or a fifth if it has GPUs."""
 INTERVAL_AGE_RATIO = 1 / 30
 
 
 class UsageHistory:
     """The writer of one step's CPU and memory samples to its job's spool file, for the web UI."""
 
-    def __init__(self, spool_dir: Path, job_id: int) -> None:
+    def __init__(self, spool_dir: Path, job_id: int, prefix: str = "") -> None:
         """Start timing a step's CPU and memory samples. The job's file is not written until one is due."""
-        self._spool_dir, self._name = spool_dir, str(job_id)
+        self._spool_dir, self._name, self._prefix = spool_dir, str(job_id), prefix
         self._started_s = self._last_write_s = time.time()
         self._cpu_ms = self._memory = 0
 
@@ -35,7 +37,7 @@ class UsageHistory:
         now_s, self._memory = time.time(), max(self._memory, memory)
         if now_s - self._last_write_s < INTERVAL_AGE_RATIO * (now_s - self._started_s):
             return
-        line = f"{self._last_write_s:.1f} {now_s:.1f} {cpu_ms - self._cpu_ms} {self._memory}\n"
+        line = f"{self._prefix}{self._last_write_s:.1f} {now_s:.1f} {cpu_ms - self._cpu_ms} {self._memory}\n"
         self._last_write_s, self._cpu_ms, self._memory = now_s, cpu_ms, 0
         with contextlib.suppress(OSError), _open_usage_dir(self._spool_dir) as dir_fd:
             with open(os.open(self._name, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600, dir_fd=dir_fd), "ab") as file:

@@ -26,6 +26,7 @@ def _counter(name: str, text: str, *labels: str, has_alias: bool = False) -> Met
     return MetricDefinition("counter", name, text, labels, has_alias)
 
 
+_GPU_LABELS = ("node", "gpu", "model")
 SECTIONS = {
     "Jobs": (
         _gauge("flurm_jobs_running", "Number of running jobs"),
@@ -61,6 +62,14 @@ SECTIONS = {
         _gauge("flurm_allocated_memory_bytes", "Memory allocated to jobs on nodes that are up"),
         _gauge("flurm_usable_gpus", "Total GPUs that jobs can use on nodes that are up"),
         _gauge("flurm_allocated_gpus", "GPUs allocated to jobs on nodes that are up"),
+    ),
+    "GPUs (only the leader exports these)": (
+        _gauge("flurm_gpus", "Number of GPUs that are allocated, occupied, unavailable or free", "model", "state"),
+        _gauge("flurm_user_gpus", "Number of GPUs that each user's jobs hold wholly or in part", "user"),
+        _gauge("flurm_gpu_utilization_ratio", "Measured utilization of each GPU, from 0 to 1", *_GPU_LABELS),
+        _gauge("flurm_gpu_memory_used_bytes", "Memory in use on each GPU", *_GPU_LABELS),
+        _gauge("flurm_gpu_memory_total_bytes", "Memory of each GPU", *_GPU_LABELS),
+        _gauge("flurm_gpu_idle_seconds", "Time for which each allocated GPU has been at 0% utilization", *_GPU_LABELS),
     ),
     "Controller health": (
         _gauge("flurm_build_info", "Always 1; the label holds the FLURM version", "version"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 from prometheus_client import ProcessCollector
@@ -12,6 +13,7 @@ from prometheus_client.registry import Collector
 
 from flurm.bridge import authorization
 from flurm.bridge.context import Context
+from flurm.bridge.gpus.listing import list_gpus
 from flurm.controller.environment import ControllerEnvironment, ControllerSystem
 from flurm.controller.ha.replica_comparison import Agreement
 from flurm.controller.health import with_stuck_actors
@@ -29,6 +31,7 @@ from flurm.web.metric_definitions import DEFINITIONS
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
 from protocol.constants import PrivateData
+from protocol.gpu_samples import GpuState, total_by_model
 
 OTHERS = "(others)"
 COMPLETED = ("COMPLETED",)
@@ -64,6 +67,8 @@ class ControllerCollector(Collector):
         # A lagging controller omits cluster metrics, because a `max` query would pick up its stale values.
         if not is_behind:
             yield from env.read_replica.run(_list_cluster_metrics, self._viewer.uid)
+        if published.is_active_leader:
+            yield from _gpu_metrics(replace(self._viewer.context, gpu_samples=env.gpu_samples))
         yield from _job_event_metrics(published)
         yield from _scheduler_metrics(published)
         yield from _rpc_metrics(self._system.env)
@@ -192,6 +197,29 @@ def _resource_metrics(nodes: list[Node]) -> Iterator[Metric]:
     ):
         yield _family(f"flurm_usable_{name}", total)
         yield _family(f"flurm_allocated_{name}", allocated)
+
+
+def _gpu_metrics(context: Context) -> Iterator[Metric]:
+    """Yield the gauges of the GPUs that the user may see. A value that was not measured has no sample."""
+    gpus = list_gpus(context)
+    by_state, by_user = _family("flurm_gpus"), _family("flurm_user_gpus")
+    for total in total_by_model(gpus):
+        for state in GpuState:
+            by_state.add_metric((total.model, state), getattr(total, state))
+    for user, count in Counter(user for gpu in gpus for user in {job.user for job in gpu.jobs}).items():
+        by_user.add_metric((user,), count)
+    yield from (by_state, by_user)
+    for name, values, factor in (
+        ("flurm_gpu_utilization_ratio", [gpu.utilization_percent for gpu in gpus], 0.01),
+        ("flurm_gpu_memory_used_bytes", [gpu.memory_used_mib for gpu in gpus], 1 << 20),
+        ("flurm_gpu_memory_total_bytes", [gpu.memory_total_mib for gpu in gpus], 1 << 20),
+        ("flurm_gpu_idle_seconds", [gpu.idle_s if gpu.state is GpuState.ALLOCATED else None for gpu in gpus], 1),
+    ):
+        family = _family(name)
+        for gpu, value in zip(gpus, values, strict=True):
+            if value is not None:
+                family.add_metric((gpu.node, str(gpu.index), gpu.model), round(value * factor, 2))
+        yield family
 
 
 def _health_metrics(env: ControllerEnvironment) -> Iterator[Metric]:

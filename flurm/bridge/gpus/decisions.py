@@ -70,7 +70,7 @@ class GpuJudge:
             return None
         evidence, warning = self._gather_evidence(cluster, job, timeout_s, now_s), job.idle_gpus
         if evidence is None or 2 * (evidence.until_s - evidence.since_s) < timeout_s:
-            return warning and SetIdleWarning(job.id, job.restarts, None, now_s=now_s)
+            return SetIdleWarning(job.id, job.restarts, None, now_s=now_s) if warning else None
         if warning is None:
             return SetIdleWarning(job.id, job.restarts, evidence, now_s=now_s)
         if evidence.since_s > warning.until_s:  # The warning belongs to an earlier idle period.

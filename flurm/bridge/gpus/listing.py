@@ -37,7 +37,8 @@ def list_gpus(context: Context) -> list[GpuInfo]:
 def _describe_job(job: Job, context: Context) -> GpuJob:
     user = job.spec.user_name or context.names.user(job.spec.user_id) or str(job.spec.user_id)
     warning = None if job.is_completing else context.cluster.components_of(job)[0].idle_gpus
-    return GpuJob(format_squeue_id(job), user, job.script.name[:MAX_NAME_CHARS], warning and warning.deadline_s)
+    ends_s = warning.deadline_s if warning else None
+    return GpuJob(format_squeue_id(job), user, job.script.name[:MAX_NAME_CHARS], ends_s)
 
 
 def _list_node(node: Node, visible: dict[int, GpuJob], context: Context) -> Iterator[GpuInfo]:

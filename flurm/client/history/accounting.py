@@ -52,7 +52,7 @@ def _to_job_runs(records: list[DbJob], tres_ids: dict[str, int]) -> JobRuns:
         start_s = start_s or record.start
         if _is_ended_run(record):
             runs.append(_to_run(record, max(record.restart_cnt, runs[-1].number + 1 if runs else 0), start_s))
-            if usage := _gpu_usage(record, tres_ids):
+            if usage := measure_gpu_usage(record, tres_ids):
                 gpu_usage[runs[-1].number] = usage
         if record.state != JobStateFlag.RESIZING:
             start_s = 0
@@ -82,7 +82,7 @@ def _to_job_runs(records: list[DbJob], tres_ids: dict[str, int]) -> JobRuns:
     )
 
 
-def _gpu_usage(record: DbJob, tres_ids: dict[str, int]) -> tuple[int, int] | None:
+def measure_gpu_usage(record: DbJob, tres_ids: dict[str, int]) -> tuple[int, int] | None:
     """Return a run's mean utilization per GPU and its peak GPU memory in MiB, or None if they are incomplete."""
     gpu, memory, utilization = (tres_ids.get(name, 0) for name in ("gres/gpu", "gres/gpumem", "gres/gpuutil"))
     steps = [

@@ -140,6 +140,8 @@ class SqueueRequest(msgspec.Struct):
     options: dict[str, str | None]
     filter: JobFilter
     header: bool = True
+    shows_gpus: bool = False
+    """Whether to add a GPU column to a default format. Only `flurm queue` does."""
 
     def has(self, name: str) -> bool:
         """Return whether the option was given."""
@@ -150,9 +152,9 @@ class SqueueRequest(msgspec.Struct):
         return self.options.get(name)
 
 
-def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+def run(argv: list[str], controller: Callable[[], ControllerClient], *, shows_gpus: bool = False) -> int:
     """Run squeue and return the exit status."""
-    request = parse_request(argv)
+    request = replace(parse_request(argv), shows_gpus=shows_gpus)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
     if (period_s := request.value("iterate")) is not None:
@@ -330,6 +332,10 @@ def build_job_table(
         request, default, JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, "squeue: error: Invalid job format specification"
     )
     rows = request.filter.select(records)
+    if request.shows_gpus and not any(map(request.has, ("format", "Format", "only_job_state"))):
+        from flurm.client.squeue.gpu_column import with_gpu_column
+
+        columns = with_gpu_column(columns, rows)
     if not (request.has("array") or request.has("array_unique")):
         rows = merge_pending_tasks(rows)
     if request.has("priority"):

@@ -42,6 +42,11 @@ class GpuMeter:
             peak, integral, total_s = self._tasks.get(task, (0, 0.0, 0.0))
             self._tasks[task] = max(peak, memory), integral + percent * elapsed_s, total_s + elapsed_s
 
+    @property
+    def busy_ms(self) -> int:
+        """The time for which the tasks have kept a GPU busy, summed over the GPUs."""
+        return round(10 * sum(integral for _, integral, _ in self._tasks.values()))
+
     def totals(self) -> GpuSample:
         """Return the peak memory and mean utilization so far."""
         return [(task, peak, round(area / total_s)) for task, (peak, area, total_s) in self._tasks.items() if total_s]

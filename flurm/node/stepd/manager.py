@@ -89,9 +89,8 @@ class Stepd:
             self._handle_command, lambda: self.terminator.is_terminating
         )
         self.meter = UsageMeter()
-        self.monitor = RunMonitor(
-            plan, self.clock, self.control, self.tasks, partial(Probe, plan, self.loop, self.terminator.helper_pids)
-        )
+        make_probe = partial(Probe, plan, self.loop, self.terminator.helper_pids)
+        self.monitor = RunMonitor(plan, self.clock, self.control, self.tasks, make_probe, directory.parent)
         self._sigterm = shutdown.SigtermWatch()
         self.usage_history = UsageHistory(directory.parent, plan["job_id"])
         self.cancel_notice_written = self.unkillable = False

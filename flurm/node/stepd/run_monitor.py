@@ -15,6 +15,7 @@ import math
 import os
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
@@ -24,6 +25,7 @@ from flurm.node.stepd.run_clock import RunClock
 from flurm.node.stepd.stall import HEARTBEAT_VARIABLE, StallDetector, describe_watched_files
 from flurm.node.stepd.task_process import TaskProcess
 from flurm.node.stepd.time_limit import TimeLimit
+from flurm.node.usage_history import GPU_PREFIX, UsageHistory
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import BatchPlan, StepPlan
@@ -42,6 +44,7 @@ class RunMonitor:
         control: ControlServer,
         tasks: list[TaskProcess],
         make_probe: Callable[[], Probe],
+        spool_dir: Path,
     ) -> None:
         """Set up what the plan's run options ask for. `tasks` is the stepd's own list."""
         self._plan, self._clock, self._control, self._tasks = plan, clock, control, tasks
@@ -60,6 +63,7 @@ class RunMonitor:
             from flurm.node.stepd import gpu_usage
 
             self._gpus, self._sample_gpus = gpu_usage.GpuMeter(), gpu_usage.sample_gpu_usage
+            self._gpu_history = UsageHistory(spool_dir, plan["job_id"], GPU_PREFIX)
 
     def on_output_opened(self, files: dict[str, list[int]]) -> None:
         """Report the initial sizes of a batch script's output files if the controller wants them."""
@@ -140,6 +144,8 @@ class RunMonitor:
 
         def record(sample: GpuSample | None) -> None:
             gpus.record(sample, now_s)
+            if sample:
+                self._gpu_history.record(gpus.busy_ms, sum(memory for _, memory, _ in sample))
             with contextlib.suppress(OSError):
                 spool.write_record(os.curdir, spool.GPU_USAGE, {"tasks": gpus.totals()})
 

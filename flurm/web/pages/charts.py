@@ -1,6 +1,6 @@
-"""SVG charts of a job's CPU and memory use.
+"""SVG charts of the GPUs, CPUs and memory that a job or the cluster uses.
 
-Each chart fills a 100 by 100 box, scaled to the job's allocation or to its peak use if that is higher.
+Each chart fills a 100 by 100 box, scaled to the available amount or to the peak use if that is higher.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from flurm.web.pages import filters
 from flurm.web.pages.rows import JobRow
 from flurm.web.pages.usage_sampler import UsageSample
 
-__all__ = ["Chart", "build_charts"]
+__all__ = ["Chart", "build_chart", "build_charts", "format_decimal"]
 
 
 class Chart(NamedTuple):
@@ -31,24 +31,32 @@ class Chart(NamedTuple):
     to_s: int
 
 
-def build_charts(samples: list[UsageSample], row: JobRow) -> list[Chart]:
-    """Return a job's CPU and memory charts, or an empty list if there are no samples."""
-    if not samples:
-        return []
-    cpus = [(time_s, sample.cpus) for sample in samples for time_s in (sample.since_s, sample.at_s)]
-    memory = [(sample.at_s, sample.memory_mib) for sample in samples]
-    return [
-        _build_chart("CPUs", cpus, row.cpus, lambda amount: f"{amount:.1f}".removesuffix(".0")),
-        _build_chart("Memory", memory, row.memory_mib, filters.format_memory),
-    ]
+def build_charts(samples: list[UsageSample], gpu_samples: list[UsageSample], row: JobRow) -> list[Chart]:
+    """Return a job's charts of GPU and CPU use, leaving out those without samples."""
+    charts = []
+    for series, names, allocated in (
+        (gpu_samples, ("GPUs", "GPU memory"), (row.gpus, 0)),
+        (samples, ("CPUs", "Memory"), (row.cpus, row.memory_mib)),
+    ):
+        if series:
+            busy = [(time_s, sample.cpus) for sample in series for time_s in (sample.since_s, sample.at_s)]
+            memory = [(sample.at_s, sample.memory_mib) for sample in series]
+            charts.append(build_chart(names[0], busy, allocated[0], format_decimal))
+            charts.append(build_chart(names[1], memory, allocated[1], filters.format_memory))
+    return charts
 
 
-def _build_chart(
+def format_decimal(amount: float) -> str:
+    """Format an amount with one decimal, unless that is 0."""
+    return f"{amount:,.1f}".removesuffix(".0")
+
+
+def build_chart(
     name: str, points: list[tuple[float, float]], allocated: int, format_amount: Callable[[float], str]
 ) -> Chart:
-    """Scale a job's (time, amount used) points into a 100 by 100 SVG chart.
+    """Scale (time, amount used) points into a 100 by 100 SVG chart.
 
-    `allocated` is the amount that the job holds, or 0 for no allocation line. `points` must not be empty.
+    `allocated` is the amount that is available, or 0 for no line. `points` must not be empty.
     """
     from_s, to_s, peak = points[0][0], points[-1][0], max(amount for _, amount in points)
     top = 1.1 * max(allocated, peak) or 1

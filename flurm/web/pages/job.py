@@ -19,7 +19,7 @@ from flurm.core.jobs.lifecycle import OUT_OF_MEMORY
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobFlag, JobState
-from flurm.core.records.gres import gres_totals
+from flurm.core.records.gres import GPU_NAMES, gres_totals
 from flurm.core.records.jobs import Job
 from flurm.core.records.wait_status import describe_signal
 from flurm.core.select.node_names import compress
@@ -68,15 +68,23 @@ async def gather(page: PageRequest) -> None:
     """
     job = await _find_job(page)
     page.gathered["tail"] = page.gathered["history"] = None
+    page.gathered["gpu_samples"] = []
     if (await _check_access(page, job)).may_read:
         page.site.usage_sampler.watch(job)
         await page.site.usage_sampler.wait_for_history(job)
+        if _may_have_used_gpus(job):
+            page.gathered["gpu_samples"] = await page.site.usage_sampler.gpu_samples(job)
         page.gathered["history"] = await runs.fetch_history(page, job)
         if _has_output(job):
             third_party = _is_third_party(page, job)
             page.gathered["tail"] = await page.site.probes.tail(
                 job, _selected_stream(page), for_third_party=third_party
             )
+
+
+def _may_have_used_gpus(job: Job) -> bool:
+    """Return whether a job holds GPUs or shares of them. A record from accounting has no allocation to tell."""
+    return job.allocation is None or any(grant.name in GPU_NAMES for grant in job.allocation.gres)
 
 
 def view(page: PageRequest) -> dict[str, Any]:
@@ -105,7 +113,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "script": (access.script or "")[:MAX_SCRIPT_LENGTH],
         "tail": page.gathered["tail"],
         "stream": _selected_stream(page),
-        "charts": build_charts(samples, row),
+        "charts": build_charts(samples, page.gathered["gpu_samples"], row),
     }
 
 

@@ -5,6 +5,7 @@ The queries are sacct's, made as the logged-in user. The results are converted t
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -27,8 +28,9 @@ from protocol.constants import JOB_STATE_BASE, NO_VAL, DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import DbJob, DbJobCond, SelectedStep, StepId
+from protocol.schema import Record
 
-__all__ = ["FinishedJob", "fetch_finished_job", "fetch_jobs_ended_since", "query_jobs"]
+__all__ = ["FinishedJob", "fetch_finished_job", "fetch_jobs_ended_since", "query_accounting", "query_jobs"]
 
 
 class FinishedJob(NamedTuple):
@@ -97,6 +99,15 @@ def _query_finished_jobs(user: HttpUser, flags: JobCondFlag, **conditions: Any) 
 
 def query_jobs(user: HttpUser, flags: JobCondFlag, **conditions: Any) -> list[DbJob]:
     """Fetch matching job records as `user`, or none if accounting is disabled. Raises PageError."""
+
+    def build_filter(name: str) -> DbJobCond:
+        return DbJobCond(cluster_list=[name], flags=flags | JobCondFlag.NO_TRUNC, **conditions)
+
+    return query_accounting(user, DbdMessageType.DBD_GET_JOBS_COND, build_filter)
+
+
+def query_accounting(user: HttpUser, msg_type: DbdMessageType, build_filter: Callable[[str], Record]) -> list[Any]:
+    """Fetch records as `user`, or none without accounting. `build_filter` gets the cluster name. Raises PageError."""
     env = user.system.env
     if accounting_backend(env.config) == "nobody":
         return []
@@ -106,8 +117,7 @@ def query_jobs(user: HttpUser, flags: JobCondFlag, **conditions: Any) -> list[Db
     )
     try:
         with connect_to_accounting(accounting_addresses(env.config), name, signer) as connection:
-            cond = DbJobCond(cluster_list=[name], flags=flags | JobCondFlag.NO_TRUNC, **conditions)
-            records = connection.ask(DbdMessageType.DBD_GET_JOBS_COND, cond).items or []
+            records = connection.ask(msg_type, build_filter(name)).items or []
     except UnreachableError:
         raise PageError(
             503, "Accounting storage is not responding", "The job history is unavailable until it recovers."

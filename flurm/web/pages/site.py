@@ -41,4 +41,5 @@ class Site:
         self.usage_sampler = UsageSampler(system.env, self.probes)
         self.histories = RefreshingCache()
         self.controllers = RefreshingCache()
+        self.gpu_listings = RefreshingCache()
         self.forecasts = ForecastCache(system.env)

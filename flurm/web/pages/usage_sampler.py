@@ -1,7 +1,8 @@
-"""Sampling of a job's CPU and memory use for the charts on its page.
+"""Sampling of a job's CPU, GPU and memory use for the charts on its page.
 
 When the page is first opened, the usage recorded so far is fetched from the job's nodes. They are then polled with
-sstat's RPC, at increasing intervals, until the job ends.
+sstat's RPC, at increasing intervals, until the job ends. That RPC has only a mean for GPUs, so their recorded usage is
+fetched again instead.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import CPU, MEMORY
-from flurm.web.pages.probes import MAX_WAIT_S, NodeProbes, NodeQueryError
+from flurm.node.usage_history import GPU_PREFIX
+from flurm.web.pages.probes import MAX_WAIT_S, NodeProbes, NodeQueryError, RefreshingCache
 from protocol.constants import BATCH_STEP, MessageType
 from protocol.messages import StepStat
 
@@ -32,11 +34,12 @@ MAX_SAMPLES, MAX_HISTORY_SAMPLES = 240, 120
 MAX_SOURCES = 32
 """The number of (step, node) pairs queried for one sample. A larger job's usage is extrapolated."""
 MIN_INTERVAL_S, MAX_INTERVAL_S = 2.0, 60.0
-_HISTORY_LINE = re.compile(rb"^([0-9]{1,12}\.[0-9]) ([0-9]{1,12}\.[0-9]) ([0-9]{1,18}) ([0-9]{1,18})\n", re.MULTILINE)
+GPU_TTL_S, FINISHED_GPU_TTL_S = 5.0, 300.0
+_HISTORY_LINE = rb"([0-9]{1,12}\.[0-9]) ([0-9]{1,12}\.[0-9]) ([0-9]{1,18}) ([0-9]{1,18})\n"
 
 
 class UsageSample(NamedTuple):
-    """The mean number of busy CPUs from `since_s` to `at_s`, and the memory in use."""
+    """The mean number of busy CPUs, or else GPUs, from `since_s` to `at_s`, and the memory in use."""
 
     since_s: float
     at_s: float
@@ -71,6 +74,7 @@ class UsageSampler:
         """Prepare to sample jobs' CPU and memory use from nodes; nothing starts before `watch`."""
         self._env, self._probes = env, probes
         self._watched: OrderedDict[tuple[int, int], _WatchedJob] = OrderedDict()
+        self._gpu_histories = RefreshingCache()
 
     def watch(self, job: Job) -> None:
         """Start collecting a job's past and ongoing CPU and memory use, if the job has started.
@@ -104,14 +108,28 @@ class UsageSampler:
         watched = self._watched.get((job.id, job.start_s))
         return list(watched.samples) if watched else []
 
+    async def gpu_samples(self, job: Job) -> list[UsageSample]:
+        """Return the GPU use that the nodes have recorded for the job's latest run. It may be slightly out of date."""
+
+        async def fetch(previous: list[UsageSample] | None) -> list[UsageSample] | None:
+            return await self._read_history(job, GPU_PREFIX) or previous
+
+        if job.state is JobState.PENDING or not job.node_names:
+            return []
+        ttl_s = FINISHED_GPU_TTL_S if job.state.is_finished else max(GPU_TTL_S, min(len(job.node_names), MAX_SOURCES))
+        return await self._gpu_histories.get((job.id, job.start_s, job.state.is_finished), fetch, ttl_s) or []
+
     async def _fetch_history(self, run: Job, samples: list[UsageSample]) -> None:
         """Append the usage that the job's nodes have recorded to `samples`."""
+        samples += await self._read_history(run, "")
+
+    async def _read_history(self, run: Job, prefix: str) -> list[UsageSample]:
         names = run.node_names[:MAX_SOURCES]
         recorded = b"".join(await asyncio.gather(*(self._probes.fetch_usage_history(run, name) for name in names)))
-        if recorded:
-            samples += await anyio.to_thread.run_sync(
-                parse_usage_history, recorded, run.start_s, len(run.node_names) / len(names)
-            )
+        if not recorded:
+            return []
+        scale = len(run.node_names) / len(names)
+        return await anyio.to_thread.run_sync(parse_usage_history, recorded, run.start_s, scale, prefix)
 
     async def _sample_until_finished(
         self, run: Job, samples: list[UsageSample], history_task: asyncio.Task[None]
@@ -164,12 +182,13 @@ class UsageSampler:
         return (totals[CPU], totals.get(MEMORY, 0)) if CPU in totals else None
 
 
-def parse_usage_history(recorded: bytes, start_s: int, scale: float = 1.0) -> list[UsageSample]:
+def parse_usage_history(recorded: bytes, start_s: int, scale: float = 1.0, prefix: str = "") -> list[UsageSample]:
     """Parse the step usage that nodes have recorded, and sum it into equal intervals from `start_s`.
 
-    `scale` multiplies the usage, to extrapolate from some of a job's nodes to all of them.
+    `scale` multiplies the usage, to extrapolate from some of a job's nodes to all of them. `prefix` selects the kind of
+    line.
     """
-    matches = _HISTORY_LINE.findall(recorded)
+    matches = re.findall(b"^" + prefix.encode() + _HISTORY_LINE, recorded, re.MULTILINE)
     parsed = (
         (max(float(since), start_s), float(at), int(cpu_ms), int(memory_bytes))
         for since, at, cpu_ms, memory_bytes in matches

@@ -187,9 +187,8 @@ def test_partition_reservation_and_usage_pages_match_cluster_state(anonymous, bu
     running = [job for job in busy_site.cluster.jobs.values() if job.spec.account == "ml" and job.allocation]
     pending = sum(job.spec.account == "ml" and job.is_pending for job in busy_site.cluster.jobs.values())
     gpus = sum(len(job.allocation.gres) for job in running)
-    assert (
-        f"GPUs in use {gpus} of 24 Jobs {len(running)} running , {pending} pending" in anonymous.get("/partitions").text
-    )
+    partitions = anonymous.get("/partitions").text
+    assert re.search(f"GPUs in use {gpus} of 24 .* Jobs {len(running)} running , {pending} pending", partitions)
     assert f"ml {len(running)} {pending} {gpus} {8 * len(running)}" in anonymous.get("/usage").text
     assert re.search(r"course upcoming From .* Nodes gpu\[5-6\] Users u3", anonymous.get("/reservations").text)
     assert "flurm_core_sup rest_for_one" in anonymous.get("/tree").text

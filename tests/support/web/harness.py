@@ -22,9 +22,12 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.controller.published import Published
+from flurm.controller.read_replica.client import ReplicaClient
 from flurm.core import commands as c
-from flurm.core.records.gres import Device
+from flurm.core.records.fault_tolerance import IdleGpus
+from flurm.core.records.gres import Device, parse_node_gres
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.reservations import ReservationRequest
 from flurm.core.records.tables import put_new_jobs
@@ -34,6 +37,7 @@ from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from flurm.web import app
 from protocol.auth import make_user_token
+from protocol.gpu_samples import GpuReport, GpuSample, OutsideProcess
 from tests.support.core.configured_site import ConfiguredSite
 
 TIMEOUT_S = 60
@@ -54,6 +58,7 @@ class WebHarness:
         system = self.system = SimpleNamespace(
             env=self.env, tree=real.tree, processes=real.processes, exited_counts=real.exited_counts
         )
+        self.env.read_replica = ReplicaClient(system)
         self.servers = self.env.published.http_servers = HttpServerGroup(
             [start_http_server(app.create_public_app(system), listener, LimitedHttpConnection)]
         )
@@ -63,6 +68,7 @@ class WebHarness:
         self.env.config = msgspec.structs.replace(site.config, accounting_storage_type="accounting_storage/none")
         self.env.published.cluster = site.cluster
         self.env.published.verdicts = getattr(site, "verdicts", {})
+        self.env.gpu_samples = getattr(site, "gpu_samples", GpuSampleTable())
 
 
 def _raise_unreachable(*_, **__):
@@ -118,6 +124,50 @@ def make_busy_site(extra_nodes: int = 0) -> ConfiguredSite:
     site.submit(user=1003, user_name="u3", name="sweep", account="bio", partition="batch", array="0-99", hold=True)
     site.schedule()
     site.verdicts = plan(site.cluster, queue_order(site.cluster, now_s), now_s).verdicts
+    return site
+
+
+def make_gpu_lab(job_name: str = "finetune-7b") -> ConfiguredSite:
+    """Build a lab with 12 measured GPUs of two models: busy, idle and warned, occupied, free and drained."""
+    site = make_site(
+        "ClusterName=aurora", "GresTypes=gpu", "SelectType=select/cons_tres", "SelectTypeParameters=CR_Core_Memory",
+        "NodeName=gpu[1-2] CPUs=32 RealMemory=524288 Gres=gpu:a100:4",
+        "NodeName=ws[1-2] CPUs=16 RealMemory=65536 Gres=gpu:rtx_4090:2",
+        "PartitionName=gpu Nodes=gpu[1-2],ws[1-2] Default=YES DefMemPerCPU=2048",
+    )  # fmt: skip
+    now_s, site.gpu_samples = site.now_s, GpuSampleTable()
+    for node in [node for node in site.cluster.nodes.values() if node.gres]:
+        (gres,) = parse_node_gres(node.gres)
+        gpus = tuple(Device("gpu", index, gres.type) for index in range(gres.count))
+        facts = NodeFacts(cpus=node.cpus, real_memory_mib=node.real_memory_mib)
+        site.do(c.RegisterNode(now_s=now_s, name=node.name, facts=facts, reported_gres=gpus))
+    site.now_s = now_s - 7200
+    for uid, user, name, node, gpus in (
+        (1001, "alice", job_name, "gpu1", 4),
+        (1002, "bob", "sweep-lr", "gpu2", 2),
+        (1003, "carol", "notebook", "gpu2", 1),
+    ):
+        size = {"required_nodes": node, "tres_per_node": f"gres:gpu:{gpus}", "time_limit_min": 600}
+        job_id = site.submit(user=uid, user_name=user, name=name, **size)
+        site.schedule()
+        site.do(c.LaunchDone(now_s=site.now_s, job_id=job_id, restarts=0))
+    site.do(c.SetIdleWarning(job_id, 0, IdleGpus(now_s - 1300, now_s - 400, 1, 91, 310, now_s + 500), now_s=now_s))
+    site.do(c.UpdateNode(0, "ws2", "drain", "driver upgrade", now_s=now_s))
+    use = {
+        "gpu1": ((98, 37900), (97, 37400), (99, 37400), (96, 37400)),
+        "gpu2": ((71, 18200), (64, 18200), (0, 310), (0, 0)),
+        "ws1": ((83, 14100), (2, 450)),
+    }
+    outside = {("ws1", 0): (OutsideProcess(48213, "python", 1004, "dave"),)}
+    for sequence, at_s in enumerate((now_s - 1300, now_s)):
+        for name, values in use.items():
+            total_mib = 40960 if name.startswith("gpu") else 24576
+            samples = tuple(
+                GpuSample(index, percent, percent, mib, total_mib, outside.get((name, index), ()))
+                for index, (percent, mib) in enumerate(values)
+            )
+            site.gpu_samples.record(GpuReport(name, sequence, samples), at_s, interval_s=3600)
+    site.now_s = now_s
     return site
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.support.controller.in_process import running_controller
 from tests.support.faults.daemons import Daemons
 from tests.support.web.browser import chromium, open_tab
-from tests.support.web.harness import WebHarness, make_busy_site, token_of
+from tests.support.web.harness import WebHarness, make_gpu_lab, token_of
 
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
 SCRIPT = """\
@@ -45,8 +45,8 @@ def main() -> None:
     with chromium() as browser, tempfile.TemporaryDirectory(prefix="run-") as directory:
         with running_controller(Path(directory)) as controller:
             web_ui = WebHarness(controller)
-            web_ui.show(make_busy_site())
-            take_screenshot(browser, web_ui.port, token_of(web_ui.env, "root"), "desk", "light", "/?sort=-submitted")
+            web_ui.show(make_gpu_lab())
+            take_screenshot(browser, web_ui.port, token_of(web_ui.env, "root"), "desk", "light", "/gpus")
             web_ui.servers.stop()
         with Daemons(cluster_name="aurora") as cluster, open_tab(browser, cluster.http_port) as page:
             token = cluster.run("login").stdout.strip().partition("#")[2]

@@ -32,9 +32,9 @@ def send(address, uid):
     return extensions.forward_data(ForwardData(address), Context(cluster, NEWEST, uid, uid, 1000, authority=authority))
 
 
-def test_only_logouts_and_run_histories_are_open_to_users():
+def test_only_the_expected_extensions_are_open_to_users():
     open_to_users = {name for name, row in extensions.TABLE.items() if row.permission.role in OPEN_ROLES}
-    assert open_to_users == {"/dev/null/flurm-logout/", "/dev/null/flurm-runs/"}
+    assert open_to_users == {"/dev/null/flurm-logout/", "/dev/null/flurm-runs/", "/dev/null/flurm-gpus"}
 
 
 @pytest.mark.parametrize("name", [n for n, row in extensions.TABLE.items() if row.permission.role not in OPEN_ROLES])

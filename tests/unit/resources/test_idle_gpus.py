@@ -180,7 +180,7 @@ def test_short_timeout_shortens_the_sample_interval(text, interval_s):
     assert sample_interval_s(Config(idle_gpu_timeout=values.time_span(text))) == interval_s
 
 
-@pytest.mark.parametrize("value", ["soon", -1, True, 1.5, ""])
+@pytest.mark.parametrize("value", ["soon", -5, True, 1.5, ""])
 def test_invalid_timeout_is_refused(value):
     with pytest.raises(ValueError, match="expected minutes, or a time"):
         values.time_span(value)

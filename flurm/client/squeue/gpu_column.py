@@ -1,0 +1,31 @@
+"""The GPUS column that `flurm queue` adds to squeue's formats on a terminal."""
+
+from __future__ import annotations
+
+import re
+
+from flurm.client.format_strings import Column, FormatField
+from flurm.client.job_fields.gpus import count_gpus
+from protocol.constants import NO_VAL
+from protocol.messages.job_info import JobInfo
+
+
+def with_gpu_column(columns: list[Column], jobs: list[JobInfo]) -> list[Column]:
+    """Insert the column before the last one, unless no job has GPUs."""
+    if not any(map(count_job_gpus, jobs)):
+        return columns
+    field = FormatField("GPUS", lambda job, _: str(count_job_gpus(job) or "-"), "heading")
+    return [*columns[:-1], Column(field, 4, right=True, suffix=" "), columns[-1]]
+
+
+def count_job_gpus(job: JobInfo) -> int:
+    """Return the GPUs that a job holds or requests. Its TRES have them only if accounting tracks gres/gpu."""
+    if match := re.search(r"(?:^|,)gres/gpu=(\d+)", job.tres_alloc_str or job.tres_req_str or ""):
+        return int(match[1])
+    tasks = 1 if job.num_tasks == NO_VAL else job.num_tasks
+    per_unit = (job.tres_per_job, 1), (job.tres_per_node, job.num_nodes), (job.tres_per_task, tasks)
+    return max(_count_in(text) * max(1, units) for text, units in per_unit)
+
+
+def _count_in(tres: str | None) -> int:
+    return count_gpus(",".join(re.findall(r"(?:^|,)gres[:/](gpu(?:[:=][^,]*)?)(?=,|$)", tres or "")).replace("=", ":"))

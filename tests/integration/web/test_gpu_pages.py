@@ -1,0 +1,117 @@
+"""The GPU page and the page of usage over time, as HTML and in Chromium."""
+
+from __future__ import annotations
+
+import re
+import time
+
+import pytest
+from msgspec.structs import replace
+from playwright.sync_api import expect
+
+from flurm.accounting.periods import HOUR_S, hour_start
+from flurm.web.pages import purged_jobs
+from protocol.gpu_samples import GpuReport, GpuSample
+from protocol.messages import DbCluster, DbClusterAccounting, DbTresNoalloc
+from tests.support.web.browser import chromium, open_tab
+from tests.support.web.harness import MARKUP, WebClient, make_gpu_lab, make_site, token_of
+from tests.thorough import thorough_only
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture
+def history(monkeypatch):
+    """Let accounting report 8 GPUs, of which 6 were allocated in the last day and 2 in the 29 days before."""
+    end_s, gpus = hour_start(int(time.time())), DbTresNoalloc(count=8, type="gres", name="gpu")
+    hours = [
+        DbClusterAccounting(
+            tres_rec=gpus, period_start=end_s - age * HOUR_S, alloc_secs=HOUR_S * (6 if age <= 24 else 2)
+        )
+        for age in range(1, 30 * 24 + 1)
+    ]
+    monkeypatch.setattr(purged_jobs, "query_accounting", lambda *_: [DbCluster(accounting_list=hours)])
+
+
+def test_gpu_page_shows_each_device_and_the_totals(web_ui):
+    web_ui.show(make_gpu_lab())
+    text = WebClient(web_ui.port, token_of(web_ui.env, "nobody")).get("/gpus").text
+    assert (
+        "a100 1 of 8 free 66 % utilized rtx_4090 1 of 4 free 42 % utilized GPUs by user alice 4 bob 2 carol 1" in text
+    )
+    assert "gpu1 #0 a100 allocated 1 finetune-7b alice 98 % 37.0 / 40 GiB" in text
+    assert re.search(r"gpu2 #2 a100 allocated 3 notebook ends at .+ if idle carol 0 % 0.3 / 40 GiB 21:40", text)
+    assert "ws1 #0 rtx_4090 occupied outside FLURM: python (pid 48213) dave 83 %" in text
+    assert "ws2 #1 rtx_4090 unavailable not measured" in text
+
+
+@pytest.mark.parametrize(("private", "shown"), [("jobs", "gpu1 #0 a100 allocated 98 %"), ("nodes", "Only operators")])
+def test_gpu_page_honors_private_data(web_ui, private, shown):
+    site = make_gpu_lab()
+    site.config = replace(site.config, private_data=(private,))
+    web_ui.show(site)
+    client = WebClient(web_ui.port, token_of(web_ui.env, "nobody"))
+    assert shown in client.get("/gpus").text
+    assert not re.search("alice|finetune|dave|48213", client.get("/gpus").html + client.get("/gpus?q=lic").html)
+    assert "No GPUs to show" in client.get("/gpus?q=alice").text or private == "nodes"
+
+
+def test_job_name_stays_text(web_ui):
+    web_ui.show(make_gpu_lab(MARKUP))
+    assert "&lt;img src=x" in WebClient(web_ui.port).get("/gpus").html
+
+
+def test_cluster_without_gpus_says_so(web_ui):
+    web_ui.show(make_site())
+    assert "No node has a GPU" in WebClient(web_ui.port).get("/gpus").text
+
+
+@pytest.mark.usefixtures("history")
+@pytest.mark.parametrize(("period", "mean"), [("day", "6"), ("week", "2.6"), ("month", "2.1"), ("ever", "6")])
+def test_usage_over_time_has_the_mean_of_the_period(web_ui, period, mean):
+    web_ui.show(make_gpu_lab())
+    text = WebClient(web_ui.port, token_of(web_ui.env, "nobody")).get(f"/utilization?period={period}").text
+    assert f"GPUs {mean} of 8 on average · peak 6" in text
+
+
+@pytest.mark.usefixtures("history")
+def test_usage_over_time_needs_a_login(web_ui):
+    web_ui.show(make_gpu_lab())
+    assert "on average" not in WebClient(web_ui.port).get("/utilization").text
+
+
+@thorough_only
+def test_gpu_page_follows_new_samples_and_filters_while_typing(browser, fresh_web_ui):
+    fresh_web_ui.show(site := make_gpu_lab())
+    with open_tab(browser, fresh_web_ui.port) as page:
+        page.goto("/")
+        page.get_by_role("navigation", name="Pages").get_by_role("link", name="GPUs").click()
+        expect(page.locator("#live")).to_have_text("live")
+        site.gpu_samples.record(GpuReport("gpu1", 9, (GpuSample(0, 12, 12, 1024, 40960),)), site.now_s, 3600)
+        expect(page.locator("td.load").first).to_have_text("12 %")
+        page.get_by_role("searchbox").fill("bob")
+        expect(page.locator("td.device")).to_have_text(["gpu2 #0", "gpu2 #1"])
+        page.get_by_role("link", name="2", exact=True).first.click()
+        expect(page).to_have_title(re.compile("sweep-lr"))
+
+
+@thorough_only
+@pytest.mark.usefixtures("history")
+@pytest.mark.parametrize("size", ["phone", "tablet", "desk"])
+def test_pages_fit_the_screen_and_lead_to_each_period(browser, fresh_web_ui, size):
+    fresh_web_ui.show(make_gpu_lab("w" * 1000))
+    overflow = "document.documentElement.scrollWidth - innerWidth"
+    with open_tab(browser, fresh_web_ui.port, size) as page:
+        page.goto(f"/login?back=/gpus#{token_of(fresh_web_ui.env, 'root')}", wait_until="commit")
+        expect(page.locator("#live")).to_have_text("live")
+        assert page.evaluate(overflow) <= 0
+        assert page.locator("#devices").evaluate("(card) => card.scrollWidth <= card.clientWidth")
+        page.get_by_role("link", name="Use over the last day").click()
+        page.get_by_role("link", name="Last month").click()
+        expect(page.locator("figcaption")).to_contain_text("2.1 of 8")
+        expect(page.get_by_role("img", name="GPUs over time")).to_be_visible()
+        assert page.evaluate(overflow) <= 0
