@@ -44,7 +44,7 @@ class Option(NamedTuple):
 
     name: str
     field: str
-    """The field of `FaultTolerance` that stores the value."""
+    """The field of `FaultTolerance` that stores the value. `preemptible` is stored as the job's QOS instead."""
     parse: Callable[[object], object]
     """Converts text or a TOML value. Raises ValueError with the expected format."""
     metavar: str
@@ -131,6 +131,8 @@ OPTIONS = (
         "Detect a stall by this file's modification time instead of the output."),
     Option("max-failures", "max_failures", _count(MAX_FAILURES), "N", "10",
         "Cancel the rest of a job array once N tasks have failed."),
+    Option("preemptible", "preemptible", _flag, "", "",
+        "Run beyond quotas on idle resources, and be requeued when another job needs them."),
 )  # fmt: skip
 BY_ARGUMENT = {f"--{option.name}": option for option in OPTIONS}
 BY_ARGUMENT |= {f"--no-{option.name}": option for option in OPTIONS if not option.metavar}

@@ -46,6 +46,7 @@ nav:
       - user-guide/batch-jobs.md
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
+      - user-guide/sharing-gpus.md
       - user-guide/network-placement.md
       - user-guide/fault-tolerance.md
       - user-guide/training.md

@@ -15,6 +15,7 @@ from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge import name_service
 from flurm.bridge.configure import slurm_user_id
+from flurm.core.policy.quotas import DEFAULT_ACCOUNT
 from flurm.core.records.registry import Association, Registry, Tres
 from flurm.net.persistent import PersistentRpcError
 from protocol.errno import Errno
@@ -139,6 +140,7 @@ class ClientSession:
             version=self.version,
             private_data=config.private_data,
             preserves_user_case=config.preserve_case_user,
+            provisional_account=DEFAULT_ACCOUNT if config.fair_sharing else None,
             uid_of=name_service.uid_ignoring_case,
             jobs_of=self._active_jobs_of,
             jobs_in=self._active_jobs_in_qos,

@@ -84,7 +84,8 @@ class Cluster:
             **options: Long options of `sbatch`, with `_` in place of `-`, such as `partition="long"`, `hold=True` or
                 `array=range(10)`. An integer `time` is in minutes. `time`, `begin` and `deadline` accept a
                 `timedelta`, and the last two also accept a `datetime`. A leading `~` in a path is expanded. The fault
-                tolerance options are accepted too, such as `retries=3`, `fence=True` or `stall_timeout="10m"`.
+                tolerance options are accepted too, such as `retries=3`, `fence=True` or `stall_timeout="10m"`,
+                and so is `preemptible=True`.
 
         Returns:
             The submitted `Job`.

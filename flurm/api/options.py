@@ -109,7 +109,7 @@ def check_env(env: object) -> None:
 def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
     """Convert keyword arguments to parsed sbatch options. Raises TypeError or ValueError.
 
-    None and False omit an option, except that `requeue` and `fence` have a `--no-` form for False.
+    None and False omit an option, except that `requeue`, `fence` and `preemptible` have a `--no-` form for False.
     """
     parsed: dict[str, str | None] = {}
     for keyword, value in options.items():
@@ -120,7 +120,7 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             )
         if value is None or (keyword == "gpus" and value == 0):
             continue
-        if value is False and keyword in ("requeue", "fence"):
+        if value is False and keyword in ("requeue", "fence", "preemptible"):
             parsed[f"no_{keyword}"] = None
         if value is False and option.argument is not Argument.REQUIRED:
             continue

@@ -20,7 +20,7 @@ from flurm.app.controller_keys import ControllerKeys
 from flurm.app.host_names import HostNames
 from flurm.app.reconfigure import ConfigReloader
 from flurm.app.startup import StartupError, discover_site_plugins
-from flurm.bridge import configure, runtime_changes
+from flurm.bridge import configure, name_service, runtime_changes
 from flurm.bridge.cluster_config import current_cluster_config
 from flurm.bridge.host_addresses import current_table
 from flurm.config import Config, ConfigError, load
@@ -38,12 +38,14 @@ from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
+from flurm.sched.diagnostics.stranded import describe_lockout, describe_stranded_jobs
 from flurm.storage.errors import StorageError
 from flurm.util.supervised_threads import ServiceThread
 from protocol.hostlist import expand, fold, sort_hostnames
 
 WATCH_INTERVAL_S, RETRY_DELAY_S = 0.2, 5.0
 _VERSION_7_KEYS = (
+    "fair_sharing",
     "proportional_defaults",
     "gpu_health_check",
     "avoid_occupied_gpus",
@@ -113,7 +115,7 @@ class ManagedConfig:
     def change(self, revision: ConfigRevision, *, dry_run: bool, force: bool) -> dict[str, Any]:
         """Validate and commit a revision. Return the keys that need a `restart`, and any `warnings`.
 
-        `force` allows a change that ends jobs. Raises ConfigError.
+        `force` allows a change that ends or strands jobs. Raises ConfigError.
         """
         cluster, current = self._env.published.cluster, self._current()
         if not capabilities.supports_managed_config(cluster):
@@ -258,7 +260,7 @@ def _check_node_names(config: Config, cluster: Cluster) -> list[str]:
 
 
 def _check_outcome(cluster: Cluster, command: Configure, *, force: bool) -> list[str]:
-    """Try a command on the current state. Raise ConfigError if it is rejected, or ends jobs without `force`."""
+    """Try a command on the current state. Raise ConfigError if it is rejected, or harms jobs without `force`."""
     outcome = configuration.configure(cluster, command)
     if isinstance(outcome.reply, Rejected):
         raise _refusal(outcome.reply.text or outcome.reply.code.value)
@@ -268,7 +270,11 @@ def _check_outcome(cluster: Cluster, command: Configure, *, force: bool) -> list
             f"the change would end {len(lost)} job(s), starting with job {lost[0]}, whose node or partition would not "
             "exist; --force allows that"
         )
-    return [f"the change ends {len(lost)} job(s)"] if lost else []
+    stranded = describe_stranded_jobs(cluster, outcome.cluster, name_service.groups_of)
+    if stranded and not force:
+        raise _refusal(f"after the change, {stranded}; --force allows that")
+    warnings = [f"the change ends {len(lost)} job(s)" if lost else None, stranded]
+    return [*filter(None, warnings), *describe_lockout(cluster, outcome.cluster, name_service.groups_of)]
 
 
 def _refusal(text: str | None) -> ConfigError:

@@ -28,6 +28,7 @@ from protocol.constants import PrivateData, ShowFlag
 
 __all__ = [
     "ADMINS",
+    "ADMINS_ACCESS_DENIED",
     "ADMINS_EACCES",
     "ANONYMOUS_UID",
     "ANY_USER",
@@ -104,6 +105,7 @@ DAEMONS = Permission(Role.DAEMONS, Refusal.USER_ID_MISSING)
 CONTROLLERS = Permission(Role.CONTROLLERS, Refusal.ACCESS_DENIED)
 OPERATORS = Permission(Role.OPERATORS, Refusal.USER_ID_MISSING)
 ADMINS = Permission(Role.ADMINISTRATORS, Refusal.USER_ID_MISSING)
+ADMINS_ACCESS_DENIED = Permission(Role.ADMINISTRATORS, Refusal.ACCESS_DENIED)
 ADMINS_EACCES = Permission(Role.ADMINISTRATORS, Refusal.PERMISSION)
 OPERATORS_ACCESS_DENIED = Permission(Role.OPERATORS, Refusal.ACCESS_DENIED)
 """Depending on the RPC, slurmctld reports a missing privilege with one of three error codes."""

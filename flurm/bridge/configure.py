@@ -171,6 +171,7 @@ def _build_settings(config: Config) -> Settings:
         has_extra_constraints=config.extra_constraints,
         can_reboot=bool(config.reboot_program),
         feature_helpers=config.feature_helpers,
+        fair_sharing=config.fair_sharing,
         proportional_defaults=config.proportional_defaults,
     )
 

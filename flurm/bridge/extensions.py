@@ -10,8 +10,17 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.bridge import run_records, tokens
-from flurm.bridge.authorization import ANY_USER, CONTROLLERS, DAEMONS, OWNER, VIEW_NODES, Permission, check_permission
+from flurm.bridge import quotas, run_records, tokens
+from flurm.bridge.authorization import (
+    ADMINS_ACCESS_DENIED,
+    ANY_USER,
+    CONTROLLERS,
+    DAEMONS,
+    OWNER,
+    VIEW_NODES,
+    Permission,
+    check_permission,
+)
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
@@ -24,6 +33,7 @@ from protocol.leases import LEASE_ADDRESS, LeaseRequest
 from protocol.logout import LOGOUT_PREFIX
 from protocol.messages.launch import ForwardData
 from protocol.node_health import HEALTH_ADDRESS
+from protocol.quotas import SET_ADDRESS, SHOW_ADDRESS
 from protocol.run_messages import RUN_ADDRESS
 
 
@@ -61,6 +71,8 @@ TABLE: dict[str, Extension] = {
     LEASE_ADDRESS: Extension(DAEMONS, _renew_leases, "Renew the leases of a node's fenced runs"),
     RUN_ADDRESS: Extension(DAEMONS, run_reports.handle_run_message, "Get a run's time left, or report on the run"),
     run_records.ADDRESS_PREFIX: Extension(OWNER, _job_runs, "Get a job's run history"),
+    SHOW_ADDRESS: Extension(ANY_USER, quotas.show_quotas, "Get quotas and their use"),
+    SET_ADDRESS: Extension(ADMINS_ACCESS_DENIED, quotas.set_quota, "Change a quota"),
     tokens.LOGIN_AUDIT_ADDRESS: Extension(CONTROLLERS, tokens.audit_login, "Audit an OpenID Connect login"),
     LOGOUT_PREFIX: Extension(ANY_USER, tokens.end_login, "End one of the caller's own web UI sessions"),
 }

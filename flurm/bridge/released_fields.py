@@ -126,7 +126,12 @@ def for_machine_version(command: Configure, version: int) -> Configure:
 
     Fields at their default values are not written to the Raft log.
     """
-    return _without_later_fields(command, KNOWN_FIELDS[version]) if version in KNOWN_FIELDS else command
+    if version not in KNOWN_FIELDS:
+        return command
+    if command.settings.fair_sharing:  # Until users are added automatically, enforcement would lock them out.
+        command = command.with_(accounting=command.accounting.with_(enforced=()))
+    known: Configure = _without_later_fields(command, KNOWN_FIELDS[version])
+    return known
 
 
 def newer_fields_in(records: tuple[Node, ...] | tuple[Partition, ...]) -> set[str]:

@@ -23,7 +23,7 @@ from flurm.config.managed.rules import MAX_TEXT_BYTES, check_cluster_text, descr
 TIMEOUT_S = 120.0
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and show the change without making it.")
-_force_option = click.option("--force", is_flag=True, help="Make the change even if it ends jobs.")
+_force_option = click.option("--force", is_flag=True, help="Make the change even if it ends or strands jobs.")
 
 
 @click.group(name="config")

@@ -27,6 +27,7 @@ COMMAND_GROUPS = {
         "cancel": "Cancel jobs.",
         "plan": "Show when and where jobs are expected to run.",
         "gpus": "List the GPUs with their jobs and measured use.",
+        "quota": "Show and change the GPU quotas of users and accounts.",
         "stats": "Summarize your recent jobs and their CPU and GPU use.",
         "login": "Print a login link for the web UI.",
     },

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 import flurm.config.burst_buffer as burst_buffer
+import flurm.config.fair_sharing as fair_sharing
 import flurm.config.from_slurm as from_slurm
 import flurm.config.lint as lint
 import flurm.config.mcs as mcs
@@ -114,8 +115,11 @@ class _ConfigBuilder:
         base: dict[str, Any] = _machine_defaults(self.machine) | (site.settings if site else {})
         if "slurmctld_port" in explicit and explicit["slurmctld_port"] != base.get("slurmctld_port"):
             base["slurmctld_port_count"] = 1  # A port range in slurm.conf applies only with its own first port.
+        texts = slurm_table.read_slurm_table(self.file, self.warnings)
+        if explicit.get("fair_sharing"):
+            base, texts = base | fair_sharing.preemption_defaults(explicit), fair_sharing.SLURM_DEFAULTS | texts
         base |= explicit
-        if texts := slurm_table.read_slurm_table(self.file, self.warnings):
+        if texts:
             base["slurm"] = dict(base.get("slurm", {})) | texts
             base |= slurm_table.parse_shared_settings(texts)
         if "cgroup" in self.file.table:
@@ -443,6 +447,12 @@ class _ConfigBuilder:
                 ("heartbeat_timeout",),
                 config.heartbeat_timeout,
             )
+        if config.fair_sharing and (config.slurm_conf is not None or config.accounting_storage_type is not None):
+            from flurm.config.accounting import accounting_backend  # Most clients never need it.
+
+            if config.slurm_conf is not None or accounting_backend(config) != "controllers":
+                expected = "needs built-in accounting and cannot be combined with slurm_conf; set fair_sharing=false"
+                raise self.file.error(expected, ("fair_sharing",), True)
         if config.max_job_id < config.first_job_id:
             raise self.file.error(
                 f"expected at least first_job_id ({config.first_job_id})", ("max_job_id",), config.max_job_id

@@ -292,6 +292,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     max_mem_per_cpu: int | None = None
     max_mem_per_node: int | None = None
     enforce_part_limits: str = "NO"
+    fair_sharing: bool = False
     priority_type: str = "priority/multifactor"
     preempt_type: str | None = None
     preempt_mode: str = "OFF"

@@ -145,6 +145,7 @@ CLUSTER = (
     Key("max_mem_per_cpu", v.memory_or_unlimited),
     Key("max_mem_per_node", v.memory_or_unlimited),
     Key("enforce_part_limits", v.enforce_part_limits),
+    Key("fair_sharing", v.flag),
     Key("priority_type", v.one_of("priority/multifactor", "priority/basic")),
     Key("preempt_type", v.preempt_type),
     Key("preempt_mode", v.list_of("OFF", "CANCEL", "GANG", "PRIORITY", "REQUEUE", "SUSPEND", "WITHIN")),

@@ -323,6 +323,19 @@ class SetUsage(Command, frozen=True):
     qos: dict[int, float] = {}
 
 
+class SetQuota(Command, frozen=True):
+    """Change a quota (`flurm.core.policy.quotas`). Reply: Done or Rejected."""
+
+    user_id: int
+    scope: str
+    """One of "per-user", "user" or "account"."""
+    name: str = ""
+    amounts: dict[str, int | None] = {}
+    """The new amounts by TRES name. None removes a limit."""
+    uid: int | None = None
+    """The uid of the named user, who is added if necessary."""
+
+
 class SuspendJob(Command, frozen=True):
     """Suspend or resume a job. Reply: Done, Rejected or Results."""
 
@@ -941,7 +954,7 @@ AnyCommand = (
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
-    | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SuspendJob | GangTick | SuspendAcked
+    | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SetQuota | SuspendJob | GangTick | SuspendAcked
     | LeaseExpired | CloseLease | CreditFrozenTime | EndLeaseHold
     | SetReservation | DeleteReservation | ReservationTick
     | BurstBufferTick | BufferCallDone

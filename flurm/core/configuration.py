@@ -13,7 +13,7 @@ from flurm.core import rejection_texts
 from flurm.core.commands import Configure
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, PingNodes, Rejected, ScheduleSoon
-from flurm.core.jobs import accounts, implicit_time_limit, lifecycle
+from flurm.core.jobs import accounts, fair_sharing, implicit_time_limit, lifecycle
 from flurm.core.nodes import config_changes, job_boots
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic, renumber_nodes
@@ -110,6 +110,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster, effects = _remove_unconfigured_nodes(cluster, command)
     if not changed:
         cluster = config_changes.adopt_newer_fields(cluster, command)
+    enables_fair_sharing = command.settings.fair_sharing and not cluster.settings.fair_sharing
     power_before, mcs_before = cluster.settings.power, cluster.settings.mcs
     if command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
         cluster = config_changes.allocate_running_memory(cluster)
@@ -143,6 +144,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     )
     cluster = job_boots.refresh_features(cluster, cluster.node_order)
     cluster, job_effects = _fail_orphaned_jobs(cluster, nodes_before, command.now_s)
+    cluster = fair_sharing.enable(cluster) if enables_fair_sharing else cluster
     cluster = accounts.fill_missing_defaults(cluster, command.now_s)
     if cluster.settings.mcs != mcs_before:
         cluster = mcs.relabel_jobs(cluster)

@@ -31,7 +31,7 @@ ACTIONS: dict[type, str] = {
     c.OpenQueue: "resume cluster", c.AuditAdminRequest: "order", c.Configure: "configure", c.SuspendJob: "suspend job",
     c.SetReservation: "update reservation", c.DeleteReservation: "delete reservation", c.SetUsage: "set usage",
     c.SetCrontab: "set crontab", c.RevokeLogin: "log out", c.SetSuspendExclusions: "keep powered",
-    c.RotateKeys: "rotate keys",
+    c.RotateKeys: "rotate keys", c.SetQuota: "set quota",
 }  # fmt: skip
 _TARGET_FIELDS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _OMITTED_FIELDS = {
@@ -92,6 +92,9 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
             return _format_trigger_filters(command), {}
         case c.RotateKeys(rotation=rotation, recipients=recipients):
             return "", {"ca": rotation.replaces_ca, "hosts": tuple(host.id for host in recipients)}
+        case c.SetQuota():
+            changes = {name: "unset" if amount is None else str(amount) for name, amount in command.amounts.items()}
+            return f"{command.scope} {command.name}".strip(), changes
         case c.SetCrontab():
             return _format_uid(command.owner), {"entries": len(command.entries)}
         case c.SetSuspendExclusions():

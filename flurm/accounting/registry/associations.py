@@ -97,8 +97,9 @@ def add(row: Association, record: wire.DbAssocMembers, txn: RegistryTransaction)
     row = update(Dbd.DBD_ADD_ASSOCS, row, record, txn)
     if row.user:  # as in slurmdbd, an account may get access to its default QOS later
         _check_default_qos([row], txn)
-    if row.user and row.cluster not in registry.users[row.user].default_accounts:
-        _make_default(row, txn)
+        default = registry.users[row.user].default_accounts.get(row.cluster)
+        if default is None or (default == txn.provisional_account and txn.can_manage(default, row.cluster)):
+            _make_default(row, txn)
     return True
 
 

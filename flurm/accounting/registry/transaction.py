@@ -50,6 +50,8 @@ class RegistryTransaction:
     events: list[AccountingEvent] = field(default_factory=list)
     preserves_user_case: bool = False
     """Whether new users keep the capitals in their names (PreserveCaseUser). Lookups always ignore case."""
+    provisional_account: str | None = None
+    """The account into which `fair_sharing` puts new users. A user's next account replaces it as the default."""
     has_disconnected: Callable[[], bool] = lambda: False
     """Tells whether the client has closed its connection, so that a long query can stop."""
 

@@ -7,6 +7,7 @@ leader logs the result, so a later change of the defaults or of the job's partit
 from __future__ import annotations
 
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.fair_sharing import make_preemptible
 from flurm.core.commands import SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
@@ -28,6 +29,10 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
     except ValueError as error:
         return Rejected(Refusal.NOT_SUPPORTED, str(error))
     values = _partition_defaults(spec, record, context) | requested
+    if values.pop("preemptible", False):
+        if isinstance(preemptible := make_preemptible(context.cluster, spec, record), Rejected):
+            return preemptible
+        spec = preemptible
     if not any(values.values()):
         return spec
     if not capabilities.supports_fault_tolerance(context.cluster):

@@ -16,6 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
+from flurm.bridge.jobs.fair_sharing import without_unknown_names
 from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, script_from_desc, split_fields
 from flurm.bridge.jobs.job_desc import has_ordinary_texts, parse_dependencies, parse_job_desc
@@ -33,6 +34,7 @@ from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import RequestBudget
 from flurm.core.jobs.expedite import EXPEDITED_REQUEUE
 from flurm.core.jobs.targets import ArrayRequest, parse_array
+from flurm.core.policy import quotas
 from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
@@ -141,6 +143,8 @@ def build_het_submit(
         if components:  # The first component has the script, and its options govern the whole job.
             requeue = command.spec.requeue or bool(components[0].spec.fault_tolerance.retries)
             command = command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE, requeue=requeue))
+            if quotas.is_preemptible(context.cluster, components[0].spec):
+                command = command.with_(spec=command.spec.with_(qos=quotas.PREEMPTIBLE_QOS))
         elif command.spec.fault_tolerance.fence:
             return Rejected(Refusal.NOT_SUPPORTED, "a heterogeneous job cannot be fenced; use #FLURM --no-fence")
         if components and command.spec.buffer_bytes is not None:
@@ -187,7 +191,7 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     spec = translate_once(record, context, _build_spec) if is_ordinary else _build_spec(record, context)
     if isinstance(spec, Rejected):
         return spec
-    resolved = with_fault_tolerance(spec, record, context)
+    resolved = with_fault_tolerance(without_unknown_names(context.cluster, spec), record, context)
     if isinstance(resolved, Rejected):
         return resolved
     labelled = with_group_label(context.cluster.settings.mcs, resolved)

@@ -12,7 +12,7 @@ from flurm.bridge.info.requested import requested_cpus
 from flurm.bridge.info.resources import node_list
 from flurm.bridge.jobs.submission import build_scriptless_submit, parse_array_request
 from flurm.core.effects import Rejected
-from flurm.core.jobs import access_checks, validation
+from flurm.core.jobs import access_checks, fair_sharing, validation
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.outcome import can_modify_job
 from flurm.core.records.enums import Refusal
@@ -97,6 +97,7 @@ def _forecast_new_job(record: wire.JobDescription, context: Context) -> wire.Wil
         return Rejected(Refusal.INVALID_ARRAY)
     if (refusal := validation.validate_submission(cluster, command.with_(array=array))) is not None:
         return refusal
+    cluster = fair_sharing.with_user(cluster, command.spec.user_id, command.spec.user_name)
     spec = access_checks.resolve_spec(cluster, command.spec)
     # With allow_zero_lic, such a job is accepted but stays pending.
     if not licenses.are_valid(spec.licenses, licenses.configured(cluster)):

@@ -3,6 +3,7 @@
 from flurm.bridge.sanitize import restore_text
 from flurm.core.compat import capabilities
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
+from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.gres import GPU, SHARED_GRES
@@ -23,6 +24,8 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
             options["heartbeat_file"] = restore_text(requested.heartbeat_file)
     if nodes_enforce_time_limit(cluster, job) and (left_s := time_left_s(job, cluster, now_s)) is not None:
         options["time_left_s"] = left_s
+    if quotas.is_preemptible(cluster, job.spec):
+        options["grace_s"] = preempt_rules.grace_s(cluster, job)
     if job.runs:
         options["reports_output"] = True
     if _has_gpus(job) and (tres_ids := gpu_usage_tres(cluster)):

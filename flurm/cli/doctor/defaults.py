@@ -22,7 +22,7 @@ def check(config: Config) -> Iterator[Finding]:
             texts.append(Path(config.source).read_text("utf-8-sig"))
     missing = missing_defaults(texts, is_joined=config.host_role is not None)
     if config.slurm_conf is not None:  # Slurm's own keys are the site's business.
-        missing = {key: value for key, value in missing.items() if hasattr(config, key)}
+        missing = {key: value for key, value in missing.items() if hasattr(config, key) and key != "fair_sharing"}
     if not missing:
         return
     text = f"this cluster lacks settings that new clusters get: {', '.join(missing)}"

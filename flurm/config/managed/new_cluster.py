@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from flurm.config.managed.editing import has_key, set_key
 
 DEFAULTS = {
+    "fair_sharing": "true",
     "proportional_defaults": "true",
     "gpu_health_check": "true",
     "avoid_occupied_gpus": "true",
@@ -22,8 +23,8 @@ DEFAULTS = {
 """The settings of every new cluster, as arguments of `flurm config set`."""
 JOINED_DEFAULTS = DEFAULTS | {"default_time_limit": "UNLIMITED", "SrunPortRange": "60001-63000"}
 """The settings of a new cluster that other hosts can join."""
-_ALTERNATIVES = {"PropagateResourceLimitsExcept": "PropagateResourceLimits"}
-"""Keys that a default would override if they were set."""
+_ALTERNATIVES = {"PropagateResourceLimitsExcept": "PropagateResourceLimits", "fair_sharing": "AccountingStorageType"}
+"""Keys that a default would override or conflict with if they were set."""
 
 
 def missing_defaults(texts: Iterable[str], *, is_joined: bool) -> dict[str, str]:

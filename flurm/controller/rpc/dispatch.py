@@ -21,6 +21,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import allocations, steps
+from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import is_het_request, join_plugin_messages, plugin_targets
 from flurm.bridge.jobs.stepmgr import reroute_to_stepmgr, stepmgr_to_forward_to
@@ -58,7 +59,7 @@ from flurm.controller.rpc.rate_limit import RateLimiter, backoff_code
 from flurm.controller.rpc.request_shares import RequestShares
 from flurm.controller.rpc.stepmgr_proxy import proxy_to_stepmgr
 from flurm.controller.rpc.unsupported_clients import UnsupportedClients
-from flurm.core.commands import AuditAdminRequest
+from flurm.core.commands import AuditAdminRequest, SubmitJob
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
 from flurm.core.outcome import is_super_user
 from flurm.core.request_dedup import get_cached_reply
@@ -436,6 +437,8 @@ class RpcService:
             if reply.reason is RejectReason.BUSY:
                 raise Overloaded(call.manager, len(self.admission))
             return self._framer.return_code(frame, _errno_of(reply))
+        if context.cluster.settings.fair_sharing and isinstance(reply, Submitted) and isinstance(command, SubmitJob):
+            rpc_request.warnings = tuple(submission_warnings(context.cluster, rpc_request.record, command))
         return (yield from self._reply_to_command(reply, rpc_request, context, system))
 
     def _reply_to_command(

@@ -70,6 +70,8 @@ class RpcRequest(msgspec.Struct):
     """Whether an earlier forwarding attempt may still be executed."""
     submit_result: PluginResult | None = None
     """The result of the job submit plugins, which run only once per request."""
+    warnings: tuple[str, ...] = ()
+    """Warnings about the account, QOS or quota of an accepted job."""
     job_id: int = 0
     """The job that the request created or targeted, for its tracing span."""
     holds_share: bool = False
@@ -86,8 +88,9 @@ class RpcRequest(msgspec.Struct):
 
     @property
     def message(self) -> str | None:
-        """The text for the user, if any: the job submit plugins' message, and warnings about a submitted script."""
+        """The text for the user, if any: the job submit plugins' message, and warnings about a submission."""
         message = self.submit_result.message if self.submit_result is not None else None
+        message = "\n".join(filter(None, (message, *self.warnings))) if self.warnings else message
         return with_script_warnings(message, self.record)
 
 

@@ -24,7 +24,7 @@ from flurm.core.records.state_cache import StateCache
 from flurm.core.reservations import access
 from flurm.core.select import licenses
 
-_RESOLVED_SPECS = StateCache[JobSpec, JobSpec](POLICY_TABLES)
+_RESOLVED_SPECS = StateCache[JobSpec, JobSpec](f"{POLICY_TABLES} priority_state.totals")
 _UNLIMITED_SPECS = PassedChecks(f"{POLICY_TABLES} priority_state.fair_shares")
 """The new jobs that have access, and to which no submit limit and no DenyOnLimit applies."""
 

@@ -8,7 +8,7 @@ from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs import qos_lists
 from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.policy import usage
+from flurm.core.policy import quotas, usage
 from flurm.core.policy.effective_limits import EffectiveLimits, effective_limits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -148,6 +148,12 @@ def partition_allows_account(cluster: Cluster, spec: JobSpec, partition: Partiti
 
 def association_allows_qos(cluster: Cluster, limits: EffectiveLimits) -> bool:
     """Return whether a job's association may use its QOS, or QOS access is not enforced."""
+    if (
+        cluster.settings.fair_sharing
+        and limits.qos.name == quotas.PREEMPTIBLE_QOS
+        and cluster.scheduling.preemption.by != "qos"
+    ):
+        return False  # Its jobs would exceed quotas, and nothing could preempt them.
     if "qos" not in cluster.accounting.enforced or not limits.lineage or limits.is_qos_forced:
         return True
     return limits.qos.id in cluster.registry.allowed_qos_ids(limits.lineage[0])

@@ -30,7 +30,7 @@ from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, with_pending_reason
 from flurm.core.nodes.drain import is_drained_or_failing, is_quarantined
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.policy import preempt_rules, priority, usage
+from flurm.core.policy import preempt_rules, priority, quotas, usage
 from flurm.core.records.array_index import counts_as_failure
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
@@ -329,7 +329,8 @@ def _match_requeue_exit(cluster: Cluster, job: Job) -> Job | None:
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """End a preempted job's run by requeueing it if allowed, or else finishing it as PREEMPTED."""
     if job.can_requeue and preempt_rules.is_requeued(cluster, job):
-        return requeue(cluster, job, now_s, cause=RunCause.PREEMPTED)
+        delay = not quotas.is_preemptible(cluster, job.spec) or retries.needs_requeue_delay(cluster, job)
+        return requeue(cluster, job, now_s, delay=delay, cause=RunCause.PREEMPTED)
     return finish(cluster, job, "preempt", now_s)
 
 

@@ -13,7 +13,7 @@ from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes import job_boots
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
-from flurm.core.policy import mcs, preempt_rules, priority
+from flurm.core.policy import mcs, preempt_rules, priority, quotas
 from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
@@ -22,6 +22,7 @@ from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.occupancy import occupy_nodes
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.steps import NO_STEPS
 from flurm.core.records.tables import put_changed_jobs, put_job
 from flurm.core.reservations import maintenance
 from flurm.core.scripts import mail, prolog_epilog
@@ -79,7 +80,14 @@ def _start_grace_time(cluster: Cluster, job: Job, preemption: Preemption, now_s:
     signals: list[Effect] = [
         SignalJob(job.id, job.node_names, signal_number, steps_only=True) for signal_number in _PREEMPT_SIGNALS
     ]
-    if job.spec.warn_signal and (cluster.scheduling.preemption.sends_user_signal or preemption.has_borrowed):
+    is_preemptible = quotas.is_preemptible(cluster, job.spec)
+    has_steps = not cluster.steps.get(job.id, NO_STEPS).are_drained
+    if is_preemptible and not has_steps and not job.spec.warn_flags & warning_signal.TO_BATCH_SHELL:
+        # The program runs in the batch step. With steps, this signal would make srun kill them at once.
+        signals = [SignalJob(job.id, job.node_names[:1], number, whole_job=True) for number in _PREEMPT_SIGNALS]
+    elif job.spec.warn_signal and (
+        cluster.scheduling.preemption.sends_user_signal or preemption.has_borrowed or is_preemptible
+    ):
         job, signals[1] = warning_signal.warn(job)
     cluster = put_job(cluster, job.with_(warned_s=job.end_s)).with_(jobs_changed_s=now_s)
     return Outcome(cluster, effects=tuple(signals))

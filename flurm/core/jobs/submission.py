@@ -4,7 +4,7 @@ from flurm.aliases.records import direct_constructor
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected, ScheduleSoon, Submitted
-from flurm.core.jobs import access_checks, arrays, dependencies
+from flurm.core.jobs import access_checks, arrays, dependencies, fair_sharing
 from flurm.core.jobs.validation import check_against_queue, check_basic_rules
 from flurm.core.outcome import Outcome, is_administrator, is_operator, rejected
 from flurm.core.policy.priority import next_basic_priority, with_multifactor_priority
@@ -40,9 +40,10 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     """Validate and store one job or hetjob component."""
     if (refusal := recheck_submission(cluster, command)) is not None:
         return Outcome(cluster, refusal)
+    before, cluster = cluster, fair_sharing.with_user(cluster, command.spec.user_id, command.spec.user_name)
     spec = access_checks.resolve_spec(cluster, command.spec)
     if (refusal := access_checks.check_access(cluster, spec, command.task_count)) is not None:
-        return Outcome(cluster, refusal)
+        return Outcome(before, refusal)
     cluster, job_id = (cluster, command.job_id) if command.job_id else allocate_job_id(cluster)
     cluster, priority = assign_initial_priority(cluster, spec, held=command.hold, is_granted=command.grants_priority)
     by_user = command.hold or not (command.grants_priority or is_operator(cluster, spec.user_id))

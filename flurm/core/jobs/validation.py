@@ -7,7 +7,7 @@ a rejection, or None if the submission passes.
 from flurm.core.commands import SubmitJob
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected
-from flurm.core.jobs import access_checks, dependencies, invalid_dependencies, preferences
+from flurm.core.jobs import access_checks, dependencies, fair_sharing, invalid_dependencies, preferences
 from flurm.core.jobs.defaults import cannot_meet_time_min, misses_deadline, partition_names
 from flurm.core.jobs.passed_checks import NODE_TABLES, POLICY_TABLES, PassedChecks
 from flurm.core.outcome import is_super_user
@@ -33,6 +33,7 @@ _FEASIBLE_SPECS = PassedChecks(f"{POLICY_TABLES} {NODE_TABLES}")
 
 def validate_submission(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """Run all submission checks and return the first rejection, or None. Cheap enough to call before proposing."""
+    cluster = fair_sharing.with_user(cluster, command.spec.user_id, command.spec.user_name)
     return (
         check_basic_rules(cluster, command)
         or _check_prefer_batch_deadline(cluster, command)

@@ -102,7 +102,10 @@ _TRES_REASON_NAMES = {
 }  # fmt: skip
 
 UsageGroup = tuple[str, int, int | str | None]
-"""Jobs that are counted together: ("association" or "qos", its ID, optional uid or account within a QOS)."""
+"""Jobs that are counted together: ("association" or "qos", its ID, optional uid or account within a QOS).
+
+`flurm.core.policy.quotas` adds further kinds.
+"""
 
 
 class AppliedLimit(NamedTuple):

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from flurm.core.policy import admin_overrides
+from flurm.core.policy import admin_overrides, quotas
 from flurm.core.policy.assoc_qos_limits import (
     QOS_LIMITS,
     AppliedLimit,
@@ -19,7 +19,7 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import Association, Qos
+from flurm.core.records.registry import Association, Qos, Registry, User
 from flurm.core.records.scheduling import LimitKey
 
 PART_MIN_NODE, PART_MAX_NODE, PART_TIME_LIMIT, ENFORCE_USAGE_THRES, NO_RESERVE, REQ_RESV = 1, 2, 4, 8, 0x10, 0x20
@@ -130,6 +130,14 @@ def find_qos(cluster: Cluster, name: str | None) -> Qos | None:
     return None if qos is None or qos.deleted else qos
 
 
+def find_user(registry: Registry, uid: int | None, login: str | None) -> User | None:
+    """Return the user with this login name, or else with this uid, or None."""
+    by_name = registry.users.get(ascii_lower(login or ""))
+    if by_name is not None and not by_name.deleted:
+        return by_name
+    return None if uid is None else registry.user_by_uid(uid)
+
+
 def total_tres(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
     """Return the total TRES of a partition, or of the cluster if `partition` is None."""
     nodes = list(cluster.nodes.values()) if partition is None else cluster.nodes_in(partition.node_mask)
@@ -154,7 +162,11 @@ def _resolve_limits(cluster: Cluster, key: LimitKey) -> EffectiveLimits:
     in_order = candidates[::-1] if job_qos and job_qos.flags & OVER_PART_QOS else candidates
     qos = tuple(_resolve_relative(cluster, row, scope) for row, scope in in_order if row is not None)
     bounds = tuple(applicable_limits(cluster.registry, key, qos, lineage)) if cluster.accounting.enforces_limits else ()
-    return EffectiveLimits(lineage, job_qos or _NO_QOS, qos, usage_groups_of(key, qos, lineage), bounds)
+    groups = usage_groups_of(key, qos, lineage)
+    if cluster.settings.fair_sharing and cluster.accounting.enforces_limits:
+        quota_groups, bounds = quotas.apply_quota_rules(cluster, key, lineage, bounds)
+        groups += quota_groups
+    return EffectiveLimits(lineage, job_qos or _NO_QOS, qos, groups, bounds)
 
 
 def _without_accrue_limits(qos: Qos) -> Qos:
@@ -172,9 +184,7 @@ def _apply_overrides(limits: EffectiveLimits, names: tuple[str, ...]) -> Effecti
 def _find_association(cluster: Cluster, key: LimitKey) -> Association | None:
     """Return the user's association in the job's or default account, preferring a partition-specific one."""
     registry, cluster_name = cluster.registry, ascii_lower(cluster.settings.cluster_name)
-    by_name = registry.users.get(ascii_lower(key.user_name or ""))
-    user = registry.user_by_uid(key.user_id) if by_name is None or by_name.deleted else by_name
-    if user is None:
+    if (user := find_user(registry, key.user_id, key.user_name)) is None:
         return None
     path = cluster_name, ascii_lower(key.account or user.default_accounts.get(cluster_name, "")), user.name
     return registry.association(*path, ascii_lower(key.partition)) or registry.association(*path)

@@ -7,7 +7,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.reservations import Reservation
 
 SUSPEND, REQUEUE, CANCEL, OFF = "suspend", "requeue", "cancel", "off"
-_QOS_MODE_BITS = {SUSPEND: 1, REQUEUE: 2, CANCEL: 8, "within": 0x4000}
+QOS_MODE_BITS = {SUSPEND: 1, REQUEUE: 2, CANCEL: 8, "within": 0x4000}
 _MAY_BORROW = 0x100
 """The bit of `JobSpec.warn_flags` for --signal=R:..."""
 
@@ -18,7 +18,7 @@ def _modes(cluster: Cluster, job: Job) -> list[str]:
     specific = (partition.preempt_mode or "").lower().split(",") if partition else []
     if settings.by == "qos":
         bits = effective_limits_of(cluster, job.spec, job.partition).qos.preempt_mode
-        specific = [mode for mode, bit in _QOS_MODE_BITS.items() if bits & bit]
+        specific = [mode for mode, bit in QOS_MODE_BITS.items() if bits & bit]
     return [*specific, *settings.modes]
 
 

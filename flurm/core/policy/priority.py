@@ -89,12 +89,13 @@ def factors_of(cluster: Cluster, job: Job, partition: Partition, qos: str | None
     limits = effective_limits_of(cluster, spec, partition.name)
     since_s = queued_since_s(cluster, job) if "accrue_always" in flags else max(job.eligible_s, job.accrue_s)
     age_s, max_age_s = ranking.calculated_s - since_s, settings.max_age_s
+    new_user_share = int(cluster.settings.fair_sharing)  # A user who has just been added has no usage.
     # This runs for every pending job, so factors without a weight are not computed.
     return PriorityFactors(
         weights.age * (0.0 if age_s <= 0 else 1 if age_s >= max_age_s else age_s / max_age_s),
         weights.association
         and weights.association * _normalize(flags, "assoc", limits.association_value("priority"), highest[0]),
-        weights.fair_share * (ranking.fair_shares.get(limits.lineage[0].id, 0) if limits.lineage else 0),
+        weights.fair_share * (ranking.fair_shares.get(limits.lineage[0].id, new_user_share) if limits.lineage else 0),
         weights.size and weights.size * _size_factor(cluster, job, partition),
         weights.partition and weights.partition * _normalize(flags, "part", partition.priority_job_factor, highest[1]),
         weights.qos and weights.qos * _normalize(flags, "qos", limits.qos_value("priority"), highest[2]),

@@ -24,8 +24,7 @@ from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.records.scheduling import LimitKey, limit_key_of
 
 _HELD = attrgetter("held", "gres")
-_DEFINITIONS = attrgetter("registry", "partitions", "accounting", "settings", "scheduling")
-"""The tables that determine a job's groups and TRES amounts."""
+_TABLES = attrgetter("registry", "partitions", "accounting", "settings", "scheduling")
 
 
 class UsageBucket(NamedTuple):
@@ -132,7 +131,7 @@ class UsageTable(NamedTuple):
 def usage_table_of(cluster: Cluster, active_jobs: ActiveJobIndex) -> UsageTable:
     """Return the usage of an index's jobs, in time proportional to the changes since the last call for that index."""
     table: UsageTable | None = active_jobs.usage_table
-    if table is None or not all(map(is_, table.definitions, _DEFINITIONS(cluster))):
+    if table is None or not all(map(is_, table.definitions, _definitions(cluster))):
         table = _build_table(cluster, active_jobs.jobs.values())
     else:
         for job_id, before in active_jobs.replaced.items():
@@ -141,6 +140,11 @@ def usage_table_of(cluster: Cluster, active_jobs: ActiveJobIndex) -> UsageTable:
                     table = _updated_table(cluster, table, job, sign)
     active_jobs.usage_table, active_jobs.replaced = table, {}
     return table
+
+
+def _definitions(cluster: Cluster) -> tuple[object, ...]:
+    """Return the tables that determine a job's groups and TRES amounts."""
+    return *_TABLES(cluster), cluster.priority_state.totals if cluster.settings.fair_sharing else None
 
 
 def _build_table(cluster: Cluster, jobs: Iterable[Job]) -> UsageTable:
@@ -155,7 +159,7 @@ def _build_table(cluster: Cluster, jobs: Iterable[Job]) -> UsageTable:
         for group in member.limits.groups:
             members[group][key] = member
     by_group = {group: GroupUsage(Map(items), {}) for group, items in members.items()}
-    return UsageTable(_DEFINITIONS(cluster), Map(by_key), Map(by_group))
+    return UsageTable(_definitions(cluster), Map(by_key), Map(by_group))
 
 
 def _updated_table(cluster: Cluster, table: UsageTable, job: Job, sign: int) -> UsageTable:

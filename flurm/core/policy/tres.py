@@ -17,6 +17,7 @@ from flurm.core.select.gres_request import GresRequest, valid_gres_requests_of
 Amounts = dict[int, int]
 AmountsByName = dict[str, int]
 _MAX_AMOUNT = 1 << 62
+_GPU = "gres/gpu"
 WALL = 0
 """A pseudo-TRES that counts the job itself, so that its usage is wall-clock time."""
 FRACTION = -1
@@ -75,10 +76,10 @@ def _job_amounts_by_name(gres: Collection[Grant], spec: JobSpec) -> AmountsByNam
 
 
 def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: AmountsByName) -> float:
-    """Return the cost per second under TRESBillingWeights, or the CPU count if there are no weights."""
+    """Return the cost per second under TRESBillingWeights, or else the dominant share or the CPU count."""
     record = cluster.partitions.get(partition)
     if record is None or not record.billing_weights:
-        return cpus
+        return _dominant_share(cluster, cpus, memory_mib, named) if cluster.settings.fair_sharing else cpus
     try:
         weight = parse_weights(record.billing_weights).get
     except ValueError:  # The first release accepted any text.
@@ -91,6 +92,17 @@ def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes
         else:
             highest = max(highest, count * weight(name.lower(), 0))
     return max(0, min(added + highest, _MAX_AMOUNT))
+
+
+def _dominant_share(cluster: Cluster, cpus: int, memory_mib: int, named: AmountsByName) -> float:
+    """Return the largest of a job's shares of the cluster's CPUs, memory and GPUs, as that share of the CPUs.
+
+    The totals are those of the last priority calculation, which follows every change of the nodes.
+    """
+    totals, gpu = cluster.priority_state.totals.get("", {}), cluster.registry.tres.get(_GPU)
+    amounts = (memory_mib, totals.get(MEMORY)), (named.get(_GPU, 0), totals.get(gpu.id) if gpu else 0)
+    shares = [amount * totals[CPU] / total for amount, total in amounts if total]
+    return min(max([cpus, *shares]), _MAX_AMOUNT)
 
 
 def requested_cpus(spec: JobSpec) -> int:
@@ -139,7 +151,7 @@ def billing_fraction(cluster: Cluster, spec: JobSpec, partition: str, allocation
     record = cluster.partitions.get(partition)
     return (
         _billing(cluster, partition, *_allocation_totals(spec, allocation)) % 1
-        if record and record.billing_weights
+        if (record and record.billing_weights) or cluster.settings.fair_sharing
         else 0
     )
 
@@ -159,7 +171,12 @@ def tres_of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = ""
     """Return the total TRES that these nodes offer to jobs."""
     cpus, memory_mib = sum(node.job_cpus for node in nodes), sum(node.real_memory_mib for node in nodes)
     named = by_name([e for n in nodes for e in n.devices], license_list)
-    return build_amounts(cluster, partition, cpus, memory_mib, len(nodes), named)
+    amounts, record = (
+        build_amounts(cluster, partition, cpus, memory_mib, len(nodes), named),
+        cluster.partitions.get(partition),
+    )
+    # Dominant shares are computed from these totals, so the totals must not depend on them.
+    return amounts if record and record.billing_weights else amounts | {BILLING: cpus}
 
 
 def partition_tres(cluster: Cluster, nodes: Collection[Node], partition: str) -> Amounts:

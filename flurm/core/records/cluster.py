@@ -142,6 +142,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The fraction of the job records that other users leave free which one user may have."""
     retries_keeping_priority: int | None = None
     """After this many retries for its own faults, a job goes to the back of the queue. None means never."""
+    fair_sharing: bool = False
+    """Whether `flurm.core.jobs.fair_sharing` and `flurm.core.policy.quotas` apply. It is off before version 7."""
 
 
 class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):

@@ -97,6 +97,7 @@ class Stepd:
         self.use_starter = True
         self._gate: LeaseGate | None = None
         self._is_revoked = False
+        self._grace_end_s = 0.0
         self.started_s = time.time()
         self._channel = channel
         if channel is not None:
@@ -309,6 +310,8 @@ class Stepd:
                 if signum in (signal.SIGTERM, signal.SIGKILL):
                     self._mark_termination_requested()
                     self._write_cancel_notice()
+                if signum == signal.SIGTERM and target == "all":
+                    self._grace_end_s = time.monotonic() + self.plan.get("run", {}).get("grace_s", 0)
                 processes.signal_all(self._signal_targets(target), signum)
             case {"do": "signal", "signum": int(signum)}:
                 self._log_error(f"signal {signum} was not sent: invalid signal number")
@@ -388,8 +391,11 @@ class Stepd:
                 self._run_once(remaining_ms)
 
     def _linger(self) -> None:
-        """Wait briefly for leftover processes, so that filters such as `exec > >(tee log)` can flush output."""
-        deadline_s = time.monotonic() + LINGER_S
+        """Wait briefly for leftover processes, so that filters such as `exec > >(tee log)` can flush output.
+
+        The signal that preempts a job usually kills its shell. The programs keep their grace time nevertheless.
+        """
+        deadline_s = max(time.monotonic() + LINGER_S, self._grace_end_s)
         while (
             self._reap_children()
             and time.monotonic() < deadline_s

@@ -33,6 +33,7 @@ from flurm.core.select.request import takes_whole_nodes
 from flurm.sched.budget import DEFERRED_REASON
 from flurm.sched.diagnostics.why_avoidance import describe_avoidance
 from flurm.sched.diagnostics.why_cleanup import describe_others_cleanup, describe_own_cleanup, nodes_in_cleanup
+from flurm.sched.diagnostics.why_quota import describe_quota
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
 from flurm.sched.job_shapes import max_duration_s
 from flurm.sched.results import PendingReason
@@ -364,6 +365,8 @@ def _describe_limit(cluster: Cluster, violation: LimitViolation, fits_smaller_no
 
     `fits_smaller_nodes` means that only the size of the nodes available now causes the violation.
     """
+    if not fits_smaller_nodes and (quota := describe_quota(cluster, violation)):
+        return quota
     bound, name = violation.bound, tres_name_of(cluster.registry, violation.bound.tres)
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""

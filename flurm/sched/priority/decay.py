@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection
 from heapq import nsmallest
 from itertools import chain, islice
+from zlib import crc32
 
 from flurm.core.commands import DecayUsage, ExpireJobs, RecalculatePriorities
 from flurm.core.compat import capabilities
@@ -22,6 +23,7 @@ from flurm.core.policy.priority import accrual_key, with_normalization
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.core.records.registry import BILLING
 from flurm.core.records.scheduling import PriorityState
 from flurm.sched.local_time import calendar_period_index
 from flurm.sched.priority.fair_tree import ShareTree
@@ -31,6 +33,10 @@ from flurm.sched.queue import is_ready
 BATCH_SIZE = 500
 """The number of jobs in one command, which takes a few milliseconds to apply."""
 MAX_IDS_TRIED = 20_000
+MAX_JOBS_RERANKED = 5000
+"""With a longer queue, a user's arrival or departure waits for the next periodic update."""
+QUEUED_JOB_USAGE = 1e-6
+"""The billing-seconds that a queued job counts for. They only break ties."""
 
 
 def due_priority_commands(
@@ -55,7 +61,9 @@ def due_priority_commands(
     if not capabilities.supports_usage_decay(cluster) or not (is_due or _is_reset_now(cluster, now_s)):
         return []
     decay = _decay_factor(cluster, now_s)
-    updated = usage.charge_and_decay(cluster, now_s, decay).with_(priority_state=PriorityState(now_s))
+    updated = usage.charge_and_decay(cluster, now_s, decay).with_(
+        priority_state=PriorityState(now_s, totals=last.totals)
+    )
     command = DecayUsage(
         last.calculated_s, decay, _compute_priority_state(updated, now_s, dampening).with_(basis=basis), now_s=now_s
     )
@@ -67,6 +75,9 @@ def due_priority_commands(
 def _basis_of(cluster: Cluster, dampening: int) -> str:
     """Return a fingerprint of the definitions and rules that job priorities depend on."""
     basis = f"{cluster.shape_version} {registry_inputs_of(cluster).checksum} {cluster.partitions_changed_s} {dampening}"
+    if cluster.settings.fair_sharing and len(cluster.pending) <= MAX_JOBS_RERANKED:
+        users = sorted({key.user_id for key in cluster.submitted})
+        basis += f" users={crc32(str(users).encode())}" if users[1:] else ""
     return f"{basis} per-partition" if capabilities.supports_partition_priorities(cluster) else basis
 
 
@@ -107,13 +118,28 @@ def _compute_priority_state(cluster: Cluster, now_s: int, dampening: int) -> Pri
     """Compute the fair-share factors, accrual cutoffs and normalization values for job priorities."""
     if cluster.scheduling.priorities.weights is None:
         return PriorityState(now_s)
-    shares = dict(sorted(ShareTree(cluster, dampening).factors().items()))
+    shares = dict(sorted(ShareTree(_with_expected_usage(cluster, now_s), dampening).factors().items()))
     return with_normalization(
         cluster,
         PriorityState(
             now_s, fair_shares=shares, first_not_accruing=_accrual_cutoffs(cluster, now_s), calculated_through=0
         ),
     )
+
+
+def _with_expected_usage(cluster: Cluster, now_s: int) -> Cluster:
+    """Under `fair_sharing`, add the usage that running jobs will have at the next update, and a trace for each job.
+
+    Otherwise a user whose sweep has only just begun would tie with a user who has one job, and win by being first.
+    """
+    if not cluster.settings.fair_sharing:
+        return cluster
+    table = usage.charge_and_decay(cluster, now_s + cluster.scheduling.priorities.period_s).usage
+    for key, submitted in cluster.submitted.items():
+        for row in effective_limits_of(cluster, key, key.partition.partition(",")[0]).lineage[:1]:
+            used = table.get(row.id, {})
+            table = table.set(row.id, used | {BILLING: used.get(BILLING, 0.0) + QUEUED_JOB_USAGE * submitted.count})
+    return cluster.with_(usage=table)
 
 
 def _accrual_cutoffs(cluster: Cluster, now_s: int) -> dict[str, int]:

@@ -30,6 +30,8 @@ from tests.support.transcripts import ROOT
 from tests.support.waiting import wait_until
 
 TIMEOUT_S = 240
+HOST_USERS = USERS | {"carol": 1003}
+"""carol exists only on the hosts of a `GpuLab`."""
 needs_hosts = pytest.mark.skipif(skip_reason("22.05") is not None, reason=skip_reason("22.05") or "")
 
 _BOOT = r"""
@@ -131,7 +133,7 @@ class Host:
         return self._sandbox.run(f"tail -v -n 12 {self._disk}/var/log/flurm/*.log").stdout
 
     def _argv(self, command: str, user: str) -> list[str]:
-        uid, home = USERS[user], f"/mnt/{user}"
+        uid, home = HOST_USERS[user], f"/mnt/{user}"
         return [
             "nsenter", "--target", self._pid, "--uts", "--mount", "--net", "--pid", f"--setuid={uid}",
             f"--setgid={uid}", "env", "-C", home, f"HOME={home}", f"USER={user}", f"LOGNAME={user}",

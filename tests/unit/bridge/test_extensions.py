@@ -34,7 +34,12 @@ def send(address, uid):
 
 def test_only_the_expected_extensions_are_open_to_users():
     open_to_users = {name for name, row in extensions.TABLE.items() if row.permission.role in OPEN_ROLES}
-    assert open_to_users == {"/dev/null/flurm-logout/", "/dev/null/flurm-runs/", "/dev/null/flurm-gpus"}
+    assert open_to_users == {
+        "/dev/null/flurm-logout/",
+        "/dev/null/flurm-runs/",
+        "/dev/null/flurm-gpus",
+        "/dev/null/flurm-quotas",
+    }
 
 
 @pytest.mark.parametrize("name", [n for n, row in extensions.TABLE.items() if row.permission.role not in OPEN_ROLES])

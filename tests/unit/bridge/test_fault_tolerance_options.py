@@ -38,7 +38,7 @@ def options_of(lines, config=CONFIG, **fields):
 
 
 def test_table_matches_the_records():
-    assert {option.field for option in table.OPTIONS} == set(FaultTolerance.__struct_fields__)
+    assert {option.field for option in table.OPTIONS} == {*FaultTolerance.__struct_fields__, "preemptible"}
     assert set(table.RETRY_CAUSES) <= set(RunCause)
 
 

@@ -1,0 +1,194 @@
+"""`flurm quota`: show and change how much each user and account may hold at once."""
+
+from __future__ import annotations
+
+import errno
+import json
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+import msgspec
+
+from flurm.cli import job_commands
+from flurm.cli.common import format_table
+from flurm.cli.group import config_option
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.formatting import format_memory
+from flurm.config.values import memory_mib
+from flurm.core.policy.quotas import RESOURCES
+from flurm.core.records.name_case import ascii_lower
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.messages import BatchScript
+from protocol.messages.launch import ForwardData
+from protocol.quotas import MAX_AMOUNT, MAX_NAME_LENGTH, SET_ADDRESS, SHOW_ADDRESS, QuotaRequest, QuotaStatus, Scope
+
+_ALIASES = {"gpu": "gpus", "cpu": "cpus", "memory": "mem"}
+_Function = TypeVar("_Function", bound=Callable[..., None])
+_force_option = click.option("--force", is_flag=True, help="Make the change even if queued jobs could never start.")
+
+
+def _scope_options(function: _Function) -> _Function:
+    for option in (
+        click.option("--account", metavar="NAME", help="The quota that all users of an account share."),
+        click.option("--user", metavar="NAME", help="The quota of one user, which replaces the per-user quota."),
+        click.option("--per-user", is_flag=True, help="The quota of each user who has no other."),
+    ):
+        function = option(function)
+    return function
+
+
+@click.group(name="quota")
+def command() -> None:
+    """Show and change how many GPUs each user and account may hold at once.
+
+    A job that would exceed a quota waits, unless it was submitted with --preemptible. The commands work on every host.
+    Only administrators may change a quota.
+
+    \b
+    Example:
+      flurm quota set --per-user gpus=4
+    """
+
+
+@command.command("show")
+@config_option
+@_scope_options
+@click.option(
+    "--all", "show_all", is_flag=True, help="Include other users and accounts, unless PrivateData hides them."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, with memory in MiB.")
+def show(config_path: Path | None, show_all: bool, as_json: bool, **scope: Any) -> None:
+    """List your quotas and their use, as USED/QUOTA. Administrators see those of everyone.
+
+    \b
+    Example:
+      flurm quota show
+    """
+    selection = (
+        _parse_scope(**scope) if scope["per_user"] or (scope["user"], scope["account"]) != (None, None) else None
+    )
+    with job_commands.connect(config_path) as controller:
+        statuses = _fetch_statuses(controller)
+    if selection is None:
+        statuses = [status for status in statuses if show_all or status.applies_to_caller]
+    elif not (statuses := _select(statuses, *selection)):
+        raise click.ClickException(f"{selection[0]} {selection[1]} has no quota or use that you may see")
+    if as_json:
+        records = [msgspec.to_builtins(status) for status in statuses]
+        click.echo(
+            json.dumps([{k: v for k, v in row.items() if k != "applies_to_caller"} for row in records], indent=2)
+        )
+    else:
+        click.echo(format_table([_format_status(status) for status in statuses]))
+
+
+@command.command("set")
+@config_option
+@_scope_options
+@_force_option
+@click.argument("assignments", metavar="RESOURCE=AMOUNT...", nargs=-1, required=True)
+def set_quota(config_path: Path | None, assignments: tuple[str, ...], force: bool, **scope: Any) -> None:
+    """Limit the gpus, cpus or mem that running jobs may hold together.
+
+    The quota is in force when the command returns. Jobs that are already running continue.
+
+    \b
+    Examples:
+      flurm quota set --per-user gpus=4
+      flurm quota set --user alice gpus=6 mem=256G
+      flurm quota set --account vision gpus=8
+    """
+    amounts: dict[Any, int | None] = dict(map(_parse_assignment, assignments))
+    _change(config_path, QuotaRequest(*_parse_scope(**scope), amounts, force))
+
+
+@command.command("unset")
+@config_option
+@_scope_options
+@_force_option
+@click.argument("resources", metavar="[RESOURCE]...", nargs=-1)
+def unset_quota(config_path: Path | None, resources: tuple[str, ...], force: bool, **scope: Any) -> None:
+    """Remove a quota, or its limit on gpus, cpus or mem. A user returns to the per-user quota.
+
+    \b
+    Example:
+      flurm quota unset --user alice
+    """
+    amounts: dict[Any, int | None] = dict.fromkeys(map(_parse_resource, resources or RESOURCES))
+    _change(config_path, QuotaRequest(*_parse_scope(**scope), amounts, force))
+
+
+def _parse_scope(per_user: bool, user: str | None, account: str | None) -> tuple[Scope, str]:
+    if per_user + (user is not None) + (account is not None) != 1:
+        raise click.UsageError("give exactly one of --per-user, --user NAME and --account NAME")
+    if per_user:
+        return "per-user", ""
+    if not 0 < len(name := user or account or "") <= MAX_NAME_LENGTH or not name.isprintable():
+        raise click.UsageError(f"a name must have 1 to {MAX_NAME_LENGTH} printable characters")
+    return "user" if user else "account", name
+
+
+def _parse_resource(text: str) -> str:
+    if (name := _ALIASES.get(text.lower(), text.lower())) not in RESOURCES:
+        raise click.UsageError(f"unknown resource {text!r}; expected one of {', '.join(RESOURCES)}")
+    return name
+
+
+def _parse_assignment(text: str) -> tuple[str, int]:
+    """Parse RESOURCE=AMOUNT. Memory is in MiB unless it has a unit."""
+    name, _, value = text.partition("=")
+    resource = _parse_resource(name)
+    if re.fullmatch("[0-9]{1,13}([KMGTkmgt])?" if resource == "mem" else "[0-9]{1,13}", value):
+        amount = memory_mib(value) if resource == "mem" else int(value)
+        if amount <= MAX_AMOUNT:
+            return resource, amount
+    example = "mem=64G" if resource == "mem" else f"{resource}=4"
+    raise click.UsageError(f"expected an amount such as {example}, found {text!r}; `flurm quota unset` removes a limit")
+
+
+def _change(config_path: Path | None, request: QuotaRequest) -> None:
+    """Make a change, then print its warnings and the quota that results."""
+    with job_commands.connect(config_path) as controller:
+        trial = msgspec.json.encode(msgspec.structs.replace(request, dry_run=True))
+        warnings = json.loads(_ask(controller, SET_ADDRESS, trial))
+        data = msgspec.json.encode(request)
+        controller.request(MessageType.REQUEST_FORWARD_DATA, ForwardData(SET_ADDRESS, len(data), data))
+        statuses = _select(_fetch_statuses(controller), request.scope, request.name)
+    for warning in warnings:
+        click.echo(f"Warning: {warning}", err=True)
+    click.echo(format_table([_format_status(status) for status in statuses]) or "The change is in force.")
+
+
+def _ask(controller: ControllerClient, address: str, data: bytes = b"") -> str:
+    """Return the JSON reply to a request. Raises RpcError."""
+    try:
+        request = ForwardData(address, len(data), data)
+        return controller.fetch(BatchScript, MessageType.REQUEST_FORWARD_DATA, request).data or ""
+    except RpcError as error:
+        if error.number == Errno.ESLURM_ACCESS_DENIED:
+            error.message = "only an administrator may change a quota"
+        elif error.number == errno.EINVAL and not error.message:
+            error.message = "the controller has no quotas; it is Slurm or an older release of FLURM"
+        raise
+
+
+def _fetch_statuses(controller: ControllerClient) -> list[QuotaStatus]:
+    return msgspec.json.decode(_ask(controller, SHOW_ADDRESS), type=list[QuotaStatus])
+
+
+def _select(statuses: list[QuotaStatus], scope: Scope, name: str) -> list[QuotaStatus]:
+    return [status for status in statuses if (status.scope, ascii_lower(status.name)) == (scope, ascii_lower(name))]
+
+
+def _format_status(status: QuotaStatus) -> dict[str, object]:
+    """Return a row of the table, with the use before each limit."""
+    row: dict[str, object] = {"quota": f"{status.scope} {status.name}".strip()}
+    for name in RESOURCES:
+        amounts = [source[name] for source in (status.used, status.limits) if name in source]
+        row[name] = "/".join(format_memory(amount) if name == "mem" and amount else str(amount) for amount in amounts)
+    return row | {"preemptible_gpus": status.preemptible.get("gpus")}

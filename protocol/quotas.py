@@ -1,0 +1,43 @@
+"""The requests of `flurm quota`.
+
+Each is JSON in a REQUEST_FORWARD_DATA, which slurmctld and earlier releases reject. A reply with data is JSON in a
+RESPONSE_BATCH_SCRIPT.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+
+SHOW_ADDRESS, SET_ADDRESS = "/dev/null/flurm-quotas", "/dev/null/flurm-setquota"
+MAX_AMOUNT = 1 << 40
+MAX_NAME_LENGTH = 128
+Scope = Literal["per-user", "user", "account"]
+
+
+class QuotaRequest(msgspec.Struct, frozen=True):
+    """A change of one quota. The reply is a return code, or a list of warnings for a dry run."""
+
+    scope: Scope
+    name: Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
+    """The user or account. Empty for the per-user quota."""
+    amounts: dict[Literal["gpus", "cpus", "mem"], Annotated[int, msgspec.Meta(ge=0, le=MAX_AMOUNT)] | None]
+    """The new amounts, with memory in MiB. None removes a limit."""
+    force: bool = False
+    """Whether the change may leave queued jobs unable to ever start."""
+    dry_run: bool = False
+
+
+class QuotaStatus(msgspec.Struct):
+    """One quota and its use. The amounts are by resource name, with memory in MiB."""
+
+    scope: Scope
+    name: str
+    limits: dict[str, int]
+    inherited: list[str] = []
+    """The limits that a user has from the per-user quota."""
+    used: dict[str, int] = {}
+    preemptible: dict[str, int] = {}
+    """What preemptible jobs hold in addition."""
+    applies_to_caller: bool = True
