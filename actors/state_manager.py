@@ -177,17 +177,20 @@ class StateManager(GenServer[ControllerEnvironment]):
     ) -> Outcome:
         """Apply a command and queue its accounting events, unless `defers` leaves them to the read replica.
 
-        If `is_new`, also pass the command to tracing and webhooks.
+        If `is_new`, also pass the command to tracing and webhooks. The notifier gets replayed commands too.
         """
         env = self.system.env
         accounts = None if defers else env.accounts
-        if accounts is None and env.export is None and not env.config.webhooks:
+        notifier = env.notifier if cluster.destinations else None
+        if accounts is None and env.export is None and not env.config.webhooks and notifier is None:
             return apply(cluster, command)
         change = apply_tracked(cluster, command)
         if is_new and env.export is not None:
             env.export.on_change(change)
         if is_new and env.config.webhooks:
             env.webhooks.on_change(change, index)
+        if notifier is not None:
+            notifier.on_change(change, index)
         if accounts is not None:
             report = partial(env.failures.report, history.TASK)
             accounts.queue_events(

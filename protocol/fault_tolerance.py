@@ -2,6 +2,7 @@
 
 `OPTIONS` is the only declaration. The command line, the Python API, the web form, `#FLURM` lines and partition defaults
 are derived from it. They are a FLURM extension, for which Slurm's job description has no fields.
+`NOTIFY_OPTIONS` travel in the same way, but have no partition defaults.
 """
 
 from __future__ import annotations
@@ -17,6 +18,9 @@ DIRECTIVE = "#FLURM"
 SPANK_PREFIX = "_FLURM_OPTIONS="
 """The start of the `spank_job_env` entry in which clients send the options of their command line."""
 RETRY_CAUSES = ("exit", "node-failure", "timeout", "oom", "stall")
+NOTIFY_EVENTS = ("start", "retry", "idle", "fail", "end")
+ALL_DESTINATIONS, NO_DESTINATIONS = "all", "none"
+DESTINATION_NAME = "[A-Za-z0-9][A-Za-z0-9_-]{0,31}"
 MAX_RETRIES, MAX_FAILURES = 1000, 4_000_000
 MAX_DURATION_S = 365 * 86400
 MAX_PATH_CHARS = 1024
@@ -51,6 +55,8 @@ class Option(NamedTuple):
     """Empty for a flag, which also has a `--no-` form."""
     example: str
     help: str
+    implied: str = ""
+    """The value if the option is given without one. If this is empty, it needs a value."""
 
     @property
     def key(self) -> str:
@@ -106,6 +112,22 @@ def _causes(value: object) -> tuple[str, ...]:
     return causes
 
 
+def _destinations(value: object) -> tuple[str, ...]:
+    names = tuple(dict.fromkeys(str(value).split(",")))
+    if not all(re.fullmatch(DESTINATION_NAME, name) for name in names):
+        raise ValueError("expected names of destinations; store a URL or an address with `flurm notify add`")
+    if names[1:] and {ALL_DESTINATIONS, NO_DESTINATIONS} & {*names}:
+        raise ValueError(f"{ALL_DESTINATIONS} and {NO_DESTINATIONS} cannot be combined with other names")
+    return names
+
+
+def _events(value: object) -> tuple[str, ...]:
+    events = tuple(dict.fromkeys(str(value).lower().split(",")))
+    if not {*events} <= {*NOTIFY_EVENTS}:
+        raise ValueError(f"expected a list of {', '.join(NOTIFY_EVENTS)}")
+    return events
+
+
 def _flag(value: object) -> bool:
     if not isinstance(value, bool):
         raise ValueError("expected true or false")
@@ -134,7 +156,13 @@ OPTIONS = (
     Option("preemptible", "preemptible", _flag, "", "",
         "Run beyond quotas on idle resources, and be requeued when another job needs them."),
 )  # fmt: skip
-BY_ARGUMENT = {f"--{option.name}": option for option in OPTIONS}
+NOTIFY_OPTIONS = (
+    Option("notify", "notify", _destinations, "NAMES", "slack",
+        "Report on the job to your destinations (see `flurm notify`), or only to the named ones.", ALL_DESTINATIONS),
+    Option("notify-on", "notify_on", _events, "LIST", "fail,idle",
+        f"Events to report: {', '.join(NOTIFY_EVENTS)} (default: all)."),
+)  # fmt: skip
+BY_ARGUMENT = {f"--{option.name}": option for option in (*OPTIONS, *NOTIFY_OPTIONS)}
 BY_ARGUMENT |= {f"--no-{option.name}": option for option in OPTIONS if not option.metavar}
 
 
@@ -152,10 +180,10 @@ def parse_arguments(text: str) -> OptionValues:
         return _parse_words(_split_words(options))
 
 
-def _parse_words(words: Iterator[str]) -> OptionValues:
+def _parse_words(words: list[str]) -> OptionValues:
     values: OptionValues = {}
-    for word in words:
-        name, has_value, value = word.partition("=")
+    while words:
+        name, has_value, value = words.pop(0).partition("=")
         if (option := BY_ARGUMENT.get(name)) is None:
             raise ValueError(f"unknown option {name[:60]!r}; the options are {', '.join(BY_ARGUMENT)}")
         if not option.metavar:
@@ -163,16 +191,19 @@ def _parse_words(words: Iterator[str]) -> OptionValues:
                 raise ValueError(f"{name} takes no value; use --{option.name} or --no-{option.name}")
             values[option.field] = name == f"--{option.name}"
             continue
-        if not has_value and (value := next(words, "--")).startswith("--"):
+        if not has_value and words and not words[0].startswith("--"):
+            value = words.pop(0)
+        elif not has_value and not (value := option.implied):
             raise ValueError(f"{name} needs a value, as in {name}={option.example}")
         try:
             values[option.field] = option.parse(value)
         except ValueError as error:
-            raise ValueError(f"invalid value {value[:60]!r} for {name}: {error}") from None
+            shown = "" if option.field == "notify" else f" {value[:60]!r}"  # It may be a secret URL.
+            raise ValueError(f"invalid value{shown} for {name}: {error}") from None
     return values
 
 
-def _split_words(text: str) -> Iterator[str]:
+def _split_words(text: str) -> list[str]:
     """Split text at blanks as a shell does: a `#` starts a comment only at the beginning of a word."""
     stream, words = io.StringIO(text), []
     lexer = shlex.shlex(stream, posix=True)
@@ -182,13 +213,13 @@ def _split_words(text: str) -> Iterator[str]:
             words.append(word)
     except ValueError:
         raise ValueError("unmatched quote or trailing backslash") from None
-    return iter(words)
+    return words
 
 
 def format_arguments(values: Mapping[str, Any]) -> str:
     """Format the values that are not None as the text that `parse_arguments` reads."""
     words = []
-    for option in OPTIONS:
+    for option in (*OPTIONS, *NOTIFY_OPTIONS):
         if isinstance(value := values.get(option.field), bool):
             words.append(f"--{'' if value else 'no-'}{option.name}")
         elif value is not None:

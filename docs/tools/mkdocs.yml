@@ -75,6 +75,7 @@ nav:
       - Operations:
           - administration/monitoring.md
           - administration/webhooks.md
+          - administration/notifications.md
           - administration/troubleshooting.md
           - administration/upgrading.md
           - administration/backup-and-restore.md

@@ -85,7 +85,8 @@ class Cluster:
                 `array=range(10)`. An integer `time` is in minutes. `time`, `begin` and `deadline` accept a
                 `timedelta`, and the last two also accept a `datetime`. A leading `~` in a path is expanded. The fault
                 tolerance options are accepted too, such as `retries=3`, `fence=True` or `stall_timeout="10m"`,
-                and so is `preemptible=True`.
+                and so is `preemptible=True`. `notify=True` reports on the job to your notification destinations, and
+                `notify="slack"` to one.
 
         Returns:
             The submitted `Job`.

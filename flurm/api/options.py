@@ -109,7 +109,8 @@ def check_env(env: object) -> None:
 def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
     """Convert keyword arguments to parsed sbatch options. Raises TypeError or ValueError.
 
-    None and False omit an option, except that `requeue`, `fence` and `preemptible` have a `--no-` form for False.
+    None and False omit an option, except that `requeue`, `fence` and `preemptible` have a `--no-` form for False,
+    and `notify=False` overrides the script.
     """
     parsed: dict[str, str | None] = {}
     for keyword, value in options.items():
@@ -122,6 +123,8 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             continue
         if value is False and keyword in ("requeue", "fence", "preemptible"):
             parsed[f"no_{keyword}"] = None
+        if value is False and keyword == "notify":
+            parsed[keyword] = fault_tolerance.NO_DESTINATIONS
         if value is False and option.argument is not Argument.REQUIRED:
             continue
         if option.dest in parsed:

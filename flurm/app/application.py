@@ -15,6 +15,7 @@ import resource
 import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -24,7 +25,7 @@ import flurm.bridge.configure as configure
 import flurm.bridge.runtime_changes as runtime_changes
 from flurm import __version__
 from flurm.aliases import install_aliases
-from flurm.app import admin_requests, client_conf, startup
+from flurm.app import admin_requests, client_conf, notification_text, startup
 from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.app.embedded_node import EmbeddedNode
 from flurm.app.managed_config import ManagedConfig
@@ -49,6 +50,7 @@ from flurm.controller.health import create_watchdog
 from flurm.controller.join.server import JoinServer
 from flurm.controller.metrics_endpoint import MetricsEndpoint
 from flurm.controller.names import JOB_MANAGER, SCHEDULER
+from flurm.controller.notifications.delivery import Notifier
 from flurm.controller.rpc.forwarding import RequestIdGenerator
 from flurm.controller.scripts.primary import PrimaryPrograms
 from flurm.controller.snapshots import snapshot_now
@@ -253,6 +255,7 @@ class Application:
             request_ids=RequestIdGenerator(self.config.member_name) if self.peering is not None else None,
         )
         env.reading, env.munge, env.checkpoints = reading, self.munge, CheckpointWriter(env)
+        env.notifier = Notifier(env, partial(notification_text.compose, env), partial(system.cast, JOB_MANAGER))
         env.primary_programs = PrimaryPrograms(lambda: env.config, env.failures)
         if (backend := accounting_backend(self.config)) != "nobody":
             env.accounts = DbdAgent(system) if backend == "daemon" else EmbeddedBackend(system)
@@ -434,6 +437,8 @@ class Application:
             self.system.env.accounts.close()
         if self.system.env.export is not None:
             self.system.env.export.close()
+        if self.system.env.notifier is not None:
+            self.system.env.notifier.close()
         self.system.env.webhooks.close()
 
     def handle_admin_request(self, request: AdminRequest) -> Reply:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.bridge import quotas, run_records, tokens
+from flurm.bridge import notifications, quotas, run_records, tokens
 from flurm.bridge.authorization import (
     ADMINS_ACCESS_DENIED,
     ANY_USER,
@@ -33,6 +33,7 @@ from protocol.leases import LEASE_ADDRESS, LeaseRequest
 from protocol.logout import LOGOUT_PREFIX
 from protocol.messages.launch import ForwardData
 from protocol.node_health import HEALTH_ADDRESS
+from protocol.notifications import NOTIFY_ADDRESS
 from protocol.quotas import SET_ADDRESS, SHOW_ADDRESS
 from protocol.run_messages import RUN_ADDRESS
 
@@ -74,5 +75,6 @@ TABLE: dict[str, Extension] = {
     SHOW_ADDRESS: Extension(ANY_USER, quotas.show_quotas, "Get quotas and their use"),
     SET_ADDRESS: Extension(ADMINS_ACCESS_DENIED, quotas.set_quota, "Change a quota"),
     tokens.LOGIN_AUDIT_ADDRESS: Extension(CONTROLLERS, tokens.audit_login, "Audit an OpenID Connect login"),
+    NOTIFY_ADDRESS: Extension(ANY_USER, notifications.handle_request, "Manage the caller's notification destinations"),
     LOGOUT_PREFIX: Extension(ANY_USER, tokens.end_login, "End one of the caller's own web UI sessions"),
 }

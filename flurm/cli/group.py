@@ -29,6 +29,7 @@ COMMAND_GROUPS = {
         "gpus": "List the GPUs with their jobs and measured use.",
         "quota": "Show and change the GPU quotas of users and accounts.",
         "stats": "Summarize your recent jobs and their CPU and GPU use.",
+        "notify": "Manage where your jobs send notifications.",
         "login": "Print a login link for the web UI.",
     },
     "Cluster": {

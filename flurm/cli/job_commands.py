@@ -59,6 +59,10 @@ JOB_OPTIONS = (
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
         for option in fault_tolerance.OPTIONS
     ),
+    *(
+        (f"--{option.name}[={option.metavar}]" if option.implied else f"--{option.name} {option.metavar}", option.help)
+        for option in fault_tolerance.NOTIFY_OPTIONS
+    ),
 )
 """Help for the most common job options. They are parsed with sbatch's other options, not by click."""
 
@@ -137,6 +141,8 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
     ]
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
+    if ("notify", None) in options[-1:]:
+        _refuse_destination_as_command(command[0], controller)
     submit_line = f"{click.get_current_context().command_path} {shlex.join(args)}"
     # With --chdir, a relative path such as ./job.sh is a command in that directory, not the file here.
     is_elsewhere = "chdir" in dict(options) and "/" in command[0] and not command[0].startswith("/")
@@ -169,6 +175,17 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
             f"{command[0]!r} is treated as a single program name because arguments follow it; job options go before it"
         )
     return job
+
+
+def _refuse_destination_as_command(word: str, controller: ControllerClient) -> None:
+    """Catch `--notify NAME` and `--notify URL`, whose second word would be run, and stored in the job's record."""
+    from flurm.client.notifications import fetch_destinations
+
+    if re.fullmatch(r"\w+://\S*|[^\s/@]+@[^\s/@]+\.\w+", word) and not os.path.exists(word):  # noqa: PTH110
+        raise click.UsageError("--notify takes no URL or address; store it with `flurm notify add`")
+    names = {item.name for item in fetch_destinations(controller).destinations}
+    if word.split(",", maxsplit=1)[0] in names | {fault_tolerance.ALL_DESTINATIONS, fault_tolerance.NO_DESTINATIONS}:
+        raise click.UsageError(f"write --notify={word} with an equals sign, or --notify=all if {word} is the command")
 
 
 def _read_batch_script(command: list[str]) -> Script:

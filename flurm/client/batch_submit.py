@@ -20,7 +20,13 @@ from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.options import ParsedOptions, optional_arg, with_arg
 from flurm.client.sbatch.directives import parse_directives
 from flurm.client.sbatch.environment import without_job_task_env
-from flurm.client.sbatch.options import collect_options, merge_env_options, options_from_env, resolve_options
+from flurm.client.sbatch.options import (
+    collect_options,
+    merge_env_options,
+    options_from_env,
+    resolve_options,
+    select_notify_options,
+)
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.constants import MessageType
 from protocol.messages.job_submit import JobDescription, SubmitResponse
@@ -124,7 +130,7 @@ def build_submission(
     if remote := cluster_selection.first_remote_name(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{remote}' is another cluster; use sbatch to submit to it")
     job = build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
-    fault_tolerance.add_options(job, given)
+    fault_tolerance.add_options(job, [*select_notify_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
     return job

@@ -6,7 +6,7 @@ import shlex
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.options import ParsedOptions, flag, with_arg
+from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
 from protocol import messages as wire
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
@@ -20,7 +20,8 @@ from protocol.fault_tolerance import (
 )
 
 OPTIONS = tuple(
-    (with_arg if option.metavar else flag)(name[2:].replace("-", "_")) for name, option in BY_ARGUMENT.items()
+    (optional_arg if option.implied else with_arg if option.metavar else flag)(name[2:].replace("-", "_"))
+    for name, option in BY_ARGUMENT.items()
 )
 
 

@@ -281,6 +281,10 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     log_max_files: int = 10
     otlp_endpoint: str | None = None
     webhooks: tuple[WebhookConfig, ...] = ()
+    notify_allow: tuple[str, ...] = ()
+    notify_mail_server: str | None = None
+    notify_mail_from: str | None = None
+    notify_mail_login_file: str | None = None
 
     slurm_user: str = "root"
     slurmd_user: str = "root"

@@ -37,6 +37,30 @@ def _webhooks(value: object) -> object:
     return parse_webhooks(value)
 
 
+def _notify_allow(value: object) -> object:
+    from flurm.config.notifications import parse_allow_list
+
+    return parse_allow_list(value)
+
+
+def _mail_server(value: object) -> object:
+    from flurm.config.notifications import parse_mail_server
+
+    return parse_mail_server(value)
+
+
+def _mail_address(value: object) -> object:
+    from flurm.config.notifications import parse_mail_address
+
+    return parse_mail_address(value)
+
+
+def _absolute_path(value: object) -> object:
+    if not v.text(value).startswith("/"):
+        raise ValueError("expected an absolute path")
+    return value
+
+
 def _user_map(value: object) -> object:
     if not isinstance(value, dict) or not all(key and isinstance(name, str) and name for key, name in value.items()):
         raise ValueError('expected a table of user names with quoted keys, such as {"a.smith@example.org" = "alice"}')
@@ -135,6 +159,10 @@ CLUSTER = (
     Key("log_max_files", v.integer(1, 1000), restart=True),
     Key("otlp_endpoint", v.http_url, restart=True),
     Key("webhooks", _webhooks),
+    Key("notify_allow", _notify_allow),
+    Key("notify_mail_server", _mail_server),
+    Key("notify_mail_from", _mail_address),
+    Key("notify_mail_login_file", _absolute_path),
     Key("slurm_user", v.text, restart=True),
     Key("slurmd_user", v.text, restart=True),
     Key("select_type", v.one_of("select/cons_tres", "select/cons_res", "select/linear"), restart=True),

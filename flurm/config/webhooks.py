@@ -18,6 +18,7 @@ class EventType(enum.StrEnum):
     JOB_RUN_FAILED = "job.run_failed"
     JOB_RETRYING = "job.retrying"
     JOB_REQUEUED = "job.requeued"
+    JOB_GPUS_IDLE = "job.gpus_idle"
     JOB_ENDED = "job.ended"
     NODE_DOWN = "node.down"
     NODE_DRAINED = "node.drained"

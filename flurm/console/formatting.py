@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from flurm.console.sanitize import sanitize_text
+from flurm.core.records.notifications import Secret
 from flurm.core.records.record import stored_names
 
 __all__ = ["format_value", "to_jsonable"]
@@ -43,7 +44,7 @@ def to_jsonable(value: Any, depth: int = 0) -> Any:
         return value.name
     if value is None or isinstance(value, bool | int | float | str):
         return value
-    if depth > MAX_DEPTH:
+    if depth > MAX_DEPTH or isinstance(value, Secret):
         return repr(value)
     if isinstance(value, msgspec.Struct):
         # Stored names do not change between releases, so scripts can rely on them.

@@ -22,6 +22,7 @@ from flurm.controller.ha.scrubber import Scrubber
 from flurm.controller.join.server import JoinServer
 from flurm.controller.launch_health import LaunchHealth
 from flurm.controller.mailbox_depth import OverloadCounter
+from flurm.controller.notifications.delivery import Notifier
 from flurm.controller.read_replica.history import DeferredHistory
 from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.dispatch import RpcService
@@ -59,6 +60,8 @@ class ControllerEnvironment(BaseEnvironment):
     """Writes automatic backups of the state. None if they are not used."""
     export: SpanExporter | None = None
     """Sends trace spans to a collector. None if no collector is configured."""
+    notifier: Notifier | None = None
+    """Sends the notifications of jobs with --notify. None in a simulation."""
     scheduler_plugins: dict[str, str]
     """The site's scheduler plugins, as name -> "module:Class"."""
     upgrader: Upgrader | None = None

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from flurm.core import commands as c
-from flurm.core import configuration, gpu_use, logins, request_dedup, versions
+from flurm.core import configuration, destinations, gpu_use, logins, request_dedup, versions
 from flurm.core.burst_buffer import script_results as buffer_answers
 from flurm.core.burst_buffer import stages as buffer_stages
 
@@ -156,6 +156,10 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RotateKeys: host_credentials.rotate,
     c.DeliverKeys: host_credentials.deliver,
     c.RevokeLogin: logins.revoke_login,
+    c.AddDestination: destinations.add,
+    c.RemoveDestination: destinations.remove,
+    c.ProbeDestination: destinations.probe,
+    c.RecordDelivery: destinations.record_delivery,
     c.ReceiveSiblingMessages: _apply_federation_command,
     c.SiblingAcked: _apply_federation_command,
     c.FederationTick: _apply_federation_command,

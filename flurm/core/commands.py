@@ -25,6 +25,7 @@ from flurm.core.records.federation_messages import SiblingMessage, SiblingRequeu
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script, UndeliveredSignal
 from flurm.core.records.nodes import Node, NodeFacts, Partition
+from flurm.core.records.notifications import Destination
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
 from flurm.core.records.reservations import ReservationRequest
@@ -715,6 +716,39 @@ class RevokeLogin(Command, frozen=True, tag="EndLogin"):
     expires_s: int
 
 
+class AddDestination(Command, frozen=True):
+    """Store a notification destination of the caller. Reply: Done or Rejected."""
+
+    user_id: int
+    destination: Destination
+
+
+class RemoveDestination(Command, frozen=True):
+    """Delete a notification destination. Reply: Done or Rejected."""
+
+    user_id: int
+    owner: int
+    name: str
+
+
+class ProbeDestination(Command, frozen=True):
+    """Have a test message sent to a destination of the caller. Reply: Done or Rejected."""
+
+    user_id: int
+    name: str
+
+
+class RecordDelivery(Command, frozen=True):
+    """Store the result of the leader's attempt to deliver a notification. Reply: Done."""
+
+    owner: int
+    name: str
+    added_s: int
+    position: tuple[int, int] | None
+    """The notification that is done, or None if the attempt will be repeated."""
+    error: str = ""
+
+
 class CreatePartition(Command, frozen=True):
     """Create a partition. Reply: Done or Rejected."""
 
@@ -951,6 +985,7 @@ AnyCommand = (
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
+    | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest

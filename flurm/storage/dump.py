@@ -85,4 +85,6 @@ def _describe_command(command: commands.AnyCommand) -> dict[str, Any]:
     fields: dict[str, Any] = encoding.to_builtins(command)
     if blobs := commands.get_blobs(command):
         fields["blobs"] = {digest: f"{len(content)} bytes" for digest, content in blobs.items()}
+    if isinstance(command, commands.AddDestination):
+        fields["destination"]["secret"] = repr(command.destination.secret)
     return fields

@@ -31,7 +31,8 @@ ACTIONS: dict[type, str] = {
     c.OpenQueue: "resume cluster", c.AuditAdminRequest: "order", c.Configure: "configure", c.SuspendJob: "suspend job",
     c.SetReservation: "update reservation", c.DeleteReservation: "delete reservation", c.SetUsage: "set usage",
     c.SetCrontab: "set crontab", c.RevokeLogin: "log out", c.SetSuspendExclusions: "keep powered",
-    c.RotateKeys: "rotate keys", c.SetQuota: "set quota",
+    c.RotateKeys: "rotate keys", c.SetQuota: "set quota", c.AddDestination: "add destination",
+    c.RemoveDestination: "remove destination", c.ProbeDestination: "test destination",
 }  # fmt: skip
 _TARGET_FIELDS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _OMITTED_FIELDS = {
@@ -95,6 +96,8 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
         case c.SetQuota():
             changes = {name: "unset" if amount is None else str(amount) for name, amount in command.amounts.items()}
             return f"{command.scope} {command.name}".strip(), changes
+        case c.AddDestination(destination=destination):
+            return destination.name, {"service": destination.service, "host": destination.origin}
         case c.SetCrontab():
             return _format_uid(command.owner), {"entries": len(command.entries)}
         case c.SetSuspendExclusions():

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.fair_sharing import make_preemptible
+from flurm.bridge.notifications import with_notifications
 from flurm.core.commands import SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
@@ -28,6 +29,12 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
         requested = requested_options(record.script, record.spank_job_env)
     except ValueError as error:
         return Rejected(Refusal.NOT_SUPPORTED, str(error))
+    notifying = with_notifications(spec, requested.pop("notify", None), requested.pop("notify_on", None), context)
+    if isinstance(notifying, Rejected):
+        return notifying
+    spec = notifying
+    if spec.notify is not None and record.array_inx and not {"end", "fail"} & {*spec.notify.events}:
+        return Rejected(Refusal.NOT_SUPPORTED, "a job array sends only a summary, so --notify-on needs end or fail")
     values = _partition_defaults(spec, record, context) | requested
     if values.pop("preemptible", False):
         if isinstance(preemptible := make_preemptible(context.cluster, spec, record), Rejected):

@@ -187,6 +187,7 @@ SPECIAL_FIELDS = {
     "group_proven": "from the credential",
     "is_boot_user": "from AllowUserBoot of helpers.conf",
     "kill_invalid_dependency": "from the flags",
+    "notify": "from #FLURM lines and `spank_job_env`",
     "license_choice": "the value of `licenses` before the job started",
     "login": "from the credential",
     "memory_is_default": "set when the request omits the value",

@@ -34,13 +34,14 @@ def job_runs(job_id: int, whole_array: bool, context: Context) -> RpcResponse:
             continue
         if not can_modify_job(cluster, job, context.uid):
             return rc_response(Errno.ESLURM_ACCESS_DENIED)
-        items.append(json.dumps(msgspec.to_builtins(_to_job_runs(job))))
+        items.append(json.dumps(msgspec.to_builtins(to_job_runs(job))))
         if (size := size + len(items[-1])) > MAX_REPLY_CHARS:
             break
     return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(f"[{','.join(items)}]")
 
 
-def _to_job_runs(job: Job) -> JobRuns:
+def to_job_runs(job: Job) -> JobRuns:
+    """Return the ended runs of a job record, with its limits and paths."""
     spec, script, runs = job.spec, job.script, job.runs
     if not runs and job.state.is_finished and job.node_names:
         cause = CAUSE_BY_STATE[job.state]

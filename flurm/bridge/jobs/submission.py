@@ -155,7 +155,7 @@ def build_het_submit(
                 )
             command = command.with_(spec=command.spec.with_(burst_buffer=None, buffer_pool=None, buffer_bytes=None))
         components.append(
-            command.with_(spec=command.spec.with_(requeue=components[0].spec.requeue, mail_type=0))
+            command.with_(spec=command.spec.with_(requeue=components[0].spec.requeue, mail_type=0, notify=None))
             if components
             else command
         )

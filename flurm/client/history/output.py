@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.bridge.run_records import JobRuns
-from flurm.client.history.source import HistorySource
+from flurm.client.history.source import OutputSource
 from flurm.client.output_paths import expand_job_path
 from flurm.client.output_tail import MAX_TAIL_READS, TAIL_BYTES, EndSearch, to_display_lines
 from flurm.console.sanitize import sanitize_text
@@ -29,7 +29,7 @@ class RunOutput(NamedTuple):
     note: str = ""
 
 
-def read_run_output(source: HistorySource, job: JobRuns, run: JobRun) -> RunOutput:
+def read_run_output(source: OutputSource, job: JobRuns, run: JobRun) -> RunOutput:
     """Return the end of a run's stderr, or of its stdout if it has no separate error output."""
     if not job.is_batch or run.cause is RunCause.LAUNCH_FAILURE or not run.nodes:
         return RunOutput()
@@ -40,7 +40,7 @@ def read_run_output(source: HistorySource, job: JobRuns, run: JobRun) -> RunOutp
     return _read_stream(source, job, run, "stdout")
 
 
-def _read_stream(source: HistorySource, job: JobRuns, run: JobRun, stream: str) -> RunOutput:
+def _read_stream(source: OutputSource, job: JobRuns, run: JobRun, stream: str) -> RunOutput:
     path = _path(job, stream, run.number, run.nodes[0])
     if str(path) == os.devnull:
         return RunOutput()
@@ -91,7 +91,7 @@ def _path(job: JobRuns, stream: str, number: int, host: str) -> Path:
 
 
 def _read_from_node(
-    source: HistorySource, job: JobRuns, name: str, stream: str, path: Path, offset: int
+    source: OutputSource, job: JobRuns, name: str, stream: str, path: Path, offset: int
 ) -> bytes | None:
     """Read a chunk from a node, which serves only the file of the job's latest run there."""
     if (response := source.read_from_node(name, JobOutputRequest(job.job_id, stream, offset))) is None:

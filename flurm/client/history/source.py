@@ -24,10 +24,21 @@ READ_TIMEOUT_S = 5.0
 """The time that a node or a local file system has for one read. After a timeout, the query does not use it again."""
 
 
-class HistorySource(Protocol):
-    """Access to the cluster with the permissions of one user."""
+class OutputSource(Protocol):
+    """Access to the output of jobs with the permissions of one user."""
 
     uid: int
+
+    def read_from_node(self, name: str, request: JobOutputRequest) -> wire.ForwardData | None:
+        """Return a chunk of output, or None if the node does not provide it."""
+
+    def read_locally(self, job: JobRuns, path: Path, offset: int) -> bytes | None:
+        """Return a chunk of a file on this host, or None if it cannot be read. Raises TimeoutError."""
+
+
+class HistorySource(OutputSource, Protocol):
+    """Access to the cluster with the permissions of one user."""
+
     tres_ids: dict[str, int]
     """The IDs of the TRES in the records that `ask_accounting` has returned, by name."""
 
@@ -36,12 +47,6 @@ class HistorySource(Protocol):
 
     def ask_accounting(self, selector: wire.SelectedStep, flags: JobCondFlag) -> list[wire.DbJob]:
         """Return the matching job records, or none if accounting is unavailable."""
-
-    def read_from_node(self, name: str, request: JobOutputRequest) -> wire.ForwardData | None:
-        """Return a chunk of output, or None if the node does not provide it."""
-
-    def read_locally(self, job: JobRuns, path: Path, offset: int) -> bytes | None:
-        """Return a chunk of a file on this host, or None if it cannot be read. Raises TimeoutError."""
 
 
 class ClientSource:

@@ -18,7 +18,7 @@ from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.formatting import format_time
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
 from flurm.client.jobs import is_finished
-from flurm.client.options import parse
+from flurm.client.options import ParsedOptions, parse
 from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.options import (
     OPTIONS,
@@ -28,6 +28,7 @@ from flurm.client.sbatch.options import (
     merge_env_options,
     options_from_env,
     resolve_options,
+    select_notify_options,
 )
 from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps.diagnostics import CommandLog
@@ -92,10 +93,21 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     jobs = [build_job_description(item, script, " ".join(["sbatch", *argv]), time.time()) for item in component_options]
     for job in jobs:
         _set_job_owner(job, options.get("uid"), options.get("gid"))
+    if notify_options := select_notify_options(options):
+        _add_notify_options(jobs[0], notify_options)
     client = cluster_selection.choose_cluster("sbatch", requested, jobs, controller)
     if "test_only" in options:
         return _run_hetjob_test_only(jobs, client) if jobs[1:] else run_test_only(jobs[0], client)
     return _submit(jobs, options, client, client.cluster if requested else None)
+
+
+def _add_notify_options(job: JobDescription, options: ParsedOptions) -> None:
+    from flurm.client.fault_tolerance import add_options
+
+    try:
+        add_options(job, options)
+    except CommandError as error:
+        raise CommandError(f"sbatch: error: {error}") from None
 
 
 def _merge_components(components: Sequence[Options]) -> dict[str, str | None]:
@@ -268,7 +280,7 @@ def _submit(
     Several `jobs` form a heterogeneous job. `cluster_name`, if given, is printed with the ID. Raises CommandError.
     """
     error_prefix = "sbatch: error: Batch job submission failed: "
-    if "#FLURM" in (jobs[0].script or ""):
+    if "#FLURM" in (jobs[0].script or "") or select_notify_options(options):
         from flurm.client.fault_tolerance import check_support
 
         try:

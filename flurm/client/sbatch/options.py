@@ -23,6 +23,7 @@ __all__ = [
     "merge_env_options",
     "options_from_env",
     "resolve_options",
+    "select_notify_options",
     "without_overridden",
 ]
 
@@ -51,6 +52,8 @@ _COMMAND_OPTIONS = (
     optional_arg("get_user_env", env_var="SBATCH_GET_USER_ENV"),
     flag("help", "h"),
     flag("ignore_pbs", env_var="SBATCH_IGNORE_PBS"),
+    recent(optional_arg("notify")),
+    recent(with_arg("notify_on")),
     flag("parsable"),
     optional_arg("propagate"),
     flag("quiet", "Q"),
@@ -81,6 +84,11 @@ def options_from_env(environment: Mapping[str, str], options: Sequence[Option] =
         elif env_var and _env_var_applies(env_var, environment[env_var], option.argument):
             parsed.append((option.dest, environment[env_var] or None))
     return parsed
+
+
+def select_notify_options(options: Mapping[str, str | None]) -> ParsedOptions:
+    """Return --notify and --notify-on, which sbatch accepts although they are FLURM's own."""
+    return [(name, options[name]) for name in ("notify", "notify_on") if name in options]
 
 
 def collect_options(parsed: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:

@@ -61,6 +61,10 @@ _TYPES = {
     "text": "string",
     "time_span": "time, such as `30m`",
     "weights": "string",
+    "_absolute_path": "path",
+    "_mail_address": "mail address",
+    "_mail_server": "URL",
+    "_notify_allow": "list",
     "_user_map": "table",
     "_webhooks": "array of tables",
 }

@@ -56,13 +56,15 @@ def events_for_change(change: ChangeSet, index: int) -> Iterator[Event]:
                 yield Event(kind, index, now_s, node)
     for job_id in change.touched:
         if isinstance(job_id, int) and (job := after.jobs.get(job_id)) is not None and not job.is_on_sibling:
-            for kind in _job_events(before.jobs.get(job_id), job):
+            for kind in job_events(before.jobs.get(job_id), job):
                 yield Event(kind, index, now_s, job)
 
 
-def _job_events(old: Job | None, job: Job) -> Iterator[EventType]:
+def job_events(old: Job | None, job: Job) -> Iterator[EventType]:
     """Yield the events of a job. `old` is None for a new record, such as that of a starting array task."""
     if old is not None:
+        if job.idle_gpus is not None and old.idle_gpus is None:
+            yield EventType.JOB_GPUS_IDLE
         run = job.runs[-1] if job.runs else None
         is_new_run = run is not None and not (old.runs and old.runs[-1].number == run.number)
         has_failed = is_new_run and job.runs[-1].cause.is_failure

@@ -18,16 +18,22 @@ MIN_SECRET_BYTES, MAX_SECRET_FILE_BYTES = 24, 4096
 MAX_RESPONSE_BYTES = 64 << 10
 
 
-def read_secrets(path: str) -> list[bytes]:
-    """Return the keys in a secret file, which has one per line. Raises an OSError that never quotes the content."""
+def read_private_file(path: str, key: str) -> bytes:
+    """Return the start of the file that the setting `key` names. Raises OSError, also if all users may read it."""
     try:
         with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(MAX_SECRET_FILE_BYTES + 1) if stat.S_ISREG(mode) else b""
     except OSError as error:
-        raise OSError(f"cannot read secret_file {path}: {error.strerror}") from None
+        raise OSError(f"cannot read {key} {path}: {error.strerror}") from None
     if mode & stat.S_IRWXO:
-        raise OSError(f"secret_file is open to all users; run `chmod o= {path}`")
+        raise OSError(f"{key} is open to all users; run `chmod o= {path}`")
+    return content
+
+
+def read_secrets(path: str) -> list[bytes]:
+    """Return the keys in a secret file, which has one per line. Raises an OSError that never quotes the content."""
+    content = read_private_file(path, "secret_file")
     with contextlib.suppress(ValueError):
         lines = content.decode("utf-8-sig").split()
         keys = [base64.b64decode(line.removeprefix("whsec_"), validate=True) for line in lines]

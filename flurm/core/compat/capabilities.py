@@ -151,6 +151,11 @@ def supports_host_credentials(cluster: Cluster) -> bool:
     return cluster.machine_version >= 7
 
 
+def supports_notifications(cluster: Cluster) -> bool:
+    """Return whether users can store notification destinations, and jobs can have --notify."""
+    return cluster.machine_version >= 7
+
+
 def supports_managed_config(cluster: Cluster) -> bool:
     """Return whether the state can store revisions of the configuration."""
     return cluster.machine_version >= 5

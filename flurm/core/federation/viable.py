@@ -26,6 +26,8 @@ def viable_clusters(
     local_kind = "a job array" if is_array else "a job with a burst buffer" if spec.burst_buffer else None
     if spec.fault_tolerance != NO_FAULT_TOLERANCE:  # A sibling may be Slurm, and has no history of the job's runs.
         local_kind = "a job with fault tolerance options"
+    if spec.notify is not None:  # Only this cluster knows the destinations.
+        local_kind = "a job with --notify"
     if local_kind and candidates and not local:
         return Rejected(Refusal.FED_NO_VALID_CLUSTERS, f"{local_kind} runs only on the cluster that it is submitted to")
     return (local if local and (local_kind or spec.immediate) else candidates) or Rejected(

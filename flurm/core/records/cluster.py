@@ -27,6 +27,7 @@ from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.mcs import Mcs
 from flurm.core.records.node_health import Avoidance, NodeFailure, Quarantine, QuarantineSettings
 from flurm.core.records.nodes import HelperSettings, Node, Partition, Switch
+from flurm.core.records.notifications import Destination
 from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import INITIAL_REGISTRY, Registry
@@ -324,6 +325,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """The latest replacement of the cluster's keys."""
     revoked_logins: Map[int, RevokedLogins] = msgspec.field(default=Map(), name="ended_logins")
     """Revoked logins by uid (`flurm.core.logins`)."""
+    destinations: Map[int, tuple[Destination, ...]] = Map()
+    """Notification destinations by uid (`flurm.core.destinations`)."""
     programs: Map[int, ProgramRun] = Map()
     """Programs that are queued or running on the leader (`flurm.core.scripts.prolog_epilog`)."""
     mails: Index[Map[int, int]] = Map()

@@ -12,6 +12,7 @@ from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grants
+from flurm.core.records.notifications import NotifyOptions
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
 from flurm.core.records.steps import Step
@@ -220,6 +221,8 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """Whether AllowUserBoot of helpers.conf listed the owner when the job's features were set."""
     segment_size: int = 0
     """The number of nodes in each segment under topology/block (--segment), or 0 for a job without segments."""
+    notify: NotifyOptions | None = None
+    """What the job reports to its owner's destinations. None without --notify, and before machine version 7."""
 
     @property
     def needs_supervision(self) -> bool:

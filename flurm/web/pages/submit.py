@@ -22,7 +22,7 @@ from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.environment import exported_env, option_env
-from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options
+from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_notify_options
 from flurm.client.sbatch.request import Script, build_base_description
 from flurm.core.compat import capabilities
 from flurm.web.auth import HttpUser, PersistentRpcError
@@ -142,7 +142,7 @@ def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
     work_dir = _expand_home(options.get("chdir") or "~", home)
     options["chdir"] = work_dir = work_dir if work_dir.startswith("/") else f"{home}/{work_dir}"
     job = build_base_description(options, Script(text, "script", []), shlex.join(["sbatch", *args]), now_s)
-    fault_tolerance.add_options(job, parsed)
+    fault_tolerance.add_options(job, [*select_notify_options(options), *parsed])
     job.user_id, job.group_id, job.alloc_sid = user.uid, user.gid, 0
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
     variables = exported_env({}, options.get("export")) | option_env(options, job.name or "", tasks)

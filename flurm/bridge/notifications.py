@@ -1,0 +1,108 @@
+"""The handlers of `flurm notify`, and the check of a submitted job's --notify."""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from flurm.bridge.context import Context
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
+from flurm.config import notifications
+from flurm.core import destinations
+from flurm.core.commands import AddDestination, ProbeDestination, RemoveDestination
+from flurm.core.compat import capabilities
+from flurm.core.effects import Rejected
+from flurm.core.outcome import is_administrator
+from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import JobSpec
+from flurm.core.records.notifications import Destination, NotifyOptions, Secret
+from protocol.constants import MessageType
+from protocol.fault_tolerance import ALL_DESTINATIONS, DESTINATION_NAME, NO_DESTINATIONS, NOTIFY_EVENTS
+from protocol.messages import BatchScript, ForwardData
+from protocol.notifications import (
+    AddRequest,
+    DestinationInfo,
+    Listing,
+    ListRequest,
+    NotifyRequest,
+    ProbeRequest,
+)
+
+NEEDS_UPGRADE = "notifications need state machine version 7; upgrade all controllers first"
+MAX_REQUEST_BYTES = 32 << 10
+
+
+def handle_request(message: ForwardData, context: Context) -> RpcResponse | Action:
+    """List, add, test or remove destinations. The caller's credential decides whose they are."""
+    try:
+        request: NotifyRequest = msgspec.json.decode(message.data[:MAX_REQUEST_BYTES], type=NotifyRequest)
+    except (msgspec.DecodeError, UnicodeError):
+        return _invalid("the request is malformed or too long")
+    if not capabilities.supports_notifications(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
+    if isinstance(request, ListRequest):
+        return _list(context.uid if request.owner is None else request.owner, context)
+    if not re.fullmatch(DESTINATION_NAME, request.name) or request.name in (ALL_DESTINATIONS, NO_DESTINATIONS):
+        return _invalid("a destination's name has up to 32 letters, digits, '_' and '-', and is not `all` or `none`")
+    if isinstance(request, AddRequest):
+        return _add(request, context)
+    if isinstance(request, ProbeRequest):
+        return to_job_manager(ProbeDestination(context.uid, request.name, now_s=context.now_s))
+    owner = context.uid if request.owner is None else request.owner
+    if not 0 <= owner < 1 << 32:
+        return _invalid("the user ID is out of range")
+    return to_job_manager(RemoveDestination(context.uid, owner, request.name, now_s=context.now_s))
+
+
+def with_notifications(
+    spec: JobSpec, names: tuple[str, ...] | None, events: tuple[str, ...] | None, context: Context
+) -> JobSpec | Rejected:
+    """Return the spec with its --notify and --notify-on, or a rejection if a message could not be sent."""
+    if names is None:
+        return _invalid("--notify-on needs --notify") if events else spec
+    if names == (NO_DESTINATIONS,):
+        return spec
+    if not capabilities.supports_notifications(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
+    if not (owned := {item.name: item for item in context.cluster.destinations.get(spec.user_id, ())}):
+        return _invalid("--notify needs a destination; add one with `flurm notify add`")
+    names = () if names == (ALL_DESTINATIONS,) else names
+    if unknown := next((name for name in names if name not in owned), None):
+        return _invalid(destinations.describe_unknown(unknown))
+    problems = [
+        notifications.find_problem(context.config, owned[name].service, owned[name].origin) for name in names or owned
+    ]
+    if any(problems) if names else all(problems):
+        return _invalid(next(filter(None, problems)))
+    return spec.with_(notify=NotifyOptions(events or NOTIFY_EVENTS, names))
+
+
+def _add(request: AddRequest, context: Context) -> Action:
+    try:
+        origin, fields = notifications.parse_target(request.service, request.target)
+    except ValueError as error:
+        return _invalid(str(error))
+    if problem := notifications.find_problem(context.config, request.service, origin):
+        return Rejected(Refusal.ACCESS_DENIED, problem)
+    destination = Destination(request.name, request.service, origin, Secret(fields), request.sends_output)
+    return to_job_manager(AddDestination(context.uid, destination, now_s=context.now_s))
+
+
+def _list(owner: int, context: Context) -> RpcResponse | Rejected:
+    if owner != context.uid and not is_administrator(context.cluster, context.uid):
+        return Rejected(Refusal.ACCESS_DENIED, "only an administrator may list another user's destinations")
+    rows = [
+        DestinationInfo(
+            item.name, item.service, item.origin, item.sends_output,
+            not notifications.find_problem(context.config, item.service, item.origin),
+            item.status.attempts, item.status.time_s, item.status.error,
+        )
+        for item in context.cluster.destinations.get(owner, ())
+    ]  # fmt: skip
+    listing = Listing(rows, list(context.config.notify_allow))
+    return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(listing).decode())
+
+
+def _invalid(text: str) -> Rejected:
+    return Rejected(Refusal.INVALID_ARGUMENT, text)
