@@ -50,7 +50,13 @@ FLUSH_INTERVAL_S = 0.05
 MAX_LAG_ENTRIES, MAX_LAG_BYTES = 100_000, 256 << 20
 """The limits on the applied entries that the replica has not confirmed."""
 TASK = "running the read replica"
-CHILD = Child(m.REPLICA, "actors.read_replica.replica:ReadReplica", restart=TEMPORARY, shutdown_ms=1000)
+CHILD = Child(
+    m.REPLICA,
+    "actors.read_replica.replica:ReadReplica",
+    restart=TEMPORARY,
+    shutdown_ms=1000,
+    description="serves listings and pages, and stores job history",
+)
 
 log = structlog.get_logger(__name__)
 
@@ -61,6 +67,7 @@ class Feed(msgspec.Struct, eq=False):
     index: int
     cluster: Cluster
     """The last entry that the state manager has reported, and the state after it."""
+    code_epoch: int
     monitor: MonitorRef | None = None
     """Set once the replica has been sent its snapshot."""
     unsent: list[m.Batch] = []
@@ -116,6 +123,7 @@ class ReplicaFeeder(GenServer[ControllerEnvironment]):
 
     def handle_call(self, request: m.Read | m.AwaitHistory | m.ReadBlob, sender: Sender, state: State) -> Any:
         """Pass a read or a wait to the replica behind the unsent entries, or read a job script for it."""
+        self._detach_if_upgrading(state)
         if isinstance(request, m.ReadBlob):
             self.system.beside(partial(self._read_blob, request.digest, sender), "reads a job script")
         elif state.feed is None or not self.system.env.read_replica.is_ready:
@@ -129,6 +137,7 @@ class ReplicaFeeder(GenServer[ControllerEnvironment]):
 
     def handle_cast(self, message: m.Applied | m.StateReplaced, state: State) -> NoReply:
         """Collect applied entries for the replica, or drop a replica whose state they do not continue."""
+        self._detach_if_upgrading(state)
         if (feed := state.feed) is None:
             return NoReply(state)
         if isinstance(message, m.Applied) and message.batch.entries[-1].index <= feed.index:
@@ -186,7 +195,7 @@ class ReplicaFeeder(GenServer[ControllerEnvironment]):
             # In this order, every later entry is reported. The state manager publishes first and then checks the flag.
             env.read_replica.is_attached = True
             applied = env.published.applied
-            state.feed, state.is_starting = Feed(applied.index, applied.cluster), True
+            state.feed, state.is_starting = Feed(applied.index, applied.cluster, self.system.code_epoch), True
             self.system.beside(partial(self._start_replica, applied), "starts the read replica")
 
     def _start_replica(self, base: PublishedState) -> None:
@@ -275,6 +284,11 @@ class ReplicaFeeder(GenServer[ControllerEnvironment]):
             self.system.env.failures.report(TASK, reason)
         self.system.kill(m.REPLICA)
         self._detach(state)
+
+    def _detach_if_upgrading(self, state: State) -> None:
+        """Drop the replica during a hot upgrade, so that no request waits for its new OS process to start."""
+        if state.feed is not None and state.feed.code_epoch != self.system.code_epoch:
+            self._detach(state)
 
     def _detach(self, state: State) -> None:
         """Stop feeding and using the replica. If it still runs, it can be given a new state."""

@@ -75,6 +75,7 @@ class SystemPort(Protocol[E_co]):
     """The interface of an actor system, as used by its processes."""
 
     lock: Any
+    code_epoch: int
 
     @property
     def env(self) -> E_co:

@@ -398,6 +398,7 @@ class Upgrader:
         paths = {module: list(module.__path__) for module in self._loader.modules().values() if _is_package(module)}
         try:
             prepared = self._loader.prepare(sources, rollback=downgrade)
+            self._system.code_epoch += 1
             self._suspend_affected(steps, suspended)
             if self._loader.modules().keys() & {step.module for step in steps if step.do == ADD}:
                 raise _StalePlanError("a module was imported while the upgrade was being prepared")
@@ -413,6 +414,7 @@ class Upgrader:
         finally:
             self._system.allow_spawns()
             self._resume(suspended)
+        self._system.code_epoch += 1
         for process in self._system.processes():
             if isinstance(process.module, IsolatedServer):
                 process.put_info(CodeChanged())

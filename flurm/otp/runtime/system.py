@@ -63,6 +63,8 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
     _timers: Any
     loader: Any = None
     """The `flurm.otp.code.Loader` of the system's upgrader, if it has one. It knows the running code."""
+    code_epoch = 0
+    """Grows before a hot upgrade suspends actors, and again before it moves isolated ones to new OS processes."""
 
     def __init__(self, env: E | None, lock: Any) -> None:
         """Set up an actor system with no processes.

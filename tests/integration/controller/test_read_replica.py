@@ -1,5 +1,6 @@
 """The read replica gives the controller's own answers, and its failures lose nothing."""
 
+import itertools
 import os
 import re
 import signal
@@ -9,6 +10,7 @@ import psutil
 import pytest
 
 from actors.read_replica.feeder import ReplicaFeeder
+from flurm.cli import tree
 from flurm.client.connection import client_from_config
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr import command as sacctmgr
@@ -208,6 +210,29 @@ def test_idle_replica_encodes_new_jobs_and_stores_their_history(server, answers)
     wait_until(lambda: debug.get_status(system, REPLICA).state["listed"] >= server.job_count() - 1)
     assert len(recorded_jobs(server)) == server.job_count()
     assert "store_batches" in answers
+
+
+def test_no_listing_waits_for_a_replica_that_a_hot_upgrade_holds_up(server):
+    system = server.application.system
+    debug.suspend(system, REPLICA)
+    try:
+        system.code_epoch += 1
+        job_id = submit(server, 1)[0]
+        assert job_id in client(server, os.getuid()).jobs()
+    finally:
+        debug.resume(system, REPLICA)
+    await_replica(server)
+
+
+def test_flurm_tree_shows_the_replicas_os_process(server):
+    def lines(row):
+        yield tree._format_process(row | {"messages_per_s": 0, "memory": 0})
+        yield from itertools.chain.from_iterable(map(lines, row["children"]))
+
+    pid = await_replica(server)
+    [line] = [line for line in lines(server.application.system.tree()[0]) if line.startswith(REPLICA)]
+    assert f"OS process {pid} " in line
+    assert "serves listings" in line
 
 
 def test_private_data_applies_in_the_replica(tmp_path):
