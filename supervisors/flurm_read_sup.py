@@ -9,5 +9,12 @@ SPEC = Supervisor(
     strategy=ONE_FOR_ALL,
     intensity=10,
     period_s=60,
-    children=(Child("flurm_replica_feeder", "actors.read_replica.feeder:ReplicaFeeder"),),
+    description="takes listings and history off the controller",
+    children=(
+        Child(
+            "flurm_replica_feeder",
+            "actors.read_replica.feeder:ReplicaFeeder",
+            description="starts the read replica under load and sends it the log",
+        ),
+    ),
 )

@@ -110,6 +110,8 @@ def _build_tree(row: dict[str, Any], parent: Tree | None) -> Tree:
 def _format_process(row: dict[str, Any]) -> str:
     """Format an actor's name, ID, uptime, statistics and description as one line of `flurm tree`."""
     fields = [row["pid"]]
+    if os_pid := row.get("os_pid"):
+        fields.append(f"OS process {os_pid}")
     if row["strategy"]:
         fields.append(row["strategy"])
     if row["status"] != "running":
