@@ -81,6 +81,10 @@ class RpcRequest(msgspec.Struct):
     connection: Any = None
     """The client's connection, to which the read replica may write a long reply."""
 
+    def __repr__(self) -> str:
+        """Describe the request for a crash report or a trace, without its content, which may hold secrets."""
+        return f"RpcRequest({self.name}, uid={self.identity.uid}, peer={self.peer!r}, request_id={self.request_id!r})"
+
     @property
     def name(self) -> str:
         """The name of the request's Slurm message type."""

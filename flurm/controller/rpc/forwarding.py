@@ -80,6 +80,10 @@ class ForwardedRequest(msgspec.Struct, frozen=True):
     is_retry: bool = msgspec.field(default=False, name="is_repeated")
     """Whether an earlier attempt may still be executed, in which case the client must not be asked to retry."""
 
+    def __repr__(self) -> str:
+        """Describe the request for a crash report or a trace, without its content, which may hold secrets."""
+        return f"ForwardedRequest({self.request_id!r}, uid={self.uid}, peer={self.peer!r}, bytes={len(self.data)})"
+
 
 class ForwardedResponse(msgspec.Struct, frozen=True):
     """Another controller's response to a forwarded request.

@@ -65,6 +65,10 @@ class IncomingRequest(NamedTuple):
     rpc_request: Any = None
     """The controller's `RpcRequest`, if the request comes back from its user's queue. Opaque to the listener."""
 
+    def __repr__(self) -> str:
+        """Describe the request for a crash report or a trace, without its content, which may hold secrets."""
+        return f"IncomingRequest(peer={self.peer!r}, bytes={len(self.data)}, rpc_request={self.rpc_request!r})"
+
 
 class ListenerStats(msgspec.Struct):
     """Counts of a listener's accepted connections, complete frames and dropped connections."""

@@ -12,7 +12,10 @@ import msgspec
 import pytest
 
 import flurm.testing
+from flurm.controller.names import JOB_MANAGER, STATE_MANAGER
 from flurm.controller.notifications import delivery
+from flurm.controller.rpc.dispatch import RpcService
+from flurm.controller.rpc.forwarding import ForwardedRequest
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.notifications import NOTIFY_ADDRESS, AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
@@ -71,6 +74,36 @@ def test_message_is_sent_once_and_its_result_is_listed(controller, service):
     assert [end_job(client)] == service.titles(1)
     wait_until(lambda: status(client).attempts and not controller.system.env.notifier.queued, TIMEOUT_S)
     assert (status(client).last_error, len(service.attempts)) == ("", 1)
+
+
+def test_crash_report_of_a_request_has_no_secret(controller, service, monkeypatch):
+    reports, admit = [], RpcService.admit
+
+    def record(self, incoming, request):
+        reports.append(repr((incoming, request, ForwardedRequest("1", incoming.data, 0, 0, incoming.peer))))
+        assert TOKEN.encode() in incoming.data
+        return admit(self, incoming, request)
+
+    monkeypatch.setattr(RpcService, "admit", record)
+    add(client_of(controller), service, "other")
+    assert "REQUEST_FORWARD_DATA" in reports[0] and TOKEN not in reports[0]
+
+
+@thorough_only
+def test_neither_the_controller_nor_a_command_imports_apprise():
+    code = "import sys, flurm.app.application, flurm.cli.notify, flurm.api; sys.exit('apprise' in sys.modules)"
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@thorough_only
+def test_restarted_state_manager_queues_nothing_twice(controller, service):
+    service.status, client, system = 503, client_of(controller), controller.system
+    titles, old = [end_job(client)], system.whereis(STATE_MANAGER)
+    system.exit(old, "kill")
+    wait_until(lambda: system.whereis(STATE_MANAGER) not in (None, old) and system.whereis(JOB_MANAGER), TIMEOUT_S)
+    titles.append(end_job(client))
+    service.status = 0
+    assert service.titles(2) == titles
 
 
 @thorough_only
