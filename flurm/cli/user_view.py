@@ -30,7 +30,16 @@ from flurm.core.records.enums import NodeFlag
 from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from protocol import messages as wire
-from protocol.constants import INFINITE, NO_VAL, NODE_STATE_BASE, JobState, MessageType, NodeState, NodeStateFlag
+from protocol.constants import (
+    INFINITE,
+    NO_VAL,
+    NODE_STATE_BASE,
+    JobState,
+    MessageType,
+    NodeState,
+    NodeStateFlag,
+    ShowFlag,
+)
 from protocol.errno import Errno
 from protocol.hostlist import expand
 
@@ -177,7 +186,7 @@ def _visible_jobs(controller: ControllerClient) -> list[wire.JobInfo]:
 def _visible_nodes(controller: ControllerClient) -> list[wire.NodeInfo] | None:
     """Return the nodes visible to this user, or None if PrivateData=nodes hides them."""
     try:
-        return load_nodes(controller, flags=0)
+        return load_nodes(controller, flags=ShowFlag.DETAIL)
     except RpcError as error:
         if error.number != Errno.ESLURM_ACCESS_DENIED:
             raise

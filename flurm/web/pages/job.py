@@ -96,7 +96,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "job": job,
         "row": row,
         "task": _pending_task_name(page, job),
-        "explanation": explain_for_caller(job, context) if _is_waiting(job) else "",
+        "explanation": explain_for_caller(job, context) if _is_waiting(job) or _is_warned(job) else "",
         "cause": _describe_end_cause(job),
         "exit_text": _describe_exit_status(job),
         "gres": gres_totals(job.allocation.gres) if job.allocation else {},
@@ -246,8 +246,15 @@ def _is_waiting(job: Job) -> bool:
     return job.state in (JobState.PENDING, JobState.SUSPENDED) or job.is_stopped or bool(is_busy)
 
 
+def _is_warned(job: Job) -> bool:
+    """Return whether the job will be ended if its GPUs stay idle."""
+    return job.state is JobState.RUNNING and job.idle_gpus is not None
+
+
 def _describe_end_cause(job: Job) -> str:
     """Describe what ended the job, such as its time limit, or return "" if there is no such cause."""
+    if job.state is JobState.FAILED and job.runs and (evidence := job.runs[-1].idle_gpus):
+        return str(evidence)
     is_io_error = job.exit_status == Errno.ESLURMD_IO_ERROR
     return "its input or output files could not be opened" if is_io_error else _CAUSES.get(job.state, "")
 

@@ -10,11 +10,17 @@ from msgspec.structs import replace
 from playwright.sync_api import expect
 
 from flurm.accounting.periods import HOUR_S, hour_start
-from flurm.web.pages import purged_jobs
+from flurm.config.accounting import accounting_addresses
+from flurm.net.persistent import connect_to_accounting
+from flurm.web.pages import purged_jobs, utilization
+from protocol.constants import DbdMessageType
 from protocol.gpu_samples import GpuReport, GpuSample
-from protocol.messages import DbCluster, DbClusterAccounting, DbTresNoalloc
+from protocol.messages import DbCluster, DbClusterAccounting, DbdRollUsage, DbTresNoalloc
+from tests.support.controller.in_process import running_controller
+from tests.support.waiting import wait_until
 from tests.support.web.browser import chromium, open_tab
 from tests.support.web.harness import MARKUP, WebClient, make_gpu_lab, make_site, token_of
+from tests.support.web.user_actions import CURRENT_USER
 from tests.thorough import thorough_only
 
 
@@ -60,6 +66,11 @@ def test_gpu_page_honors_private_data(web_ui, private, shown):
     assert "No GPUs to show" in client.get("/gpus?q=alice").text or private == "nodes"
 
 
+def test_job_page_shows_the_idle_warning(web_ui):
+    web_ui.show(make_gpu_lab())
+    assert "unless it uses a GPU (idle_gpu_timeout): its GPU was at 0%" in WebClient(web_ui.port).get("/jobs/3").text
+
+
 def test_job_name_stays_text(web_ui):
     web_ui.show(make_gpu_lab(MARKUP))
     assert "&lt;img src=x" in WebClient(web_ui.port).get("/gpus").html
@@ -76,6 +87,22 @@ def test_usage_over_time_has_the_mean_of_the_period(web_ui, period, mean):
     web_ui.show(make_gpu_lab())
     text = WebClient(web_ui.port, token_of(web_ui.env, "nobody")).get(f"/utilization?period={period}").text
     assert f"GPUs {mean} of 8 on average · peak 6" in text
+
+
+@thorough_only
+def test_usage_over_time_comes_from_accounting(tmp_path, monkeypatch):
+    monkeypatch.setattr(utilization, "hour_start", lambda now_s: hour_start(now_s) + HOUR_S)  # This hour is over.
+    with running_controller(tmp_path, embedded_node=True) as controller:
+        env = controller.system.env
+        client = WebClient(env.config.http_port, token_of(env, CURRENT_USER.pw_name))
+
+        def find_cpu_chart():
+            with connect_to_accounting(accounting_addresses(env.config), "test", env.authority.signer) as accounting:
+                now_s = int(time.time())
+                accounting.ask(DbdMessageType.DBD_ROLL_USAGE, DbdRollUsage(start=now_s - HOUR_S, end=now_s + HOUR_S))
+            return re.search(r"CPUs 0 of (\d+) on average", client.get("/utilization?period=month").text)
+
+        assert int(wait_until(find_cpu_chart, 60)[1]) == sum(node.cpus for node in env.published.cluster.nodes.values())
 
 
 @pytest.mark.usefixtures("history")

@@ -7,12 +7,14 @@ import pytest
 
 from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.cli.gpus import format_gpus
+from flurm.client.squeue.gpu_column import count_job_gpus
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Grant
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.errno import Errno
 from protocol.gpu_samples import LISTING_ADDRESS, SAMPLES_ADDRESS, GpuJob, GpuReport, OutsideProcess
+from protocol.messages import JobInfo
 from tests.support.core.world import ALICE, BOB
 from tests.support.resources.gpu_world import PYTHON, TWO_GPUS, GpuWorld, sample
 
@@ -39,6 +41,20 @@ def test_table_shows_jobs_measurements_and_totals_by_model():
         "a100   2      2          0         0            0     48%",
         "t4     2      0          1         0            1     40%",
     ]
+
+
+@pytest.mark.parametrize(
+    ("fields", "count"),
+    [
+        ({"tres_alloc_str": "cpu=4,gres/gpu=3,gres/gpu:a100=3", "tres_per_node": "gres/gpu:1"}, 3),
+        ({"tres_req_str": "cpu=4", "tres_per_node": "gres/nic:1,gres/gpu:a100:2", "num_nodes": 2}, 4),
+        ({"tres_per_task": "cpu=2,gres/gpu=2", "num_tasks": 3}, 6),
+        ({"tres_per_job": "gres:gpu"}, 1),
+        ({"tres_per_node": "gres/gpumem:4"}, 0),
+    ],
+)
+def test_queue_counts_the_gpus_of_a_job(fields, count):
+    assert count_job_gpus(JobInfo(**fields)) == count
 
 
 def test_old_sample_is_not_shown():

@@ -12,6 +12,7 @@ from flurm.core.effects import NotifyJob, NotifySruns
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import FaultTolerance, IdleGpus, RunCause
+from flurm.core.records.tables import put_job
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.gpu_samples import GpuSample
 from tests.support.resources.gpu_world import INTERVAL_S, TIMEOUT_S, GpuWorld, sample
@@ -143,6 +144,16 @@ def test_job_on_two_nodes_is_idle_only_if_both_are(percent, state):
         world.send(sample(0), sample(1, percent), node="n2")
         world.report(*IDLE)
     assert world.state(job_id) is state
+
+
+@pytest.mark.parametrize(("percent", "state"), [(0, JobState.FAILED), (50, JobState.RUNNING)])
+def test_heterogeneous_job_is_judged_as_a_whole(percent, state):
+    world = GpuWorld()
+    components = start(world, 1), start(world, 1)
+    for job_id in components:
+        world.cluster = put_job(world.cluster, world.job(job_id).with_(het_components=components))
+    world.report(sample(0), sample(1, percent), seconds=UNTIL_ENDED_S)
+    assert list(map(world.state, components)) == [state, state]
 
 
 def test_no_job_is_ended_by_default():
