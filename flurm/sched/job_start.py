@@ -62,11 +62,13 @@ AttemptResult = PendingReason | NoFit | None
 class JobStarter:
     """The resources, limits and decisions of a scheduling cycle, and the rules by which a job starts."""
 
+    _timeline_class: type[Timeline] = Timeline
+
     def __init__(self, cache: CycleCache, depth: int, table: BackfillTable) -> None:
         """Begin with the state in `cache`. `depth` and `table` are as for `BackfillState`."""
         cluster, now_s = cache.cluster, cache.now_s
         self.cache, self.cluster, self.now_s, self.depth = cache, cluster, now_s, depth
-        self.timeline = Timeline(cluster, now_s, cache.free.copy(), cache.active_jobs)
+        self.timeline = self._timeline_class(cluster, now_s, cache.free.copy(), cache.active_jobs)
         self.backfill = BackfillState(cache, self.timeline, depth, table)
         self.starts: list[StartDecision] = []
         self.tried_shapes: list[JobShape] = []

@@ -20,6 +20,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.sched.backfill import backfill_depth
+from flurm.sched.incremental.lazy import LazyPlanner
 from flurm.sched.incremental.planner import IncrementalPlanner
 from flurm.sched.incremental.walk import Clock
 from flurm.sched.plan import Plan
@@ -60,6 +61,12 @@ class Policy:
             self._planner = IncrementalPlanner(
                 clock, reads_whole_queue=self._has_site_factor, cpu_clock=time.thread_time
             )
+        self.use_controller_defaults()
+
+    def plan_lazily(self) -> None:
+        """Decide as in the controller, but without a time budget or pending reasons. Workload replays call this."""
+        if self.incremental:
+            self._planner = LazyPlanner()
         self.use_controller_defaults()
 
     def use_controller_defaults(self) -> None:

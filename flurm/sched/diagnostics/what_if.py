@@ -131,10 +131,14 @@ class WhatIfSimulation:
                 case LaunchBatch(job_id):
                     self.execute(c.LaunchDone(job_id, self.cluster.jobs[job_id].restarts, now_s=self.now_s))
                 case TerminateJob(job_id, nodes):
-                    for name in nodes:
-                        self.execute(c.EpilogDone(job_id, name, now_s=self.now_s))
+                    self._finish_epilogs(job_id, nodes)
                 case RuleFailed(_, traceback):
                     raise RuntimeError(traceback)
+
+    def _finish_epilogs(self, job_id: int, nodes: tuple[str, ...]) -> None:
+        """Report that these nodes have cleaned up after a job."""
+        for name in nodes:
+            self.execute(c.EpilogDone(job_id, name, now_s=self.now_s))
 
     def _submit(self, arrival: Arrival) -> None:
         """Submit an arriving job and record its run time or its rejection."""
@@ -244,12 +248,17 @@ class WhatIfSimulation:
             self.plan.wake_s != self.now_s + RECHECK_INTERVAL_S or any(_delayed_dependencies(cluster))
         ):
             yield self.plan.wake_s
-        if cluster.active and cluster.pending and (settings.priorities.weights or cluster.accounting.enforces_limits):
-            yield self.now_s + settings.priorities.period_s
+        yield from self._periodic_update_times_s()
         if any(job.state is JobState.SUSPENDED and not job.suspension.is_manual for job in cluster.jobs.values()) or (
             "gang" in settings.preemption.modes and self.plan.starts
         ):
             yield self.now_s + settings.preemption.slice_s
+
+    def _periodic_update_times_s(self) -> Iterator[int]:
+        """Yield the time of the next priority calculation, if it could let a job start."""
+        cluster, priorities = self.cluster, self.cluster.scheduling.priorities
+        if cluster.active and cluster.pending and (priorities.weights or cluster.accounting.enforces_limits):
+            yield self.now_s + priorities.period_s
 
 
 def _delayed_dependencies(cluster: Cluster) -> Iterator[Dependency]:

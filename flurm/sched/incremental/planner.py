@@ -82,7 +82,7 @@ class IncrementalPlanner:
         order = order if isinstance(order, tuple | PackedOrder) else tuple(order)
         basis = Ranking.of(cluster), depth, isinstance(order, StandardOrder)
         if state is None or state.basis != basis or now_s < state.cache.now_s:
-            state = _PlannerState(cluster, order, now_s, basis)
+            state = self._state_class()(cluster, order, now_s, basis)
         else:
             state.follow(cluster, order, now_s)
         is_slow = self._reads_whole_queue or not isinstance(order, StandardOrder)
@@ -90,6 +90,9 @@ class IncrementalPlanner:
         result = state.run_cycle(self._clock, self._cpu_clock, budget_s)
         self._state = state
         return result
+
+    def _state_class(self) -> type[_PlannerState]:
+        return _PlannerState
 
 
 class _PlannerState:
