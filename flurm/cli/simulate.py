@@ -117,6 +117,7 @@ def command(
     if workload is not None:
         from flurm.cli.workload import run_replay
 
+        gc.set_threshold(GC_THRESHOLD)
         run_replay(workload, config_path, shares)
         return
     if math.isnan(minutes):

@@ -13,9 +13,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.core.records.name_case import ascii_lower
+from flurm.core.records.record import UNLIMITED
 
-SACCT_COMMAND = "sacct -aXP -S DATE -o jobid,user,account,partition,submit,elapsed,timelimit,ncpus,nnodes"
+SACCT_COMMAND = "sacct -aXP -S DATE -o jobid,user,account,partition,submit,elapsed,timelimit,ncpus,nnodes,alloctres"
 _DURATION_PATTERN = re.compile(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)")
+_GPUS_PATTERN = re.compile(r"(?:gres/|gres:)?gpu(?::([^=:]+))?[=:]([^=:]*)")
+_ARRAY_TASK_PATTERN = re.compile(r"([0-9]{1,10})_([0-9]{1,10})")
+_MEMORY_PATTERN = re.compile(r"([0-9]+(?:\.[0-9]+)?)([KMGTP]?)", re.IGNORECASE)
+_NO_TIME_LIMIT = ("unlimited", "infinite", "partition_limit")
 _VALUE_LIMIT = 1 << 32
 
 
@@ -26,10 +31,25 @@ class TraceJob(NamedTuple):
     run_s: int
     cpus: int
     limit_s: int = 0
+    """UNLIMITED if the job has no time limit of its own."""
     user: str = ""
     account: str = ""
     partition: str = ""
     nodes: int = 0
+    gpus: int = 0
+    gpu_type: str = ""
+    memory_mib: int = 0
+    """Like the CPUs and GPUs, this is the total over all nodes."""
+    qos: str = ""
+    features: str = ""
+    eligible_s: int = 0
+    """When the job's dependencies, hold or begin time stopped delaying it."""
+    array_id: int = 0
+    array_task: int = 0
+    array_throttle: int = 0
+    id: int = 0
+    uid: int | None = None
+    """The job ID and the uid are known only in a cluster's own history."""
 
 
 class InvalidTraceError(Exception):
@@ -74,7 +94,7 @@ def _parse_lines(lines: list[tuple[int, str]], parse: Callable[[str], TraceJob |
         try:
             if (job := parse(line)) is None:
                 continue
-            if max(*job[:4], job.nodes) >= _VALUE_LIMIT:
+            if max(*job[:4], job.nodes, job.gpus, job.memory_mib >> 10) >= _VALUE_LIMIT:
                 raise ValueError("a number is too large in the workload trace")
         except (ValueError, OverflowError, csv.Error) as error:
             raise InvalidTraceError(f"line {number}: {error}") from error
@@ -108,7 +128,7 @@ def _make_sacct_parser(lines: list[tuple[int, str]]) -> tuple[Callable[[str], Tr
         cells = [line[a:b] for a, b in spans] if spans else next(csv.reader([line], delimiter=delimiter))
         return [cell.strip() for cell in cells]
 
-    columns = [item.lower() for item in split_row(header[:10_000])]
+    columns = [re.sub("[ _]", "", item.lower()) for item in split_row(header[:10_000])]
     for alternatives in ("submit", "elapsed elapsedraw", "ncpus alloccpus reqcpus"):
         if set(columns).isdisjoint(alternatives.split()):
             raise InvalidTraceError(
@@ -138,24 +158,61 @@ def _parse_sacct_row(row: dict[str, str]) -> TraceJob | None:
 
     if "." in get_column("jobid", "jobidraw"):
         return None
-    submit, minutes, limit = row["submit"], get_column("timelimitraw"), get_column("timelimit")
-    if not re.match(r"\d+$|\d{4}-", submit):
-        raise ValueError(f"expected a submit time such as 2026-03-01T10:00:00, found {submit!r}")
+    minutes, limit, eligible = get_column("timelimitraw"), get_column("timelimit"), get_column("eligible")
+    limit_s = 60 * int(minutes) if minutes.isdecimal() else _parse_duration_s(limit) if limit[:1].isdigit() else 0
+    requested = _split_tres(get_column("reqtres", "reqgres"))
+    allocated = _split_tres(get_column("alloctres", "allocgres")) or requested
+    requested_gpus, task = _count_gpus(requested), _ARRAY_TASK_PATTERN.fullmatch(get_column("jobid"))
+    gpus = _count_gpus(allocated) or requested_gpus
     return TraceJob(
-        int(submit) if submit.isdecimal() else int(datetime.fromisoformat(submit).replace(tzinfo=UTC).timestamp()),
+        _parse_time_s(row["submit"]),
         _parse_duration_s(get_column("elapsedraw", "elapsed")),
         _parse_count(get_column("ncpus", "alloccpus", "reqcpus")),
-        60 * int(minutes) if minutes.isdecimal() else _parse_duration_s(limit) if limit[:1].isdigit() else 0,
+        UNLIMITED if (minutes or limit).lower() in _NO_TIME_LIMIT else limit_s,
         ascii_lower(get_column("user", "uid")),
         ascii_lower(get_column("account")),
         get_column("partition"),
         _parse_count(get_column("nnodes", "allocnodes") or "0"),
+        gpus=gpus.get("") or sum(gpus.values()),
+        # The allocation names a type even if any GPU would have done.
+        gpu_type=types[0] if len(types := [*filter(None, requested_gpus)]) == 1 else "",
+        memory_mib=next((_parse_memory_mib(item[4:]) for item in allocated if item.startswith("mem=")), 0),
+        qos=ascii_lower(get_column("qos")),
+        eligible_s=_parse_time_s(eligible) if eligible[:1].isdigit() else 0,
+        array_id=int(task[1]) if task else 0,
+        array_task=int(task[2]) if task else 0,
     )
+
+
+def _parse_time_s(text: str) -> int:
+    """Parse an ISO 8601 time or a number of seconds since the epoch."""
+    if not re.match(r"\d+$|\d{4}-", text):
+        raise ValueError(f"expected a time such as 2026-03-01T10:00:00, found {text!r}")
+    return int(text) if text.isdecimal() else int(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp())
+
+
+def _split_tres(text: str) -> list[str]:
+    """Split a TRES or GRES list into its items, in lower case."""
+    if text.endswith("+"):
+        raise ValueError(f"sacct has truncated the resources {text!r}; run it with -P")
+    return [item.strip() for item in text.lower().split(",") if item.strip()]
+
+
+def _count_gpus(items: list[str]) -> dict[str, int]:
+    """Return the GPU counts of a TRES or GRES list by type. The empty type is the total."""
+    return {match[1] or "": _parse_count(match[2]) for match in map(_GPUS_PATTERN.fullmatch, items) if match}
+
+
+def _parse_memory_mib(text: str) -> int:
+    """Parse an amount of memory, which is in MiB unless it has a suffix."""
+    if (match := _MEMORY_PATTERN.fullmatch(text)) is None:
+        raise ValueError(f"expected an amount of memory such as 500M or 1.50G, found {text!r}")
+    return round(float(match[1]) * 1024.0 ** ("KMGTP".index(match[2].upper() or "M") - 1))
 
 
 def _parse_count(text: str) -> int:
     """Parse an sacct count, in which the suffix K means 1024."""
-    return round(float(text[:-1]) * 1024 if text.endswith("K") else float(text))
+    return round(float(text[:-1]) * 1024 if text.endswith(("K", "k")) else float(text))
 
 
 def _parse_duration_s(text: str) -> int:
