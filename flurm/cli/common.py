@@ -38,6 +38,7 @@ from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 from flurm.util.os_errors import format_os_error
+from protocol.fault_tolerance import parse_duration_s
 
 CONTROLLER_LOG = "flurm.log"
 """The file in log_dir to which `flurm start` redirects the controller's output."""
@@ -127,6 +128,21 @@ class _SecondsType(click.ParamType):  # type: ignore[type-arg]  # Not generic in
 
 SECONDS = _SecondsType()
 """The click type of timeout and duration options."""
+
+
+def _parse_period_s(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
+    if text is not None and not parse_duration_s(text):
+        raise click.BadParameter(f"expected a period such as 30d or 12h, found {text!r}", ctx, param)
+    return None if text is None else parse_duration_s(text)
+
+
+preview_option = click.option(
+    "--preview",
+    "preview_s",
+    metavar="PERIOD",
+    callback=_parse_period_s,
+    help="Change nothing, but replay the jobs of this period (such as 30d) with and without the change.",
+)
 
 
 class NotRunningError(click.ClickException):

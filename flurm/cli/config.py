@@ -13,7 +13,14 @@ from typing import Any, BinaryIO
 
 import click
 
-from flurm.cli.common import ControlPermissionError, NotRunningError, evaluate, format_table, read_config
+from flurm.cli.common import (
+    ControlPermissionError,
+    NotRunningError,
+    evaluate,
+    format_table,
+    preview_option,
+    read_config,
+)
 from flurm.cli.group import config_option
 from flurm.config import Config, ConfigError
 from flurm.config.machine import detect_machine
@@ -68,9 +75,10 @@ def show(config_path: Path | None, revision: int | None) -> None:
 @command.command("set")
 @config_option
 @_dry_run_option
+@preview_option
 @_force_option
 @click.argument("assignments", metavar="KEY=VALUE...", nargs=-1, required=True)
-def set_keys(config_path: Path | None, assignments: tuple[str, ...], **options: bool) -> None:
+def set_keys(config_path: Path | None, assignments: tuple[str, ...], **options: Any) -> None:
     """Set one or more keys in a single change.
 
     KEY is a key of flurm.toml, slurm.conf or cgroup.conf, or has the form partitions.NAME.KEY or nodes.NAME.KEY.
@@ -79,6 +87,7 @@ def set_keys(config_path: Path | None, assignments: tuple[str, ...], **options: 
     Examples:
       flurm config set HealthCheckProgram=/usr/sbin/nhc HealthCheckInterval=300
       flurm config set partitions.short.max_time=30
+      flurm config set default_time_limit=8:00:00 --preview 30d
       flurm config set topology_yaml="$(cat topology.yaml)"
     """
     from flurm.config.managed.editing import set_key
@@ -94,9 +103,10 @@ def set_keys(config_path: Path | None, assignments: tuple[str, ...], **options: 
 @command.command("unset")
 @config_option
 @_dry_run_option
+@preview_option
 @_force_option
 @click.argument("keys", metavar="KEY...", nargs=-1, required=True)
-def unset_keys(config_path: Path | None, keys: tuple[str, ...], **options: bool) -> None:
+def unset_keys(config_path: Path | None, keys: tuple[str, ...], **options: Any) -> None:
     """Remove keys, nodes or partitions.
 
     \b
@@ -111,9 +121,10 @@ def unset_keys(config_path: Path | None, keys: tuple[str, ...], **options: bool)
 @command.command("edit")
 @config_option
 @_dry_run_option
+@preview_option
 @_force_option
 @click.option("--file", type=click.File("rb"), help="Take the new text from this file, or from standard input for -.")
-def edit(config_path: Path | None, file: BinaryIO | None, **options: bool) -> None:
+def edit(config_path: Path | None, file: BinaryIO | None, **options: Any) -> None:
     """Edit the configuration in $VISUAL or $EDITOR.
 
     If the change is refused, your text is kept in a temporary file.
@@ -159,9 +170,10 @@ def history(config_path: Path | None, as_json: bool) -> None:
 @command.command("rollback")
 @config_option
 @_dry_run_option
+@preview_option
 @_force_option
 @click.argument("revision", type=click.IntRange(0), required=False)
-def rollback(config_path: Path | None, revision: int | None, **options: bool) -> None:
+def rollback(config_path: Path | None, revision: int | None, **options: Any) -> None:
     """Return to an earlier revision.
 
     The default is the previous revision. The rollback is itself recorded as a new revision.
@@ -206,7 +218,7 @@ def _call(config: Config, method: str, **arguments: object) -> Any:
 
 
 def _change_keys(
-    path: Path | None, verb: str, items: tuple[str, ...], apply: Callable[[str, str], str], options: dict[str, bool]
+    path: Path | None, verb: str, items: tuple[str, ...], apply: Callable[[str, str], str], options: dict[str, Any]
 ) -> None:
     """Apply each command-line argument to the latest text, and submit the result."""
     config = _read_managed_config(path)
@@ -221,9 +233,11 @@ def _change_keys(
     _submit(config, base, text, " ".join((verb, *labels)), options)
 
 
-def _submit(config: Config, base: dict[str, Any], text: str, summary: str, options: dict[str, bool]) -> None:
+def _submit(config: Config, base: dict[str, Any], text: str, summary: str, options: dict[str, Any]) -> None:
     """Send the text that replaces revision `base` to the controller, and print the difference and the outcome."""
-    number = base["revision"]
+    number, preview_s = base["revision"], options.pop("preview_s")
+    if preview_s:
+        options = {"dry_run": True, "force": True}
     if text == base["text"]:
         click.echo(f"The configuration is unchanged at revision {number}.")
         return
@@ -241,6 +255,11 @@ def _submit(config: Config, base: dict[str, Any], text: str, summary: str, optio
         click.secho(line, fg={"+": "green", "-": "red"}.get(line[:1]))
     for warning in (*result["warnings"], *describe_exposed_secrets(text)):
         click.echo(f"Warning: {warning}", err=True)
+    if preview_s:
+        from flurm.cli.preview import preview_config
+
+        preview_config(click.get_current_context().params["config_path"], preview_s, base["text"], text)
+        return
     click.echo("The change is valid and was not made." if options["dry_run"] else f"Saved revision {number + 1}.")
     if result["restart"]:
         click.echo(f"These settings take effect when the daemons restart: {', '.join(result['restart'])}")

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from flurm.cli import job_commands
-from flurm.cli.common import format_table
+from flurm.cli.common import format_table, preview_option
 from flurm.cli.group import config_option
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
@@ -91,8 +91,11 @@ def show(config_path: Path | None, show_all: bool, as_json: bool, **scope: Any) 
 @config_option
 @_scope_options
 @_force_option
+@preview_option
 @click.argument("assignments", metavar="RESOURCE=AMOUNT...", nargs=-1, required=True)
-def set_quota(config_path: Path | None, assignments: tuple[str, ...], force: bool, **scope: Any) -> None:
+def set_quota(
+    config_path: Path | None, assignments: tuple[str, ...], force: bool, preview_s: int | None, **scope: Any
+) -> None:
     """Limit the gpus, cpus or mem that running jobs may hold together.
 
     The quota is in force when the command returns. Jobs that are already running continue.
@@ -102,17 +105,21 @@ def set_quota(config_path: Path | None, assignments: tuple[str, ...], force: boo
       flurm quota set --per-user gpus=4
       flurm quota set --user alice gpus=6 mem=256G
       flurm quota set --account vision gpus=8
+      flurm quota set --per-user gpus=2 --preview 30d
     """
     amounts: dict[Any, int | None] = dict(map(_parse_assignment, assignments))
-    _change(config_path, QuotaRequest(*_parse_scope(**scope), amounts, force))
+    _change(config_path, QuotaRequest(*_parse_scope(**scope), amounts, force), preview_s)
 
 
 @command.command("unset")
 @config_option
 @_scope_options
 @_force_option
+@preview_option
 @click.argument("resources", metavar="[RESOURCE]...", nargs=-1)
-def unset_quota(config_path: Path | None, resources: tuple[str, ...], force: bool, **scope: Any) -> None:
+def unset_quota(
+    config_path: Path | None, resources: tuple[str, ...], force: bool, preview_s: int | None, **scope: Any
+) -> None:
     """Remove a quota, or its limit on gpus, cpus or mem. A user returns to the per-user quota.
 
     \b
@@ -120,7 +127,7 @@ def unset_quota(config_path: Path | None, resources: tuple[str, ...], force: boo
       flurm quota unset --user alice
     """
     amounts: dict[Any, int | None] = dict.fromkeys(map(_parse_resource, resources or RESOURCES))
-    _change(config_path, QuotaRequest(*_parse_scope(**scope), amounts, force))
+    _change(config_path, QuotaRequest(*_parse_scope(**scope), amounts, force), preview_s)
 
 
 def _parse_scope(per_user: bool, user: str | None, account: str | None) -> tuple[Scope, str]:
@@ -151,8 +158,13 @@ def _parse_assignment(text: str) -> tuple[str, int]:
     raise click.UsageError(f"expected an amount such as {example}, found {text!r}; `flurm quota unset` removes a limit")
 
 
-def _change(config_path: Path | None, request: QuotaRequest) -> None:
-    """Make a change, then print its warnings and the quota that results."""
+def _change(config_path: Path | None, request: QuotaRequest, preview_s: int | None) -> None:
+    """Make a change, then print its warnings and the quota that results. With `preview_s`, only preview it."""
+    if preview_s:
+        from flurm.cli.preview import preview_quota
+
+        preview_quota(config_path, preview_s, request)
+        return
     with job_commands.connect(config_path) as controller:
         trial = msgspec.json.encode(msgspec.structs.replace(request, dry_run=True))
         warnings = json.loads(_ask(controller, SET_ADDRESS, trial))
