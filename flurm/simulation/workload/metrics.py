@@ -81,8 +81,8 @@ def _span_s(jobs: list[CompletedJob]) -> int:
 
 
 def percentile(values: list[int], percent: int) -> int:
-    """Return a percentile of sorted values."""
-    return values[(len(values) - 1) * percent // 100]
+    """Return a percentile of sorted values, by the nearest-rank method."""
+    return values[(len(values) * percent - 1) // 100]
 
 
 def format_report(result: ReplayResult) -> Iterator[str]:

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tests.support.hosts.gpu_lab import GpuLab
-from tests.support.hosts.network import Network, needs_hosts, patched
+from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts, patched
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -138,3 +138,22 @@ def test_single_machine_is_previewed_by_its_user_and_simulated_when_stopped():
         assert rows["jobs done"] == ["1", "1"] and "GPU utilisation" not in rows
         host.check("printf 'Submit|Elapsed|NCPUS\\n0|60|1\\n' > trace; flurm stop", "alice")
         assert table_rows(host.check("flurm simulate --workload trace", "alice"))["jobs"] == ["1 done"]
+
+
+def test_preempted_job_is_replayed_once_in_the_partition_that_its_node_asked_to_join():
+    with Network(has_slurm=False) as network:
+        controller, node = network.add("ctl"), network.add("node1")
+        join = controller.init().node
+        controller.check("flurm config set partitions.big.max_time=60")
+        controller.check("flurm sacctmgr -i modify qos preemptible set GraceTime=1")
+        node.check(r"mkdir -p /etc/flurm; printf '[flurm.slurmd]\ncpus = 1\n' > /etc/flurm/flurm.toml")
+        node.check(join)
+        node.check("""sed -i '/^cpus/a partitions = ["big"]' /etc/flurm/flurm.toml""")
+        node.spawn("flurmd --foreground --replace", "/run/flurmd.log")
+        wait_until(lambda: "node1" in node.check("flurm sinfo -h -p big -t idle -o %N"), TIMEOUT_S / 4)
+        job_id = node.check("flurm submit --parsable --partition big --preemptible sleep 15", "alice").strip()
+        wait_until(lambda: node.check("flurm squeue -h -t R"))
+        node.check("flurm run --partition big sleep 1", "bob")
+        node.check(f"flurm wait {job_id}", "alice")
+        rows = table_rows(node.check("flurm quota set --per-user cpus=1 --preview 1h", "alice"))
+        assert (rows["jobs done"], rows["preempted"]) == (["2", "2"], ["1", "1"])
