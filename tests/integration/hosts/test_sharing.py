@@ -151,7 +151,8 @@ def test_run_is_preemptible(lab):
 
 def test_quotas_and_shares_survive_the_loss_of_the_leader():
     with GpuLab.create() as lab:
-        lab.add_controller("ctl2"), lab.add_controller("ctl3")
+        for name in ("ctl2", "ctl3"):
+            lab.add_controller(name)
         lab.check("flurm quota set --per-user gpus=3; flurm quota set --user alice gpus=5")
         sweep = lab.submit("alice", "--gpus 1 --array 1-40 sleep 999")
         lab.submit("carol", "--gpus 1 --array 1-4 sleep 999")
