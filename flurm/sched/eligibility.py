@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from flurm.core.burst_buffer.pools import StageInAdmission
 from flurm.core.compat import capabilities
 from flurm.core.nodes.power.max_powered import PoweredNodeLimit
+from flurm.core.policy import quotas
 from flurm.core.policy.effective_limits import MAX_CACHED_LIMITS
 from flurm.core.policy.limit_usage import JobUsage, LimitUsage
 from flurm.core.policy.mcs import label_for_nodes
@@ -181,7 +182,7 @@ class EligibilityChecker:
 
     def claim(self, job: Job, shape: JobShape, context: LimitContext, allocation: Allocation) -> None:
         """Deduct a job's nodes, limit usage and licenses from what is available in this cycle."""
-        self._timeline.start(allocation, shape.duration_s)
+        self._timeline.start(allocation, shape.blocking_s)
         if self.power_limit.is_enabled:
             self.power_limit.add(allocation.node_mask)
         self._started.append((self._now_s + shape.duration_s, job.spec.user_id, shape.apply_owner(allocation)))
@@ -233,7 +234,9 @@ class EligibilityChecker:
         request_key = self._keys[spec].request
         template_key = request_key, partition.name, context.limits.qos.flags, context.max_nodes, max_switches
         label = label_for_nodes(self._cluster.settings.mcs, spec)
-        key = template_key, reservation, borrowed, label, None if self._node_users is None else spec.user_id
+        is_preemptible = quotas.is_preemptible(self._cluster, spec)
+        owner = None if self._node_users is None else spec.user_id
+        key = template_key, reservation, borrowed, label, owner, is_preemptible
         if (shape := self._shapes.get(key)) is not None:
             return shape
         constraints = self.calendar.constraints_for(reservation, borrowed)
@@ -244,7 +247,7 @@ class EligibilityChecker:
                 self._templates[template_key] = self._new_shape(spec, partition, context, UNCONSTRAINED, max_switches)
             shape = self._templates[template_key].fresh_copy(constraints)
         self._shapes[key] = shape
-        shape.mcs_label = label
+        shape.mcs_label, shape.is_preemptible = label, is_preemptible
         if shape.is_user_exclusive and self._node_users is None:
             self._node_users = self._build_node_users()
         shape.user_id = None if self._node_users is None else spec.user_id

@@ -1,8 +1,8 @@
 """The times at which active jobs are expected to release their resources.
 
-A running job releases them at its time limit, or soon if that has passed. A job suspended for another one resumes when
-all its cores are free, and ends correspondingly later. Until then, its cores are available only to jobs that need not
-wait for it.
+A running job releases them at its time limit, or soon if that has passed or it is preemptible. A job suspended for
+another one resumes when all its cores are free, and ends correspondingly later. Until then, its cores are available
+only to jobs that need not wait for it.
 """
 
 from __future__ import annotations
@@ -37,16 +37,19 @@ def release_of(allocation: Allocation, share: NodeShare, end_s: int, counted_in:
     return tuple.__new__(Release, (end_s, cores, share.held.memory_mib, share.gres, allocation.shared_in, counted_in))
 
 
-def running_releases(active_jobs: ActiveJobIndex, node: int, soon_s: int, limited: Container[str]) -> list[Release]:
+def running_releases(
+    active_jobs: ActiveJobIndex, node: int, soon_s: int, limited: Container[str], yielding_qos: Container[str | None]
+) -> list[Release]:
     """Return the releases of a node's jobs that are not suspended. Overdue jobs are taken to end at `soon_s`.
 
-    `limited` contains the names of the partitions that have CPU limits.
+    `limited` contains the names of the partitions that have CPU limits. Jobs in `yielding_qos` count as overdue.
     """
     releases = []
     for job_id, share in active_jobs.shares_on(node).items():
         job = active_jobs.jobs[job_id]
         if job.state is not _SUSPENDED:
-            releases.append(_job_release(job, share, job.end_s if job.end_s > soon_s else soon_s, limited))
+            end_s = job.end_s if job.end_s > soon_s and job.spec.qos not in yielding_qos else soon_s
+            releases.append(_job_release(job, share, end_s, limited))
     return releases
 
 

@@ -60,6 +60,12 @@ class JobShape:
     """Smaller variants tried in order to satisfy limits (`limit_fallback`)."""
     avoided: int = 0
     """The mask of the nodes that are left out of `eligible` for now because of earlier failures (`avoidance`)."""
+    is_preemptible: bool = False
+
+    @property
+    def blocking_s(self) -> int:
+        """For how long the jobs keep their resources from a backfill reservation. Preemptible ones give way."""
+        return min(1, self.duration_s) if self.is_preemptible else self.duration_s
 
     @property
     def excludes_others(self) -> bool:

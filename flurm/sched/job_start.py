@@ -356,9 +356,9 @@ class JobStarter:
         if shape.failed or shape.static_reason is not None:
             return None
         timeline, candidates, allocation = self.timeline, self._open_nodes(shape) & among, None
-        if viable := timeline.may_fit_now(shape.demand, candidates, shape.duration_s):
-            free, end_s = timeline.free_for(shape.duration_s, viable), self.now_s + shape.duration_s
-            candidates &= viable | ~timeline.nodes_reserved_before(end_s)
+        if viable := timeline.may_fit_now(shape.demand, candidates, shape.blocking_s):
+            free, end_s = timeline.free_for(shape.blocking_s, viable), self.now_s + shape.duration_s
+            candidates &= viable | ~timeline.nodes_reserved_before(self.now_s + shape.blocking_s)
             allocation = shape.constraints.place(shape.demand, free, candidates, self.now_s, end_s)
         shape.failed = allocation is None and among == -1
         return allocation

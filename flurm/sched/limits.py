@@ -6,7 +6,7 @@ import msgspec
 
 from flurm.core.jobs import accounts
 from flurm.core.jobs.defaults import with_default_memory
-from flurm.core.policy import tres
+from flurm.core.policy import quotas, tres
 from flurm.core.policy.assoc_qos_limits import Measure
 from flurm.core.policy.effective_limits import NO_RESERVE, EffectiveLimits, effective_limits_of
 from flurm.core.policy.limit_usage import JobUsage, LimitViolation
@@ -40,9 +40,9 @@ def limit_context_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> L
     """Resolve the limits and account and QOS access of a job in a partition."""
     effective = effective_limits_of(cluster, spec, partition.name)
     threshold = effective.first_qos_value("min_prio_thresh", 0) or effective.association_value("min_prio_thresh")
-    threshold = (
-        UNLIMITED if effective.qos.flags & NO_RESERVE else threshold or cluster.scheduling.backfill.min_prio_reserve
-    )
+    # Plans assume that preemptible jobs give way, which they do not for each other.
+    never_reserves = effective.qos.flags & NO_RESERVE or quotas.is_preemptible(cluster, spec)
+    threshold = UNLIMITED if never_reserves else threshold or cluster.scheduling.backfill.min_prio_reserve
     return LimitContext(
         effective,
         _check_account_and_qos(cluster, spec, partition, effective),

@@ -18,6 +18,7 @@ from itertools import chain, compress, count, islice
 from operator import is_not
 
 from flurm.core.policy.active_job_index import ActiveJobIndex
+from flurm.core.policy.quotas import PREEMPTIBLE_QOS
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation
@@ -75,8 +76,8 @@ class _SlotIndex:
 class _ProfileCache:
     """Profiles and free slots, with the inputs from which they were derived."""
 
-    def __init__(self, nodes: tuple[Node, ...], limited: set[str], soon_s: int) -> None:
-        self.nodes, self.limited, self.soon_s = nodes, limited, soon_s
+    def __init__(self, nodes: tuple[Node, ...], limited: set[str], soon_s: int, yielding_qos: tuple[str, ...]) -> None:
+        self.nodes, self.limited, self.soon_s, self.yielding_qos = nodes, limited, soon_s, yielding_qos
         self.user: object = None
         self.extra_releases: dict[int, list[Release]] = {}
         """The releases of suspended jobs and of jobs started in the current cycle."""
@@ -155,8 +156,10 @@ class Profiles:
     def _acquire_cache(self, ignored: Container[int]) -> None:
         nodes, cache = self.free.layout.nodes, self._jobs.node_cache
         limited = {name for name, partition in self._cluster.partitions.items() if quota_of(partition) is not None}
-        if not isinstance(cache, _ProfileCache) or len(cache.nodes) != len(nodes) or cache.limited != limited:
-            cache = self._jobs.node_cache = _ProfileCache(nodes, limited, self._soon_s)
+        yielding_qos = (PREEMPTIBLE_QOS,) if self._cluster.settings.fair_sharing else ()
+        inputs = len(nodes), limited, yielding_qos
+        if not isinstance(cache, _ProfileCache) or (len(cache.nodes), cache.limited, cache.yielding_qos) != inputs:
+            cache = self._jobs.node_cache = _ProfileCache(nodes, limited, self._soon_s, yielding_qos)
         self._cache, self._started_count, self._indexed_count = cache, 0, 0
         cache.user = self._token = (ignored,)
         releases = suspended_releases(self._cluster, self._jobs, self.now_s, self._soon_s, limited, ignored)
@@ -177,7 +180,7 @@ class Profiles:
         """Return a node's profile without backfill reservations."""
         cache = self._cache
         if (profile := cache.unreserved[sharing].get(node)) is None:
-            releases = running_releases(self._jobs, node, self._soon_s, cache.limited)
+            releases = running_releases(self._jobs, node, self._soon_s, cache.limited, cache.yielding_qos)
             releases += cache.extra_releases.get(node, ())
             profile = cache.unreserved[sharing][node] = NodeProfile.from_releases(self.free, node, releases, sharing)
         return profile
@@ -234,6 +237,8 @@ class Profiles:
         if node in cache.unreserved[None] or node in cache.extra_releases or self.free.core_counts[node] >= cores:
             return -NEVER_S
         for job_id in self._jobs.shares_on(node):
+            if cache.yielding_qos and jobs[job_id].spec.qos in cache.yielding_qos:
+                return -NEVER_S
             if (end_s := jobs[job_id].end_s) < first_s:
                 first_s = end_s
         return first_s

@@ -164,9 +164,9 @@ def _node_request(group: JobGroup, entry: QueueEntry, cycle: SchedulingCycle) ->
         request.min_cpus = min(demand.min_free_node_cpus for demand in demands)
         request.min_memory_mib = min(d.memory_per_node_mib or d.memory_per_cpu_mib * d.min_node_cpus for d in demands)
     if shapes and not (spec.prefer or spec.time_min_min):
-        request.min_duration_s = 1 << min(shape.duration_s for shape in shapes).bit_length() >> 1
+        request.min_duration_s = 1 << min(shape.blocking_s for shape in shapes).bit_length() >> 1
         # Avoidance may have ended by the time of a scan.
-        request.shapes = tuple((shape.demand, shape.eligible | shape.avoided, shape.duration_s) for shape in shapes)
+        request.shapes = tuple((shape.demand, shape.eligible | shape.avoided, shape.blocking_s) for shape in shapes)
     return request
 
 

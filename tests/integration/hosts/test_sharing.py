@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 
 import pytest
 
@@ -142,6 +143,19 @@ def test_job_that_ignores_the_signal_is_requeued_after_the_grace_period(lab):
     assert "Restarts=1" in lab.check(f"flurm show {victim}", "alice")
     lab.check("flurm sacctmgr -i modify qos preemptible set GraceTime=60")
     lab.controller.check("flurm config unset kill_wait")
+
+
+def test_preemptible_sweep_fills_the_gap_before_a_large_job_and_then_makes_way(lab):
+    blocker = lab.submit("carol", "--gpus 1 sleep 999")
+    lab.wait_for_jobs(f"-j {blocker}", ["RUNNING"])
+    large = lab.submit("bob", "--gpus 8 --nodes 2 sleep 999")
+    staggered_exit = "trap 'sleep $((SLURM_ARRAY_TASK_ID % 4)); exit' TERM; sleep 999 & wait"
+    lab.submit("alice", f"--preemptible --gpus 1 --array 1-40 {shlex.quote(staggered_exit)}")
+    lab.wait_for_jobs("-t R -u alice", ["RUNNING"] * 7)
+    lab.check(f"flurm cancel {blocker}", "carol")
+    lab.wait_for_jobs(f"-j {large}", ["RUNNING"])
+    restarts = lab.check("flurm squeue -hr -u alice -O restartcnt").split()
+    assert sorted(restarts) == ["0"] * 33 + ["1"] * 7
 
 
 def test_run_is_preemptible(lab):

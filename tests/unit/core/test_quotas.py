@@ -194,6 +194,21 @@ def test_preempted_job_gets_a_signal_and_time_and_keeps_its_retries(lab):
     assert lab.cycle() == [victim]
 
 
+def test_preemptible_job_uses_gpus_that_are_kept_for_a_waiting_job_and_does_not_postpone_it(lab):
+    lab.set_quota("per-user", gpus=None)
+    short = lab.sbatch(CAROL, 2, time_limit=10)
+    lab.cycle()
+    wide = lab.sbatch(BOB, 8)
+    filler = lab.sbatch(ALICE, 4, "--preemptible")
+    assert lab.cycle() == [filler]
+    lab.sbatch(CAROL, 1, time_limit=20)
+    assert lab.cycle() == [] and lab.job(wide).start_s == lab.job(short).end_s
+    lab.end(short)
+    lab.cycle()
+    lab.end(filler, SIGTERM)
+    assert lab.cycle() == [wide]
+
+
 def test_job_may_choose_its_signal(lab):
     victim = lab.sbatch(ALICE, 8, "--preemptible", warn_signal=SIGUSR1, warn_time=30, warn_flags=1)
     lab.cycle()
