@@ -63,6 +63,10 @@ EXTRA_ACTOR_PAIRS = {
     (PROTOCOL, "flurm_tracer"): ASYNC,
     (SCHEDULER, "flurm_tracer"): ASYNC,
     (NODES, "flurm_tracer"): ASYNC,
+    # Applied entries and reads reach the read replica only through its feeder.
+    (STATE, "flurm_replica_feeder"): ASYNC,
+    (PROTOCOL, "flurm_replica_feeder"): SYNC,
+    ("flurm_replica_feeder", "flurm_read_replica"): SYNC,
 }
 """Pairs of actors that are in the documented supervision tree but have no row in the matrix."""
 
@@ -77,6 +81,7 @@ NON_ACTOR_PAIRS = {
     ("timer or thread", "flurm_tracer"): SYNC,
     ("timer or thread", "flurm_bookkeeper"): ASYNC,
     ("timer or thread", "flurm_storage_checker"): ASYNC,
+    ("timer or thread", "flurm_replica_feeder"): SYNC,
 }
 
 
