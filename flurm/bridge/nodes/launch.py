@@ -226,8 +226,8 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
         items = _set_variable(items, "SLURM_JOB_SEGMENT_SIZE", str(job.spec.segment_size))
     if open_mode and "\0SLURM_OPEN_MODE=" not in text:
         items.append(f"SLURM_OPEN_MODE={'a' if open_mode == _APPEND else 't'}")
-    for name, text in inherited_options.option_variables(job.spec).items():
-        items = _set_variable(items, name, restore_text(text))
+    for name, value in inherited_options.option_variables(job.spec).items():
+        items = _set_variable(items, name, restore_text(value))
     if job.spec.num_tasks and "\0SLURM_NTASKS=" not in text:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
