@@ -11,6 +11,7 @@ import threading
 import pytest
 
 from flurm.controller.health import create_watchdog
+from flurm.controller.read_replica.messages import REPLICA
 from flurm.otp import PERMANENT
 from flurm.watchdog.policy import StallRule
 from supervisors import stall_rules
@@ -64,7 +65,7 @@ def test_every_permanent_actor_has_a_rule_and_every_rule_an_actor(root, rules):
             elif child.restart == PERMANENT:
                 yield child.id if child.id in rules else child.start.partition(":")[2]
 
-    assert set(workers(f"supervisors.{root}")) == set(rules)
+    assert set(workers(f"supervisors.{root}")) == set(rules) - {REPLICA}  # Its feeder starts it on demand.
 
 
 @thorough_only

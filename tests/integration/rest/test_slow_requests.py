@@ -2,9 +2,8 @@
 
 import pwd
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import anyio
 
@@ -69,7 +68,7 @@ def test_user_who_has_used_the_cpu_share_delays_only_own_requests(server, monkey
 
     with monkeypatch.context() as patch:  # One request appears to take a little more than the whole burst.
         used_s = iter((0.0, limits.BURST_S + 2))
-        patch.setattr(limits, "time", SimpleNamespace(monotonic=time.monotonic, thread_time=lambda: next(used_s)))
+        patch.setattr(limits, "work_time_s", lambda: next(used_s))
         assert server.client(USER).request("GET", f"{SLURM}/nodes").status == 200
-    monkeypatch.setattr(limits, "anyio", SimpleNamespace(**vars(anyio) | {"sleep": sleep}))
+    monkeypatch.setattr(limits, "anyio", Mock(wraps=anyio, sleep=sleep))
     assert_reads_not_blocked(server, waiting, release, lambda: server.client(USER).request("GET", f"{SLURM}/nodes"))

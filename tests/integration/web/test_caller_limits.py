@@ -5,6 +5,7 @@ import socket
 import threading
 from contextlib import ExitStack, closing
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import anyio
 import pytest
@@ -125,9 +126,9 @@ def test_only_the_caller_who_used_the_cpu_waits(monkeypatch, module, other):
             waits_s.append(clock.now_s - started_s)
         return waits_s
 
-    virtual_time = SimpleNamespace(monotonic=lambda: clock.now_s, thread_time=lambda: clock.worked_s)
-    monkeypatch.setattr(module, "time", virtual_time)
-    monkeypatch.setattr(module, "anyio", SimpleNamespace(**vars(anyio) | {"sleep": sleep}))
+    monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(module, "work_time_s", lambda: clock.worked_s)
+    monkeypatch.setattr(module, "anyio", Mock(wraps=anyio, sleep=sleep))
     assert asyncio.run(wait_times())[-2:] == [pytest.approx(0.25 / module.MAX_CPU_SHARE), 0]
 
 

@@ -8,6 +8,7 @@ import socket
 import time
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import anyio
 import pytest
@@ -116,10 +117,9 @@ def test_render_queue_is_fair_to_users_and_limits_cpu_share(monkeypatch):
         render_queue = page_render_queue.RenderQueue()
         await asyncio.gather(*(render_queue.run(uid, partial(render, uid)) for uid in [ANONYMOUS_UID] * 100 + [1001]))
 
-    monkeypatch.setattr(
-        page_render_queue, "time", SimpleNamespace(monotonic=lambda: clock.now_s, thread_time=lambda: clock.worked_s)
-    )
-    monkeypatch.setattr(page_render_queue, "anyio", SimpleNamespace(**vars(anyio) | {"sleep": fake_sleep}))
+    monkeypatch.setattr(page_render_queue, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(page_render_queue, "work_time_s", lambda: clock.worked_s)
+    monkeypatch.setattr(page_render_queue, "anyio", Mock(wraps=anyio, sleep=fake_sleep))
     asyncio.run(request_pages())
     assert rendered.index(1001) == 1
     assert clock.now_s == pytest.approx(

@@ -14,6 +14,7 @@ import re
 import socket
 import struct
 import sys
+import types
 from pathlib import Path
 
 LINUX_ONLY = {
@@ -61,13 +62,15 @@ def activate() -> None:
     flurm.portable.IS_LINUX = False
     psutil.PROCFS_PATH = "/./proc"
     _emulate_macos_apis()
+    import selectors
+
+    # The default selector stands in for macOS's, whose kqueue is also a descriptor that can be polled.
+    selectors.select = types.SimpleNamespace(**vars(selectors.select))
+    del selectors.EpollSelector
     for name, pattern in LINUX_ONLY.items():
         module = importlib.import_module(name)
         for attribute in filter(re.compile(pattern).fullmatch, dir(module)):
             delattr(module, attribute)
-    import selectors
-
-    selectors.DefaultSelector = selectors.PollSelector
     sys.addaudithook(_block_linux_only)
     stat, sysconf = os.stat, os.sysconf
     os.stat = lambda path, **kwargs: _block_linux_only("open", (path,)) or stat(path, **kwargs)

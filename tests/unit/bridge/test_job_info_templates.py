@@ -23,7 +23,7 @@ from flurm.config.records import Config
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
-from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.fault_tolerance import IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
 from flurm.core.records.gres import Grant
 from flurm.core.records.jobs import (
@@ -96,6 +96,7 @@ JOB_FIELD_VALUES = {
     "buffer": (None, BurstBuffer(), BurstBuffer(BufferStage.RUNNING), BurstBuffer(failures=((NOW_S, "no luck"),))),
     "federation": (None, JobFederationState(1), JobFederationState(3, active=1), JobFederationState(3, active=2)),
     "ending_steps": ((),),
+    "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),
     "retries_used": (0, 1),
     "unconfirmed_cause": (None, RunCause.EXIT),
