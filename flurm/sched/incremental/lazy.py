@@ -13,6 +13,7 @@ from collections.abc import Container
 from functools import cached_property
 
 from flurm.core.policy.active_job_index import ActiveJobIndex
+from flurm.core.policy.quotas import PREEMPTIBLE_QOS
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.select.placement import Demand, FreeResources
@@ -58,7 +59,11 @@ class _CountingTimeline(Timeline):
     @cached_property
     def _releases(self) -> list[tuple[int, int]]:
         """The (time, number) of the cores that are free now or that running jobs release."""
-        ends = ((job.end_s, job.allocation) for job in self.active_jobs.jobs.values() if job.allocation)
+        ends = (
+            (self.now_s if job.spec.qos == PREEMPTIBLE_QOS else job.end_s, job.allocation)  # Plans let them give way.
+            for job in self.active_jobs.jobs.values()
+            if job.allocation
+        )
         return [(self.now_s, sum(self.free.core_counts)), *((end_s, _count_cores(held)) for end_s, held in ends)]
 
     def _first_time_with_s(self, cores: int, duration_s: int) -> int:
@@ -103,7 +108,7 @@ class _LazyCycle(SchedulingCycle):
             if isinstance(result, PendingReason):
                 continue
             shape = result[0]
-            if self.timeline.may_fit_now(shape.demand, shape.eligible, shape.duration_s):
+            if self.timeline.may_fit_now(shape.demand, shape.eligible, shape.blocking_s):
                 return True
             if self._may_preempt and self._preemptor.may_preempt(job, shape):
                 return True
