@@ -166,4 +166,6 @@ nav:
           - decisions/038-proportional-defaults.md
           - decisions/039-read-replica.md
           - decisions/040-warm-client.md
+          - decisions/041-fair-sharing.md
+          - decisions/042-gpu-samples.md
   - Changelog: changelog.md

@@ -9,7 +9,7 @@ from tests.support.controller import notification_services
 from tests.support.controller.notification_services import PATHS, TOKEN
 from tests.support.hosts.gpu_lab import GpuLab
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
-from tests.support.transcripts import ROOT
+from tests.support.transcripts import ROOT, parse_examples, read_section
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -70,6 +70,19 @@ def test_settings_in_the_manual_are_accepted_and_a_refusal_names_the_one_that_is
     ctl.check("for key in allow mail_from mail_server; do flurm config unset notify_$key; done")
     allow = ctl.run(ADD, "alice").stderr.split("`")[1]
     assert allow == f"flurm config set notify_allow 'slack={ORIGIN}'" and ctl.run(allow, "alice").exit
+
+
+def test_commands_of_the_user_guide(site, channel):
+    lab = site[0]
+    (allow, _), (commands, _) = parse_examples(read_section("docs/user-guide/sharing-gpus.md", "Notifications"))
+    lab.controller.check(allow.removeprefix("sudo "))
+    lab.controller.check(f"flurm config set notify_allow slack={ORIGIN}")  # Only the mock may be contacted.
+    lab.check(r"printf '#!/bin/sh\nexit 1\n' > train.sh", "alice")
+    add, test, submit, *others = commands.splitlines()
+    lab.check(f"echo {ORIGIN}{PATHS['slack']} | {add}\n{test}\n{submit}", "alice")
+    assert channel.next().startswith("Test message") and " started\n" in channel.next()
+    assert "(train.sh) failed\nIt exited with code 1" in channel.next()
+    assert [lab.check(line, "alice").split()[0] for line in others] == ["NAME", "Removed"]
 
 
 def test_user_is_told_how_a_job_failed_with_output_that_only_the_node_has(lab, channel):

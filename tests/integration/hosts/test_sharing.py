@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 
 import pytest
@@ -199,6 +200,16 @@ def test_commands_of_the_manual():
                 for line in lines
             )
 
+        def run_for_headings(heading):
+            """Run commands whose example output comes from a longer history, and compare the tables' headings."""
+            for commands, output in parse_examples(read_section(PAGE, heading)):
+                lines = [line.split() for line in run(commands).splitlines()]
+                shown = re.sub("NOTE|DONE", "", output or "")  # These columns appear only if a row needs them.
+                headings = [line.split() for line in shown.splitlines() if line.isupper() and "%" not in line]
+                assert [words for words in headings if words not in lines] == [] and (headings or not output)
+
+        run_for_headings("Seeing who uses the GPUs")
+        run_for_headings("Ending jobs with idle GPUs")
         for heading in ("Quotas", "Preemptible jobs", "Fair share", "Upgraded clusters"):
             if heading == "Upgraded clusters":
                 lab.controller.check("flurm config unset fair_sharing")
@@ -209,3 +220,4 @@ def test_commands_of_the_manual():
         lab.wait_for_jobs("-t R", ["normal"] * 4 + ["preemptible"], "%q")
         assert quotas(lab)["vision"] == (0, 6, 0)
         assert lab.check("flurm run printenv SLURM_JOB_ACCOUNT", "bob") == "vision\n"
+        run_for_headings("Previewing a change")
