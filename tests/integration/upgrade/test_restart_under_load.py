@@ -119,14 +119,11 @@ def test_hot_upgrade_and_rollback_replace_the_read_replica_and_fail_no_request(t
 
 
 def recorded_jobs(cluster):
-    return sorted(
-        map(
-            int,
-            cluster.command(
-                f"FLURM_CONFIG={cluster.config_path('c1')} {BIN_DIR}/flurm sacct -aXnP -o JobIDRaw"
-            ).split(),
-        )
-    )
+    ids = ",".join(map(str, cluster.job_ids()))  # Otherwise sacct omits held jobs.
+    sacct = f"FLURM_CONF={cluster.config_path('c1')} {BIN_DIR}/flurm sacct"
+    result = cluster.sandbox.run(f"{sacct} -XnP -o JobIDRaw -j {ids}")
+    assert result.exit == 0, result.stderr + cluster.logs()
+    return sorted(map(int, result.stdout.split()))
 
 
 def test_killed_and_frozen_read_replicas_lose_nothing_and_cause_no_election():
