@@ -29,10 +29,9 @@ from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
 from flurm.config.records import bracket_ipv6
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.published import WebUiStatus
-from flurm.net.ports import listen_on_families
+from flurm.net.ports import listen_on_families, listen_on_path
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve_start
-from flurm.util import inherited_fds
 
 if TYPE_CHECKING:
     from flurm.net.server.http_servers import HttpServerGroup
@@ -95,7 +94,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
             if not isinstance(result, str):
                 yield from result
         for path in (Path(config.state_dir, name) for name in SOCKET_MODES):
-            local = _try_listen(str(path), partial(_listen_unix, path))
+            local = _try_listen(str(path), partial(listen_on_path, path, SOCKET_MODES[path.name]))
             if not isinstance(local, str):
                 yield local
 
@@ -163,22 +162,6 @@ def _try_listen(address: str, listen: Callable[[], _Opened]) -> _Opened | str:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
         log.error("cannot listen on the HTTP address", address=address, reason=reason)
         return reason
-
-
-def _listen_unix(path: Path) -> socket.socket:
-    """Listen on a Unix socket for HTTP, with the permissions that SOCKET_MODES gives its file name.
-
-    An existing file is stale and is replaced, because this controller holds the state directory.
-    """
-    if inherited := inherited_fds.take_unix_socket(str(path)):
-        return inherited
-    path.unlink(missing_ok=True)
-    sock = socket.socket(socket.AF_UNIX)
-    os.fchmod(sock.fileno(), 0o600)  # The file inherits this mode, so it is never exposed to other users by accident.
-    sock.bind(str(path))
-    path.chmod(SOCKET_MODES[path.name])
-    sock.listen()
-    return sock
 
 
 def _format_address(sock: socket.socket) -> str:

@@ -15,6 +15,7 @@ SPEC = Supervisor(
         Child("flurm_metrics_sup", "supervisors.flurm_metrics_sup:SPEC"),
         Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
         Child("flurm_read_sup", "supervisors.flurm_read_sup:SPEC"),
+        Child("flurm_gateway_sup", "supervisors.flurm_gateway_sup:SPEC"),
         Child("flurm_federation_sup", "supervisors.flurm_federation_sup:SPEC"),
         Child(
             "flurm_replica_checker",

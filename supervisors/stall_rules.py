@@ -45,6 +45,8 @@ CONTROLLER = {
     "flurm_replica_feeder": StallRule(10, 20),
     # The controller works without it. Its timeouts must allow for loading a snapshot.
     "flurm_read_replica": StallRule(15, 20, affects_health=False),
+    "flurm_gateway_keeper": _AUXILIARY,
+    "flurm_gateway": StallRule(30, 60, affects_health=False),
     "flurm_federation_manager": _AUXILIARY,
     "flurm_replica_checker": _AUXILIARY,
     "flurm_storage_checker": _AUXILIARY,

@@ -17,10 +17,11 @@ from flurm.config.munge_key import read_key
 from flurm.config.records import bracket_ipv6
 from flurm.controller.join import client, tokens
 from flurm.controller.join.client import JoinError
-from flurm.controller.join.credential import AUTHORITIES_FILE, ClusterKeys, HostCredential
+from flurm.controller.join.credential import ClusterKeys, HostCredential
 from flurm.controller.join.messages import JoinRequest, KeyDelivery, Step
 from flurm.controller.join.tokens import CONTROLLER, JoinClaims
 from flurm.core.records.cluster import format_host_id
+from flurm.net.gateway_client import AUTHORITIES_FILE
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 from flurm.tls.files import CA_KEY, CertificateError

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.bridge import notifications, quotas, run_records, tokens
+from flurm.bridge import gateway_location, notifications, quotas, run_records, tokens
 from flurm.bridge.authorization import (
     ADMINS_ACCESS_DENIED,
     ANY_USER,
@@ -28,6 +28,7 @@ from flurm.bridge.jobs import run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol.extensions import extension_name
+from protocol.gateway import LOCATION_ADDRESS
 from protocol.gpu_samples import LISTING_ADDRESS, SAMPLES_ADDRESS
 from protocol.leases import LEASE_ADDRESS, LeaseRequest
 from protocol.logout import LOGOUT_PREFIX
@@ -76,5 +77,6 @@ TABLE: dict[str, Extension] = {
     SET_ADDRESS: Extension(ADMINS_ACCESS_DENIED, quotas.set_quota, "Change a quota"),
     tokens.LOGIN_AUDIT_ADDRESS: Extension(CONTROLLERS, tokens.audit_login, "Audit an OpenID Connect login"),
     NOTIFY_ADDRESS: Extension(ANY_USER, notifications.handle_request, "Manage the caller's notification destinations"),
+    LOCATION_ADDRESS: Extension(ANY_USER, gateway_location.handle_request, "Get the gateways' addresses and CA"),
     LOGOUT_PREFIX: Extension(ANY_USER, tokens.end_login, "End one of the caller's own web UI sessions"),
 }

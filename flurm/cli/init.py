@@ -24,6 +24,7 @@ from flurm.controller.join.enrolment import listening_ports
 from flurm.controller.join.tokens import CONTROLLER, NODE
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
+from protocol.gateway import DEFAULT_PORT as DEFAULT_GATEWAY_PORT
 
 JOIN_PORT = 6815
 TOKEN_TTL_S = 3600
@@ -126,6 +127,7 @@ def _create_cluster(
     host = {"slurmctld_host": address, "embedded_node": current.embedded_node and converts}
     name = cluster_name or current.cluster_name
     shared = {"join_port": current.join_port or JOIN_PORT, "cluster_name": name}
+    shared["gateway_port"] = current.gateway_port or DEFAULT_GATEWAY_PORT
     saved, service = files.SavedFiles(path, current), previous
     try:
         previous.remove()
@@ -182,6 +184,7 @@ def _print_join_commands(config: Config) -> None:
         token = requests.call_console(config, f"join_tokens.create({TOKEN_TTL_S}, {TOKEN_USES[role]}, {role!r})")
         click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")
     ports = sorted([*listening_ports(config, CONTROLLER).values(), *listening_ports(config, NODE).values()])
+    ports = sorted([*ports, config.gateway_port]) if config.gateway_port else ports
     srun = f"{config.srun_port_range} for srun" if config.srun_port_range else "all others for srun"
     click.echo(
         f"\nIf the hosts have firewalls, open these TCP ports between them: {', '.join(map(str, ports))}, and {srun}."

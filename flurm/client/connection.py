@@ -12,11 +12,12 @@ from __future__ import annotations
 import contextlib
 import copy
 import errno
+import os
 import socket
 import sys
 import time
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import protocol.auth.jwt as jwt
 import protocol.messages.credentials as credential_messages
@@ -42,6 +43,9 @@ from protocol.messages.job_info import BatchScript
 from protocol.messages.replies import ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import Version
+
+if TYPE_CHECKING:
+    from flurm.net.gateway_client import GatewayClient
 
 _R = TypeVar("_R", bound=Record)
 
@@ -85,6 +89,19 @@ class ControllerClient:
         """Whether this is a different cluster from the one in `config`."""
         self.federation = ""
         """The name of the cluster's federation, if known."""
+        self.is_remote_login = False
+        """Whether this host is outside the cluster, so that every request goes through a gateway."""
+        self.uid = os.getuid()
+        """The user's uid on the cluster."""
+        self._gateway: GatewayClient | None = None
+
+    def gateway(self) -> GatewayClient:
+        """Return a client for the cluster's gateways. Raises CommandError or RpcError."""
+        if self._gateway is None:
+            from flurm.client.gateways import connect_to_gateways, fetch_location
+
+            self._gateway = connect_to_gateways(fetch_location(self.request, self.config), self.signer)
+        return self._gateway
 
     def for_cluster(self, record: DbCluster) -> ControllerClient:
         """Return a copy of this client that talks to the given cluster."""

@@ -484,7 +484,7 @@ class _ConfigBuilder:
             )
             raise self.file.error(expected, ("slurmctld_port_count",), config.slurmctld_port_count)
         ports = {"slurmctld_port": range(config.slurmctld_port, end)}
-        single = {"http_port": config.http_port, "join_port": config.join_port}
+        single = {"http_port": config.http_port, "join_port": config.join_port, "gateway_port": config.gateway_port}
         if "raft_port" in self.file.table or len(config.controllers) > 1:
             single["raft_port"] = config.raft_port
         if config.embedded_node:

@@ -192,6 +192,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     raft_port: int = 6816
     join_port: int = 0
     """The port on which joining nodes exchange a token for the cluster key. 0 disables it."""
+    gateway_port: int = 0
+    """The port of the gateway's HTTPS server. With 0, it serves only this host, on a socket in `state_dir`."""
+    remote_access: bool = False
     http_host: str = ""
     http_port: int = 9090
     http_local_login: bool = True

@@ -79,6 +79,7 @@ CLUSTER = (
     Key("slurmd_port", v.port, restart=True),
     Key("raft_port", v.port, restart=True),
     Key("join_port", v.integer(0, 65535), restart=True),
+    Key("gateway_port", v.integer(0, 65535)),
     Key("http_host", v.text, restart=True),
     Key("http_port", v.integer(0, 65535), restart=True),
     Key("http_local_login", v.flag),

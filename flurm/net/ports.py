@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import socket
 import struct
 from collections.abc import Sequence
@@ -19,6 +20,7 @@ __all__ = [
     "listen_on",
     "listen_on_families",
     "listen_on_first_free",
+    "listen_on_path",
     "local_peer_uid",
     "local_peer_uid_by_address",
     "socket_inode",
@@ -69,6 +71,24 @@ def _create_server(host: str, port: int, family: socket.AddressFamily, backlog: 
     return inherited_fds.take_tcp_socket(family, bind_address(host, family), port) or socket.create_server(
         (bind_address(host, family), port), family=family, backlog=backlog, dualstack_ipv6=host == "::"
     )
+
+
+def listen_on_path(path: Path, mode: int) -> socket.socket:
+    """Listen on a Unix socket with the given permissions. Raises OSError.
+
+    An existing file is replaced, so the caller must hold the directory's lock.
+    """
+    if inherited := inherited_fds.take_unix_socket(str(path)):
+        return inherited
+    path.unlink(missing_ok=True)
+    with contextlib.ExitStack() as on_failure:
+        sock = on_failure.enter_context(socket.socket(socket.AF_UNIX))
+        os.fchmod(sock.fileno(), 0o600)  # The file inherits this mode, so it is never exposed by accident.
+        sock.bind(str(path))
+        path.chmod(mode)
+        sock.listen()
+        on_failure.pop_all()
+    return sock
 
 
 def listen_on_first_free(ports: Sequence[int], host: str = "") -> socket.socket:

@@ -8,8 +8,9 @@ from pathlib import Path
 from flurm.app.key_installation import fetch_delivery
 from flurm.config import Config
 from flurm.controller.join.client import JoinError, JoinRejectedError
-from flurm.controller.join.credential import AUTHORITIES_FILE, HostCredential
+from flurm.controller.join.credential import HostCredential
 from flurm.controller.join.tokens import JoinClaims, load_ca_certificates
+from flurm.net.gateway_client import AUTHORITIES_FILE
 from flurm.storage.files import write_atomically
 
 

@@ -28,8 +28,9 @@ from flurm.config.local_host import TOKEN_NODE_FILE
 from flurm.config.managed.cache import CACHE_FILE
 from flurm.config.munge_key import KEY_FILE_NAME
 from flurm.controller.join.client import JoinError
-from flurm.controller.join.credential import AUTHORITIES_FILE, CREDENTIAL_FILE
+from flurm.controller.join.credential import CREDENTIAL_FILE
 from flurm.controller.join.tokens import STANDALONE_TLS_DIRECTORY, InvalidJoinTokenError
+from flurm.net.gateway_client import AUTHORITIES_FILE
 from flurm.portable import IS_LINUX
 from flurm.storage import owner_lock, trusted_paths
 from flurm.storage.errors import StorageError

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from flurm.config.munge_key import read_key
 from flurm.storage.files import write_atomically
 
-CREDENTIAL_FILE, AUTHORITIES_FILE = "host.key", "cluster-ca.pem"
-"""Names in the state directory. By the certificates in the second file, a node recognizes its controllers."""
+CREDENTIAL_FILE = "host.key"
+"""The name in the state directory."""
 _HALF = 32
 _INFO = b"flurm cluster keys"
 

@@ -48,12 +48,13 @@ METRICS_SPEC = msgspec.structs.replace(
 )
 SITE_CHILDREN = ("flurm_accounting_sup", "flurm_read_sup")
 """The subtrees that only the simulated site has."""
+_NOT_SIMULATED = ("flurm_federation_sup", "flurm_gateway_sup", "flurm_replica_checker", "flurm_storage_checker")
 TREE_SPEC = msgspec.structs.replace(
     flurm_sup.SPEC,
     children=tuple(
         Child(child.id, METRICS_SPEC) if child.id == "flurm_metrics_sup" else child
         for child in flurm_sup.SPEC.children
-        if child.id not in (*SITE_CHILDREN, "flurm_federation_sup", "flurm_replica_checker", "flurm_storage_checker")
+        if child.id not in (*SITE_CHILDREN, *_NOT_SIMULATED)
     ),
 )
 """The controller's supervision tree without HTTP, accounting and federation, which need sockets or a database.

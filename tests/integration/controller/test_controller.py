@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from actors.gateway import keeper
 from actors.read_replica import feeder
 from flurm.app.application import Application, StartupError
 from flurm.bridge.admin_requests import Reconfigure
@@ -87,7 +88,7 @@ def test_every_actor_class_has_a_supervisor():
     sources = {path: path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")}
     kinds = {name for text in sources.values() for name in re.findall(r"(?m)^class (\w+)\((?:Gen|Worker)", text)}
     supervisor_source = "".join(path.read_text() for path in (ROOT / "supervisors").glob("*.py"))
-    supervisor_source += feeder.CHILD.start  # The feeder adds this child to its supervisor on demand.
+    supervisor_source += feeder.CHILD.start + keeper.CHILD.start  # These children are added on demand.
     assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == {"Worker"}
 
 

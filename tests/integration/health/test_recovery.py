@@ -10,6 +10,7 @@ import threading
 
 import pytest
 
+from flurm.controller.gateway.messages import GATEWAY
 from flurm.controller.health import create_watchdog
 from flurm.controller.read_replica.messages import REPLICA
 from flurm.otp import PERMANENT
@@ -65,7 +66,7 @@ def test_every_permanent_actor_has_a_rule_and_every_rule_an_actor(root, rules):
             elif child.restart == PERMANENT:
                 yield child.id if child.id in rules else child.start.partition(":")[2]
 
-    assert set(workers(f"supervisors.{root}")) == set(rules) - {REPLICA}  # Its feeder starts it on demand.
+    assert set(workers(f"supervisors.{root}")) == set(rules) - {REPLICA, GATEWAY}  # These start on demand.
 
 
 @thorough_only

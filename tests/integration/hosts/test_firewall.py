@@ -33,7 +33,7 @@ def test_blocked_srun_ports_are_named_by_join_and_by_srun(verdict):
         ctl, node1, node2 = (network.add(name) for name in ("ctl", "node1", "node2"))
         ctl.check(f"flurm init; flurm config set SrunPortRange={PORTS}")
         output = ctl.check("flurm init")
-        assert f"6815, 6816, 6817, 6818, and {PORTS} for srun" in output
+        assert f"6814, 6815, 6816, 6817, 6818, and {PORTS} for srun" in output
         set_firewall(ctl, "6815-6818, 60001-60010", verdict)
         set_firewall(node1, "6818", verdict)
         warnings = node1.check(f"{JoinCommands.parse(output).node} 2>&1")

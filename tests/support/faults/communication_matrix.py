@@ -67,6 +67,7 @@ EXTRA_ACTOR_PAIRS = {
     (STATE, "flurm_replica_feeder"): ASYNC,
     (PROTOCOL, "flurm_replica_feeder"): SYNC,
     ("flurm_replica_feeder", "flurm_read_replica"): SYNC,
+    ("flurm_gateway_keeper", "flurm_gateway"): ASYNC,
 }
 """Pairs of actors that are in the documented supervision tree but have no row in the matrix."""
 
@@ -82,6 +83,7 @@ NON_ACTOR_PAIRS = {
     ("timer or thread", "flurm_bookkeeper"): ASYNC,
     ("timer or thread", "flurm_storage_checker"): ASYNC,
     ("timer or thread", "flurm_replica_feeder"): SYNC,
+    ("timer or thread", "flurm_gateway_keeper"): SYNC,
 }
 
 

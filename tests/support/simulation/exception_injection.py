@@ -70,6 +70,7 @@ NOT_SIMULATED = {
     "flurm_storage_checker",
     *supervision_tree.walk_subtree("flurm_accounting_sup"),
     *supervision_tree.walk_subtree("flurm_read_sup"),
+    *supervision_tree.walk_subtree("flurm_gateway_sup"),
     *supervision_tree.walk_subtree("flurm_federation_sup"),
 }
 REQUIRED_PROCESSES = (

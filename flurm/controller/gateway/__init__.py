@@ -1,0 +1,14 @@
+"""The gateway: a controller's HTTPS server for file transfers and for clients outside the cluster.
+
+It runs in a child OS process (`actors.gateway`), which has no key and no copy of the state. For those, a handler asks
+the controller to run a function.
+
+    routes      the table of routes, and who may use each
+    app         authenticates each request and applies the caller's limits
+    handling    what a handler needs: request bodies, responses and `in_controller`
+    callers     verifies credentials, in the controller
+    accounts    the routes that describe the caller and other users
+    messages    the values that pass between the two processes
+
+This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
+"""

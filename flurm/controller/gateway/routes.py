@@ -1,0 +1,31 @@
+"""The gateway's routes. A handler takes the request and the verified `Caller`, and returns a response."""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import NamedTuple
+
+_PACKAGE = "flurm.controller.gateway"
+
+
+class Access(Enum):
+    """Who may use a route."""
+
+    ANYONE = "anyone, while remote access is on"
+    """The handler gets no `Caller`."""
+    USER = "a user with the cluster's credential or a personal one"
+    DAEMON = "root or SlurmUser with the cluster's credential"
+
+
+class GatewayRoute(NamedTuple):
+    """A method and Starlette path, the handler as "module:function", and who may use it."""
+
+    method: str
+    path: str
+    handler: str
+    access: Access
+
+
+ROUTES = (
+    GatewayRoute("GET", "/v1/account", f"{_PACKAGE}.accounts:describe_caller", Access.USER),
+)  # fmt: skip

@@ -1,0 +1,281 @@
+"""The blocking HTTP client for a cluster's gateways, with failover between them.
+
+Any controller's gateway can serve any request. A request moves on to the next after a connection error, a timeout or
+status 503, so it must be safe to repeat. Connections are kept open for the next request.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import http.client
+import os
+import socket
+import ssl
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from flurm.config.records import Config, bracket_ipv6
+from protocol.auth.identity import FrameSigner
+from protocol.constants import MessageType
+from protocol.frame import Frame, encode_frame
+from protocol.gateway import CLUSTER_SCHEME, SERVER_NAME, SOCKET_NAME, Failure, signed_text
+from protocol.versions import NEWEST
+
+__all__ = [
+    "AUTHORITIES_FILE",
+    "GatewayClient",
+    "GatewayError",
+    "GatewayUnreachableError",
+    "cluster_authorization",
+    "cluster_gateway",
+    "gateway_endpoints",
+    "trust_only",
+]
+
+AUTHORITIES_FILE = "cluster-ca.pem"
+"""The file in the state directory by whose certificates a node or login host recognizes its controllers."""
+CONNECT_TIMEOUT_S = 3.0
+HANDSHAKE_TIMEOUT_S = 15.0
+"""The first connection waits for the gateway's process to start."""
+TIMEOUT_S = 30.0
+MAX_IDLE_S, MAX_IDLE_CONNECTIONS = 4.0, 8
+"""The server closes a connection after five idle seconds."""
+MAX_RESPONSE_BYTES, MAX_FAILURE_BYTES = 1 << 30, 64 << 10
+_NETWORK_ERRORS = (OSError, http.client.HTTPException, UnicodeError)
+
+Authorization = Callable[[str, str], str]
+"""Returns the `Authorization` header for a method and a path."""
+
+
+class GatewayError(Exception):
+    """A gateway refused a request with an HTTP status. The message gives the reason."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class GatewayUnreachableError(GatewayError):
+    """No gateway served a request."""
+
+    def __init__(self, text: str, *, was_sent: bool = False, is_untrusted: bool = False) -> None:
+        """Record whether any gateway may have received the request, and whether one had a foreign certificate."""
+        super().__init__(503, text)
+        self.was_sent, self.is_untrusted = was_sent, is_untrusted
+
+
+class _Connection(http.client.HTTPConnection):
+    """An HTTP connection over TLS to "host:port", or to the Unix socket at an absolute path."""
+
+    auto_open = 0
+
+    def __init__(self, endpoint: str, context: ssl.SSLContext | None) -> None:
+        super().__init__("localhost" if endpoint.startswith("/") else endpoint)
+        self.endpoint, self.used_s, self.pid = endpoint, 0.0, os.getpid()
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self.close)
+            if endpoint.startswith("/"):
+                self.sock = socket.socket(socket.AF_UNIX)
+                self.sock.settimeout(CONNECT_TIMEOUT_S)
+                self.sock.connect(endpoint)
+            else:
+                assert context is not None
+                self.sock = socket.create_connection((self.host, self.port), CONNECT_TIMEOUT_S)
+                self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                self.sock.settimeout(HANDSHAKE_TIMEOUT_S)
+                self.sock = context.wrap_socket(self.sock, server_hostname=SERVER_NAME)
+            on_failure.pop_all()
+
+
+class GatewayClient:
+    """A thread-safe client for the gateways of one cluster."""
+
+    def __init__(
+        self, endpoints: Sequence[str], context: ssl.SSLContext | None, authorization: Authorization | None = None
+    ) -> None:
+        """Prepare to reach `endpoints` with a TLS `context`, which a socket's path does not need."""
+        self.endpoints = tuple(endpoints)
+        self.last_endpoint = ""
+        """The gateway that answered last, which is tried first."""
+        self._context, self._authorization = context, authorization
+        self._idle: list[_Connection] = []
+        self._lock = threading.Lock()
+        weakref.finalize(self, _close_all, self._idle)
+
+    def only(self, endpoint: str) -> GatewayClient:
+        """Return a client for one gateway, without failover."""
+        return GatewayClient([endpoint], self._context, self._authorization)
+
+    def request(
+        self,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> bytes:
+        """Send a request and return the body of the response. `timeout_s` limits each wait. Raises GatewayError."""
+        connection, response, data = self._send(method, path, body, headers, timeout_s, reads=True)
+        self._release(connection, response)
+        return data
+
+    @contextlib.contextmanager
+    def stream(
+        self,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout_s: float = TIMEOUT_S,
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Like `request`, but yield the unread response, whose `read` raises OSError or HTTPException."""
+        connection, response, _ = self._send(method, path, body, headers, timeout_s, reads=False)
+        try:
+            yield response
+        finally:
+            self._release(connection, response)
+
+    def note_response(self, endpoint: str, response: http.client.HTTPResponse) -> None:
+        """Remember the gateway that has served a request. Subclasses may learn more from the response."""
+        self.last_endpoint = endpoint
+
+    def _send(
+        self,
+        method: str,
+        path: str,
+        body: bytes | None,
+        headers: Mapping[str, str] | None,
+        timeout_s: float,
+        *,
+        reads: bool,
+    ) -> tuple[_Connection, http.client.HTTPResponse, bytes]:
+        """Try each gateway until one answers. With `reads`, its body must arrive too."""
+        problems, was_sent, is_untrusted = [], False, False
+        attempts = sorted(self.endpoints, key=lambda endpoint: endpoint != self.last_endpoint)
+        while attempts:
+            endpoint = attempts.pop(0)
+            connection = reused = self._take_idle(endpoint)
+            try:
+                connection = connection or _Connection(endpoint, self._context)
+                connection.sock.settimeout(timeout_s)
+                proof = {"Authorization": self._authorization(method, path)} if self._authorization else {}
+                connection.request(method, path, body, {**(headers or {}), **proof})
+                response = connection.getresponse()
+                if response.status >= 400:
+                    raise _read_failure(response)
+                data = _read_body(response) if reads else b""
+            except GatewayError as error:
+                assert connection is not None
+                connection.close()
+                if error.status != 503:
+                    raise
+                problems.append(f"{endpoint}: {error}")
+            except _NETWORK_ERRORS as error:
+                if connection is not None:
+                    connection.close()
+                    was_sent = True
+                is_untrusted |= isinstance(error, ssl.SSLCertVerificationError)
+                if reused and not isinstance(error, TimeoutError):  # The server may just have closed it.
+                    attempts.insert(0, endpoint)
+                else:
+                    problems.append(f"{endpoint}: {_describe(error)}")
+            else:
+                self.note_response(endpoint, response)
+                return connection, response, data
+        text = f"no gateway is available ({'; '.join(problems)})"
+        raise GatewayUnreachableError(text, was_sent=was_sent, is_untrusted=is_untrusted)
+
+    def _take_idle(self, endpoint: str) -> _Connection | None:
+        """Return an open connection to a gateway, unless it is old or is shared with the parent of a fork."""
+        with self._lock:
+            while connection := next((item for item in self._idle if item.endpoint == endpoint), None):
+                self._idle.remove(connection)
+                if connection.pid == os.getpid() and time.monotonic() < connection.used_s + MAX_IDLE_S:
+                    return connection
+                connection.close()
+        return None
+
+    def _release(self, connection: _Connection, response: http.client.HTTPResponse) -> None:
+        """Keep a connection for the next request if its response has been read to the end."""
+        with self._lock:
+            if response.isclosed() and not response.will_close and len(self._idle) < MAX_IDLE_CONNECTIONS:
+                connection.used_s = time.monotonic()
+                self._idle.append(connection)
+            else:
+                response.close()
+                connection.close()
+
+
+def _close_all(connections: list[_Connection]) -> None:
+    while connections:
+        connections.pop().close()
+
+
+def _read_body(response: http.client.HTTPResponse) -> bytes:
+    if response.length is not None and response.length <= MAX_RESPONSE_BYTES:
+        return response.read()  # Unlike a limited read, this notices a truncated body.
+    data = bytearray()
+    while chunk := response.read(1 << 20):
+        if len(data) + len(chunk) > MAX_RESPONSE_BYTES:
+            raise GatewayError(502, "the gateway's response is too large")
+        data += chunk
+    return bytes(data)
+
+
+def _read_failure(response: http.client.HTTPResponse) -> GatewayError:
+    try:
+        text = msgspec.json.decode(response.read(MAX_FAILURE_BYTES), type=Failure).error
+    except (msgspec.DecodeError, UnicodeError):
+        text = f"the gateway answered with HTTP status {response.status}"
+    return GatewayError(response.status, "".join(char if char.isprintable() or char == "\n" else "?" for char in text))
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not valid for this cluster: {error.verify_message}"
+    return getattr(error, "strerror", None) or str(error).strip() or type(error).__name__
+
+
+def trust_only(authority: str) -> ssl.SSLContext:
+    """Return a TLS context that trusts only the CAs in a PEM text. Raises GatewayError if it has none."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    try:
+        context.load_verify_locations(cadata=authority)
+    except (ssl.SSLError, ValueError, TypeError) as error:
+        raise GatewayError(500, f"the cluster's CA certificate is unusable: {error}") from error
+    return context
+
+
+def cluster_authorization(signer: FrameSigner, method: str, target: str) -> str:
+    """Return the `Authorization` header that proves the user of `signer` for one request."""
+    body = signed_text(method, target)
+    auth = signer.auth_section(MessageType.REQUEST_PING, body, time.time(), version=NEWEST)
+    frame = encode_frame(Frame(MessageType.REQUEST_PING, NEWEST, 0, body, auth))
+    return f"{CLUSTER_SCHEME} {base64.b64encode(frame[4:]).decode()}"
+
+
+def gateway_endpoints(config: Config) -> tuple[str, ...]:
+    """Return each controller's gateway as "host:port", or the path of the socket if there is no `gateway_port`."""
+    if not config.gateway_port:
+        return (str(Path(config.state_dir, SOCKET_NAME).absolute()),)
+    return tuple(f"{bracket_ipv6(entry.host)}:{config.gateway_port}" for entry in config.all_controllers)
+
+
+def cluster_gateway(config: Config, signer: FrameSigner) -> GatewayClient:
+    """Return a daemon's client for the gateways of its own cluster. Raises GatewayError."""
+    context = None
+    if config.gateway_port:
+        path = Path(config.state_dir, AUTHORITIES_FILE) if config.host_role in ("node", "login") else config.raft_ca
+        try:
+            context = trust_only(Path(path).read_text(errors="replace"))
+        except OSError as error:
+            raise GatewayError(500, f"cannot read the cluster's CA certificate {path}: {error.strerror}") from error
+    return GatewayClient(gateway_endpoints(config), context, partial(cluster_authorization, signer))
