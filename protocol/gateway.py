@@ -2,12 +2,18 @@
 
 A host of the cluster proves its user with `Authorization: Slurm FRAME`. The frame is signed like any Slurm request, and
 its body names the HTTP method and path. No Slurm message has such a body, so neither kind of credential can be replayed
-as the other.
+as the other. A computer outside the cluster sends its personal credential as `Authorization: Bearer SECRET`.
 """
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
+
+from protocol.constants import HeaderFlag
+from protocol.frame import Frame, encode_frame
+from protocol.personal_credentials import Label
 
 LOCATION_ADDRESS = "/dev/null/flurm-gateway"
 """The REQUEST_FORWARD_DATA address that asks a controller for the `GatewayLocation`."""
@@ -16,7 +22,15 @@ SOCKET_NAME = "gateway.sock"
 """The gateway's socket in the state directory of a controller that has no `gateway_port`."""
 SERVER_NAME = "gateway.flurm.invalid"
 """The name in the certificate of every gateway. Clients trust only the cluster's CA, so any address can be used."""
-CLUSTER_SCHEME = "Slurm"
+CLUSTER_SCHEME, PERSONAL_SCHEME = "Slurm", "Bearer"
+REQUEST_ID_HEADER = "Idempotency-Key"
+REPEATED_HEADER = "Flurm-Repeated"
+"""Marks a request that another gateway may have executed."""
+CONTROLLERS_HEADER = "Flurm-Controllers"
+"""Lists the gateways of all controllers in a response."""
+CODE_PAGE = "/login/code"
+SIGN_ON_PATH = f"/login/oidc?back={CODE_PAGE}"
+"""The path in the web UI at which single sign-on ends with a login code instead of a session."""
 
 
 class GatewayLocation(msgspec.Struct, frozen=True):
@@ -33,6 +47,22 @@ class Failure(msgspec.Struct, frozen=True):
     error: str
 
 
+class Greeting(msgspec.Struct, frozen=True):
+    """The cluster's CA in PEM format. With single sign-on, also the web UI's URL or its HTTPS port."""
+
+    authority: str
+    web_url: str = ""
+    web_port: int = 0
+
+
+class Login(msgspec.Struct, frozen=True):
+    """A one-time code, the secret that the client has chosen for its credential, and the client's host name."""
+
+    code: str
+    secret: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_-]{32,128}\Z")]
+    label: Label = ""
+
+
 class Account(msgspec.Struct, frozen=True):
     """The caller's account on the cluster."""
 
@@ -46,3 +76,8 @@ class Account(msgspec.Struct, frozen=True):
 def signed_text(method: str, target: str) -> bytes:
     """Return the body of the frame that authenticates a request for `target`, which is a path with its query."""
     return f"flurm gateway\0{method}\0{target}".encode()
+
+
+def unsigned_frame(msg_type: int, version: int, body: bytes) -> bytes:
+    """Return a Slurm message as it travels in an HTTP body: without length prefix or credential."""
+    return encode_frame(Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, body))[4:]

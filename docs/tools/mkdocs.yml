@@ -44,6 +44,7 @@ nav:
       - getting-started/faq.md
   - User guide:
       - user-guide/batch-jobs.md
+      - user-guide/laptop.md
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
       - user-guide/sharing-gpus.md
@@ -168,4 +169,5 @@ nav:
           - decisions/040-warm-client.md
           - decisions/041-fair-sharing.md
           - decisions/042-gpu-samples.md
+          - decisions/044-gateway.md
   - Changelog: changelog.md

@@ -18,6 +18,7 @@ from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.api.validation import require_int
 from flurm.bridge import state_names
 from flurm.client import job_monitor, jobs, submit_retry
+from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
 from protocol import messages as wire
 from protocol.constants import ShowFlag
@@ -78,7 +79,8 @@ class Cluster:
             gpus: The number of GPUs, or a type and number such as `"a100:2"`.
             name: The job name.
             env: Environment variables to add to those of the calling process. If the caller is itself a job, the
-                variables that describe its size, such as `SLURM_NTASKS`, are not inherited.
+                variables that describe its size, such as `SLURM_NTASKS`, are not inherited. After `flurm login URL`,
+                they are added to your login environment on the node instead.
             after: One or more jobs of this cluster that must succeed before the new job starts. The new job is
                 cancelled if one of them fails. An unknown job is ignored with a warning.
             **options: Long options of `sbatch`, with `_` in place of `-`, such as `partition="long"`, `hold=True` or
@@ -153,7 +155,8 @@ class Cluster:
             for info in flurm.jobs(state="pending"):
                 print(info.id, info.reason)
         """
-        matches_state, uid = _state_filter(state), None if user is None else _resolve_uid(user)
+        matches_state = _state_filter(state)
+        uid = None if user is None else _resolve_uid(user, self.config)
         names = None if name is None else {name} if isinstance(name, str) else set(_as_string_list("name", name))
         partitions = None if partition is None else set(_as_string_list("partition", partition))
         controller = connected(self.config)
@@ -245,8 +248,12 @@ class Cluster:
         return results
 
 
-def _resolve_uid(user: str | int) -> int:
+def _resolve_uid(user: str | int, config: Path | None) -> int:
     """Return the UID for a user name or number. Raises TypeError or ValueError."""
+    if isinstance(user, str) and config is None and selected_login() and (session := connected(None).session):
+        if (found := session.find_user(user)) is None:
+            raise ValueError(f"unknown user {user!r}")
+        return found[0]
     try:
         return pwd.getpwnam(user).pw_uid if isinstance(user, str) else require_int("user", user, 0)
     except TypeError:

@@ -24,7 +24,7 @@ __all__ = ["Connection", "Whence", "connected"]
 CACHE_TTL_S = 5.0
 """How long a configuration is reused before it is read again."""
 MAX_CACHED_CONNECTIONS = 16
-_CACHE_KEY_VARIABLES = ("FLURM_CONF", "SLURM_CONF", "SLURM_JWT", "XDG_STATE_HOME", "HOME")
+_CACHE_KEY_VARIABLES = ("FLURM_CONF", "SLURM_CONF", "SLURM_JWT", "XDG_STATE_HOME", "HOME", "FLURM_CLUSTER")
 _R = TypeVar("_R", bound=Record)
 
 _cache: dict[tuple[object, ...], Connection] = {}

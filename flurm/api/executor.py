@@ -22,7 +22,7 @@ import msgspec
 from flurm.api.call_queue import RemoteCall
 from flurm.api.connecting import Connection, connected
 from flurm.api.dependencies import check_purged_dependencies
-from flurm.api.errors import translate_errors
+from flurm.api.errors import Error, translate_errors
 from flurm.api.handle import Job, submit_description
 from flurm.api.job_refs import JobRef, as_iterable
 from flurm.api.options import OptionValue, build_job_description, check_env
@@ -118,6 +118,8 @@ class Executor(concurrent.futures.Executor):
         check_env(env)
         self._pid = os.getpid()
         controller = connected(cluster.config if cluster else None)
+        if controller.is_remote_login:
+            raise Error("workers must connect back to this process, so `Executor` and `map` need a host of the cluster")
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
         interpreter = os.path.expanduser(python or sys.executable)  # noqa: PTH111  # Path would drop a leading ./

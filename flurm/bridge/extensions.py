@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.bridge import gateway_location, notifications, quotas, run_records, tokens
+from flurm.bridge import gateway_location, notifications, personal_credentials, quotas, run_records, tokens
 from flurm.bridge.authorization import (
     ADMINS_ACCESS_DENIED,
     ANY_USER,
@@ -35,6 +35,7 @@ from protocol.logout import LOGOUT_PREFIX
 from protocol.messages.launch import ForwardData
 from protocol.node_health import HEALTH_ADDRESS
 from protocol.notifications import NOTIFY_ADDRESS
+from protocol.personal_credentials import ISSUE_ADDRESS, MANAGE_ADDRESS, REDEEM_ADDRESS
 from protocol.quotas import SET_ADDRESS, SHOW_ADDRESS
 from protocol.run_messages import RUN_ADDRESS
 
@@ -78,5 +79,8 @@ TABLE: dict[str, Extension] = {
     tokens.LOGIN_AUDIT_ADDRESS: Extension(CONTROLLERS, tokens.audit_login, "Audit an OpenID Connect login"),
     NOTIFY_ADDRESS: Extension(ANY_USER, notifications.handle_request, "Manage the caller's notification destinations"),
     LOCATION_ADDRESS: Extension(ANY_USER, gateway_location.handle_request, "Get the gateways' addresses and CA"),
+    ISSUE_ADDRESS: Extension(ANY_USER, personal_credentials.issue_code, "Issue a one-time login code"),
+    REDEEM_ADDRESS: Extension(CONTROLLERS, personal_credentials.redeem_code, "Exchange a code for a credential"),
+    MANAGE_ADDRESS: Extension(ANY_USER, personal_credentials.manage, "List or revoke personal credentials"),
     LOGOUT_PREFIX: Extension(ANY_USER, tokens.end_login, "End one of the caller's own web UI sessions"),
 }

@@ -17,6 +17,7 @@ from typing import Any
 import click
 
 from flurm.aliases import install_aliases
+from flurm.client.login_selection import selected_login
 from flurm.config import Config, ConfigError, find_config_file, load
 from flurm.config.discovery import (
     CONTROL_SOCKET,
@@ -292,6 +293,11 @@ def _diagnose_request_failure(config: Config, error: Exception) -> NotRunningErr
             f"no controller is running on {config.state_dir}. To administer the cluster in {slurm_conf}, run this "
             "command on a controller host as root or SlurmUser. All users can run `flurm queue` and the other job "
             "commands. `flurm start` would create a separate personal cluster and send your jobs there"
+        )
+    if name := selected_login():
+        return RunsElsewhereError(
+            f"no controller is running here, and you are logged in to {name} from outside. Run this command on one of "
+            "its controllers; `flurm status` and the job commands work from here"
         )
     is_remote = config.local_controller is None and not os.access(f"{config.state_dir}/raft", os.F_OK)
     return (RunsElsewhereError if config.controllers and is_remote else NotRunningError)(

@@ -30,7 +30,9 @@ COMMAND_GROUPS = {
         "quota": "Show and change the GPU quotas of users and accounts.",
         "stats": "Summarize your recent jobs and their CPU and GPU use.",
         "notify": "Manage where your jobs send notifications.",
-        "login": "Print a login link for the web UI.",
+        "login": "Log in to the web UI, or to a cluster from a laptop.",
+        "logout": "End this computer's login to a cluster.",
+        "remote": "Manage access from computers outside the cluster.",
     },
     "Cluster": {
         "start": "Start the controller in the background.",

@@ -17,7 +17,7 @@ from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.main import run
-from flurm.client.options import ParsedOptions, UsageError, flag, parse, with_arg
+from flurm.client.options import ParsedOptions, UsageError, flag, parse, recent, with_arg
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
 from flurm.client.version_negotiation import NegotiatingClient
@@ -54,6 +54,7 @@ JOB_OPTIONS = (
     ),
     ("-p, --partition NAME", "Partition to run the job in."),
     ("-J, --job-name NAME", "Name of the job."),
+    ("--env NAME[=VALUE]", "Set a variable in the job, by default to its value here. May be repeated."),
     ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
@@ -139,6 +140,8 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         for name, value in options
         if name != "config"
     ]
+    variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
+    options = [option for option in options if option[0] != "env"]
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
     if ("notify", None) in options[-1:]:
@@ -153,6 +156,8 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
     )
     job = batch_submit.build_submission(script, options, submit_line, controller)
+    inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
+    job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
     if job.array_inx and not allow_array:
         raise click.UsageError(
             "`flurm run` cannot stream the output of a job array: use `flurm submit`, then `flurm wait` and `flurm "
@@ -175,6 +180,16 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
             f"{command[0]!r} is treated as a single program name because arguments follow it; job options go before it"
         )
     return job
+
+
+def _parse_variable(text: str) -> tuple[str, str]:
+    """Return the name and value for --env."""
+    name, equals, value = text.partition("=")
+    if not re.fullmatch(r"[^\s,]+", name):
+        raise click.UsageError(f"--env takes one NAME or NAME=VALUE, not {text!r}")
+    if not equals and name not in os.environ:
+        raise click.UsageError(f"--env {name}: this variable is not set; export it, or write --env {name}=VALUE")
+    return name, value if equals else os.environ[name]
 
 
 def _refuse_destination_as_command(word: str, controller: ControllerClient) -> None:
@@ -218,7 +233,7 @@ def wants_parsable(args: Sequence[str]) -> bool:
 def _parse_job_args(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
     """Split `args` into the parsed options and the job's command."""
     # Click stops parsing at the first unknown value, so the command's own options are accepted here too.
-    extra_options = (flag("parsable"), flag("help"), with_arg("config"), flag("wait", "W"))
+    extra_options = (flag("parsable"), flag("help"), with_arg("config"), recent(with_arg("env")), flag("wait", "W"))
     return parse("flurm", (*batch_submit.OPTIONS, *extra_options), args, stop_at_operand=True)
 
 

@@ -1,4 +1,4 @@
-"""`flurm login`: print a link that logs the current user in to the web UI.
+"""`flurm login`: print a link for the web UI. `flurm.cli.remote_login` has its options for laptops.
 
 The token is in the URL fragment, which browsers do not send to servers or proxies. The command does not open a browser,
 because other users could read the token in the process list.
@@ -17,7 +17,7 @@ from flurm.cli.common import ControlPermissionError, NotRunningError, control_re
 from flurm.cli.group import config_option
 from flurm.cli.status import describe_web_ui
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import RpcError
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_duration
 from flurm.client.login import (
     LIFESPAN_CAPPED_MESSAGE,
@@ -42,31 +42,83 @@ from protocol.messages import TokenResponse
     "--minutes", type=click.IntRange(1, 527_040), help="Lifetime of the login, in minutes (default: 12 hours)."
 )
 @click.option("--url", envvar="FLURM_URL", help="Base URL of the web UI, if you reach it through a tunnel or proxy.")
-def command(config_path: Path | None, minutes: int | None, url: str | None) -> None:
-    """Print a link that logs you in to the web UI.
+@click.option("--laptop", is_flag=True, help="Print only the command that logs a laptop in.")
+@click.option("--user", help="Print that command for this user (root only).")
+@click.option("--code", help="With GATEWAY, the one-time code. By default, you are asked for it.")
+@click.option("--name", help="With GATEWAY, the name under which to store the login.")
+@click.argument("gateway", required=False)
+def command(
+    config_path: Path | None,
+    minutes: int | None,
+    url: str | None,
+    laptop: bool,
+    user: str | None,
+    code: str | None,
+    name: str | None,
+    gateway: str | None,
+) -> None:
+    """Log in to the web UI, or to a cluster from a laptop.
 
-    After you log in, you can submit, follow and cancel jobs in the browser. Keep the link secret: anyone who has it can
-    act as you until it expires.
+    On a host of the cluster, this prints a link for the web UI. Keep the link secret: anyone who has it can act as you
+    until it expires. If remote access is on, it also prints a command with a one-time code for your laptop.
+
+    On a laptop, give the URL of the cluster's GATEWAY. With that code, or one from single sign-on, you get a personal
+    credential, and the job commands then use that cluster.
 
     \b
-    Example:
+    Examples:
       flurm login --minutes 60
+      flurm login --user alice
+      flurm login https://lab.example.org
     """
+    from flurm.cli import remote_login
+
+    if gateway is not None:
+        if minutes or laptop or user is not None:
+            raise click.UsageError("--minutes, --laptop and --user are for a host of the cluster, and take no GATEWAY")
+        remote_login.log_in_to(gateway, code, name)
+        return
+    if code is not None or name is not None:
+        raise click.UsageError("--code and --name need the URL of a GATEWAY")
+    is_for_laptop = laptop or user is not None
+    if is_for_laptop and minutes:
+        raise click.UsageError("--minutes applies only to the web UI; remote_login_days limits a laptop's login")
     with job_commands.connect(config_path) as controller:
-        config, seconds = controller.config, 60 * (minutes or 0) or login_lifespan_s(controller.config)
-        web_url = url or _verify_web_url(
-            _web_url_from_config(controller) if config.http_port else _discover_web_url(config), config
-        )
-        try:
-            token = request_login_token(
-                lambda request: controller.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request),
-                config,
-                seconds,
+        if controller.session is not None:
+            raise click.ClickException(
+                f"you are logged in to {controller.session.login.name} from outside, where no link or code is issued; "
+                "run `flurm login` on a host of the cluster, or `flurm login URL` to log in again"
             )
-        except NoTokenError as error:
-            raise click.ClickException(str(error)) from error
-        except RpcError as error:
-            raise click.ClickException(f"cannot get a login token: {error}") from error
+        if is_for_laptop:
+            click.echo(remote_login.build_login_command(controller, user))
+            job_commands.print_notice(f"run this command on the laptop; {remote_login.CODE_NOTICE}")
+            return
+        try:
+            _print_link(controller, minutes, url)
+        finally:
+            if controller.config.remote_access and controller.uid != 0:
+                with contextlib.suppress(RpcError, CommandError):  # `flurm login --laptop` gives the reason.
+                    line = remote_login.build_login_command(controller, None)
+                    job_commands.print_notice(f"to log in on a laptop, run this there ({remote_login.CODE_NOTICE}):")
+                    click.echo(f"  {line}", err=True)
+
+
+def _print_link(controller: ControllerClient, minutes: int | None, url: str | None) -> None:
+    """Print a link that logs the user in to the web UI."""
+    config, seconds = controller.config, 60 * (minutes or 0) or login_lifespan_s(controller.config)
+    web_url = url or _verify_web_url(
+        _web_url_from_config(controller) if config.http_port else _discover_web_url(config), config
+    )
+    try:
+        token = request_login_token(
+            lambda request: controller.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request),
+            config,
+            seconds,
+        )
+    except NoTokenError as error:
+        raise click.ClickException(str(error)) from error
+    except RpcError as error:
+        raise click.ClickException(f"cannot get a login token: {error}") from error
     click.echo(f"{web_url.rstrip('/')}/login#{token}")
     if (granted_s := granted_lifespan_s(token)) < seconds:
         job_commands.print_notice(LIFESPAN_CAPPED_MESSAGE)

@@ -11,11 +11,11 @@ from pathlib import Path
 import click
 import msgspec
 
-from flurm.bridge import name_service
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.client.connection import ControllerClient
 from flurm.client.notifications import fetch_destinations, send_request
+from flurm.client.users import find_uid
 from flurm.config.notifications import MAIL, MAX_TARGET_CHARS, SERVICE_NAMES, parse_target
 from protocol.notifications import AddRequest, DestinationInfo, ProbeRequest, RemoveRequest
 
@@ -150,10 +150,11 @@ def _to_ascii(name: str) -> str:
 
 def _to_uid(user: str | None) -> int | None:
     """Resolve --user. A number needs no account, which may have been deleted."""
-    try:
-        return None if user is None else int(user) if user.isdecimal() else name_service.get_passwd_entry(user).pw_uid
-    except KeyError:
-        raise click.ClickException(f"there is no user {user}") from None
+    if user is None:
+        return None
+    if (uid := int(user) if user.isdecimal() else find_uid(user)) is None:
+        raise click.ClickException(f"there is no user {user}")
+    return uid
 
 
 def _describe_status(item: DestinationInfo) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import statistics
 import sys
 import time
@@ -22,6 +21,7 @@ from flurm.cli.group import config_option
 from flurm.client.accounting.connection import open_accounting, parse_uid
 from flurm.client.history.accounting import measure_gpu_usage
 from flurm.client.sacct.fields import SacctRow, expand_array_tasks
+from flurm.client.users import current_uid
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
 from protocol.constants import NO_VAL, DbdMessageType
@@ -57,7 +57,7 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
         flags = JobCondFlag.NO_TRUNC | JobCondFlag.DUP | JobCondFlag.NO_DEFAULT_USAGE
         cond = DbJobCond(cluster_list=[session.cluster], flags=flags)
         cond.userid_list, cond.usage_start = (
-            [str(parse_uid(user) if user else os.getuid())],
+            [str(parse_uid(user) if user else current_uid())],
             day_start(int(time.time()), 1 - days),
         )
         for job in session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond):

@@ -14,6 +14,7 @@ from flurm.cli.common import control_request, read_config
 from flurm.cli.controller_problems import CGROUP_FALLBACKS, list_problems, web_ui_advice
 from flurm.cli.group import config_option
 from flurm.cli.startup_advice import certificate_warning, describe_wait
+from flurm.client.login_selection import selected_login
 from flurm.config import Config
 from flurm.config.managed.cache import read_cache
 from flurm.console.unavailable_nodes import format_counts, list_unavailable
@@ -38,9 +39,13 @@ def command(config_path: Path | None, as_json: bool) -> None:
         config = read_config(config_path)
         status = control_request(config, "/api/status?now")
     except click.ClickException as error:
+        from flurm.cli import user_view
         from flurm.cli.host_status import print_status
 
-        print_status(config_path, error, as_json)
+        if config_path is None and selected_login():
+            user_view.print_view(None, error, user_view.fetch_status, None if as_json else user_view.format_status)
+        else:
+            print_status(config_path, error, as_json)
         return
     status["host_role"] = "controller"
     if config.host_role:

@@ -23,6 +23,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.formatting import user_name
 from flurm.client.job_targets import array_task_ids
+from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
 from flurm.config.records import bracket_ipv6
 from flurm.console import unavailable_nodes
@@ -57,14 +58,15 @@ def print_view(
     The output is JSON if `to_text` is None. `denied`, the control socket's error, is raised for root and if the cluster
     does not serve this user at all.
     """
-    if os.geteuid() == 0:  # Root's scripts rely on the error to learn that no controller runs on this host.
+    # Root's scripts rely on the error to learn that no controller runs on this host.
+    if os.geteuid() == 0 and (config_path is not None or not selected_login()):
         raise denied
     try:
         with job_commands.connect(config_path) as controller:
             result = view(controller)
     except click.ClickException as error:
         cause = error.__cause__
-        if cause is None or (isinstance(cause, RpcError) and cause.is_transient):
+        if cause is None or selected_login() or (isinstance(cause, RpcError) and cause.is_transient):
             raise
         raise denied from error
     click.echo(to_text(result) if to_text else json.dumps(result, indent=2))

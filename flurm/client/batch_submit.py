@@ -18,6 +18,7 @@ from flurm.client.errors import CommandError
 from flurm.client.hostfiles import expand_hostfiles
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.options import ParsedOptions, optional_arg, with_arg
+from flurm.client.remote.submission import build_remote_description
 from flurm.client.sbatch.directives import parse_directives
 from flurm.client.sbatch.environment import without_job_task_env
 from flurm.client.sbatch.options import (
@@ -129,7 +130,10 @@ def build_submission(
     options = {name: value for name, value in options.items() if (name, value) not in _STD_STREAM_REDIRECTS}
     if remote := cluster_selection.first_remote_name(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{remote}' is another cluster; use sbatch to submit to it")
-    job = build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
+    if controller.session is not None:
+        job = build_remote_description(options, script, submit_line, controller.session.login.account)
+    else:
+        job = build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
     fault_tolerance.add_options(job, [*select_notify_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")

@@ -5,6 +5,8 @@ response is used. `flurm.client.failover` decides when to move on from a silent 
 
 A controller that received a request but did not respond may have executed it. The next controller therefore gets the
 identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.core.request_dedup`).
+
+After `flurm login URL`, the same requests travel through the cluster's gateways instead (`flurm.client.remote`).
 """
 
 from __future__ import annotations
@@ -22,10 +24,11 @@ from typing import TYPE_CHECKING, TypeVar
 import protocol.auth.jwt as jwt
 import protocol.messages.credentials as credential_messages
 from flurm.aliases import install_aliases
-from flurm.client import caller
+from flurm.client import caller, formatting, users
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.client.failover import Failover
+from flurm.client.login_selection import selected_login
 from flurm.config.discovery import discover_config, is_unconfigured
 from flurm.config.errors import ConfigError
 from flurm.config.munge_key import SYSTEM_SOCKET, is_socket
@@ -45,11 +48,20 @@ from protocol.schema import Record
 from protocol.versions import Version
 
 if TYPE_CHECKING:
+    from flurm.client.remote.session import Session
+    from flurm.client.remote.store import StoredLogin
     from flurm.net.gateway_client import GatewayClient
 
 _R = TypeVar("_R", bound=Record)
 
-__all__ = ["VERSION", "ControllerClient", "client_from_config", "current_user_signer", "find_cluster"]
+__all__ = [
+    "VERSION",
+    "ControllerClient",
+    "client_for_login",
+    "client_from_config",
+    "current_user_signer",
+    "find_cluster",
+]
 
 VERSION = Version.V22_05
 """The protocol version that the commands use, and whose output formats they reproduce."""
@@ -89,14 +101,24 @@ class ControllerClient:
         """Whether this is a different cluster from the one in `config`."""
         self.federation = ""
         """The name of the cluster's federation, if known."""
-        self.is_remote_login = False
-        """Whether this host is outside the cluster, so that every request goes through a gateway."""
-        self.uid = os.getuid()
-        """The user's uid on the cluster."""
+        self.session: Session | None = None
+        """The connection that carries all requests if this host is outside the cluster."""
         self._gateway: GatewayClient | None = None
+
+    @property
+    def is_remote_login(self) -> bool:
+        """Whether this host is outside the cluster, so that it shares no users or files with it."""
+        return self.session is not None
+
+    @property
+    def uid(self) -> int:
+        """The user's uid on the cluster."""
+        return os.getuid() if self.session is None else self.session.uid
 
     def gateway(self) -> GatewayClient:
         """Return a client for the cluster's gateways. Raises CommandError or RpcError."""
+        if self.session is not None:
+            return self.session.gateway
         if self._gateway is None:
             from flurm.client.gateways import connect_to_gateways, fetch_location
 
@@ -151,6 +173,8 @@ class ControllerClient:
         can_repeat = isinstance(self.signer, Signer)
         while True:
             try:
+                if self.session is not None:
+                    return self._request_through_gateway(self.session, msg_type, record, address, version)
                 with self._failover([address] if address else self.addresses, version, can_repeat) as failover:
                     return self._request_once(msg_type, record, failover, version)
             except RpcError as error:
@@ -158,6 +182,26 @@ class ControllerClient:
                     raise
             retries -= 1
             time.sleep(BACKOFF_S)
+
+    def _request_through_gateway(
+        self, session: Session, msg_type: MessageType, record: Record | None, address: object, version: int
+    ) -> Record:
+        """Send a request over the session of a remote login, which has its own failover."""
+        if address or self.is_remote:
+            raise CommandError("a request to a particular controller or another cluster needs a host of the cluster")
+        try:
+            response = session.ask_controller(msg_type, record, version)
+        except RpcError as error:
+            self.is_unreachable = error.unreachable
+            if error.may_have_executed:
+                _mark_in_doubt(error, msg_type)
+            raise
+        self.is_unreachable = False
+        if code := _return_code(response.msg_type, response.body):
+            raise RpcError(code, getattr(response.body, "err_msg", None))
+        if response.body is None:
+            raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+        return response.body
 
     def _failover(
         self, addresses: Sequence[tuple[str, int]], version: int, can_repeat: bool
@@ -290,8 +334,14 @@ def find_cluster() -> Config:
 def client_from_config(config: Config | None = None) -> ControllerClient:
     """Create a controller client for the current user from the given or discovered configuration.
 
-    Raises NotConfiguredError.
+    Without a configuration, the user's selected login comes first. Raises NotConfiguredError.
     """
+    if config is None and (name := selected_login()):
+        caller.require_own_process()
+        from flurm.client.remote import store
+
+        return client_for_login(store.load(name))
+    _use_directory(None)
     try:
         config = config or find_cluster()
         credentials = current_user_credentials(config)
@@ -308,6 +358,29 @@ def client_from_config(config: Config | None = None) -> ControllerClient:
         credentials.source,
         config,
     )
+
+
+def client_for_login(login: StoredLogin) -> ControllerClient:
+    """Create a client that reaches a cluster through its gateways. Raises NotConfiguredError."""
+    from flurm.client.remote.session import Session
+
+    host, _, port = login.endpoint.rpartition(":")
+    config = Config(cluster_name=login.account.cluster)
+    # The signer has no token, because the gateway signs for the user.
+    client = ControllerClient(
+        [(host.strip("[]"), int(port))], jwt.JwtSigner(), cluster=config.cluster_name, config=config
+    )
+    client.session = Session(login)
+    _use_directory(client.session)
+    return client
+
+
+def _use_directory(directory: users.Directory | None) -> None:
+    """Resolve users through a gateway from now on, or on this host if `directory` is None."""
+    if directory is not users.remote:
+        users.remote = directory
+        formatting.user_name.cache_clear()
+        formatting.group_name.cache_clear()
 
 
 def current_user_signer(config: Config) -> FrameSigner:

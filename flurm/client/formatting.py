@@ -9,6 +9,7 @@ import pwd
 import time
 from functools import cache
 
+from flurm.client import users
 from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL16
 
 __all__ = [
@@ -107,6 +108,8 @@ def format_memory(mib: int) -> str:
 @cache
 def user_name(uid: int) -> str:
     """Return the user name for a uid, or `nobody` if it is unknown."""
+    if users.remote is not None:
+        return (users.remote.find_user(str(uid)) or (uid, "nobody"))[1]
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -117,7 +120,7 @@ def user_name(uid: int) -> str:
 def group_name(gid: int) -> str:
     """Return the group name for a gid, or the number if it is unknown."""
     try:
-        return grp.getgrgid(gid).gr_name
+        return grp.getgrgid(gid).gr_name if users.remote is None else str(gid)
     except KeyError:
         return str(gid)
 

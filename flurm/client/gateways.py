@@ -12,7 +12,14 @@ import msgspec
 
 from flurm.client.errors import CommandError, RpcError
 from flurm.config.records import Config
-from flurm.net.gateway_client import AUTHORITIES_FILE, GatewayClient, GatewayError, cluster_authorization, trust_only
+from flurm.net.gateway_client import (
+    AUTHORITIES_FILE,
+    GatewayClient,
+    GatewayError,
+    cluster_authorization,
+    split_certificates,
+    trust_only,
+)
 from protocol.auth.identity import FrameSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -38,7 +45,9 @@ def fetch_location(send_request: Callable[[MessageType, Record], Record], config
     if location.authority and config.host_role in ("node", "login"):
         with contextlib.suppress(OSError):  # A host that joined under an earlier release may have no such file.
             authority = Path(config.state_dir, AUTHORITIES_FILE).read_text(errors="replace")
-            return msgspec.structs.replace(location, authority=authority)
+            trusted = split_certificates(authority)
+            confirmed = "".join(pem for der, pem in split_certificates(location.authority).items() if der in trusted)
+            return msgspec.structs.replace(location, authority=confirmed or authority)
     return location
 
 

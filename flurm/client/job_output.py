@@ -78,7 +78,9 @@ class OutputReader:
         self._nodes = NodeClient(controller, [])
         default_mode = OpenMode.APPEND if submission and controller.config.job_file_append else OpenMode.TRUNCATE
         self._appends = submission is not None and (submission.open_mode or default_mode) == OpenMode.APPEND
-        self._initial_positions = _existing_file_tails(submission) if submission and self._appends else {}
+        self._initial_positions = (
+            _existing_file_tails(submission) if submission and self._appends and not controller.is_remote_login else {}
+        )
         """Like `_positions`, for the content that preceded this run."""
 
     def read_new(self, job: wire.JobInfo, stream: str, *, must_exist: bool) -> Iterator[bytes]:
@@ -146,6 +148,8 @@ class OutputReader:
         ):
             return b"", False
         try:
+            if self._controller.is_remote_login:
+                raise FileNotFoundError(errno.ENOENT, "this host is outside the cluster")
             return read_locally(job, path, offset)[1], not self._node_serves_output
         except OSError as error:
             if error.errno == errno.ESPIPE:  # The output goes to a pipe or to a device such as /dev/null.

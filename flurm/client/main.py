@@ -16,6 +16,7 @@ from flurm.client import option_help, plugins
 from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import COMMAND_INFO, command_options, detect_help_request, help_text, parse_command_line
 from flurm.client.hints import terminal_hint
+from flurm.client.login_selection import selected_login
 from flurm.client.options import UsageError, is_false_value
 from flurm.client.startup import prepare_command
 from flurm.client.unsupported_options import UNSUPPORTED_ENV_VARS
@@ -33,6 +34,8 @@ __all__ = ["COMMANDS", "run"]
 
 COMMANDS = tuple(COMMAND_INFO)
 _NO_CONTROLLER_HINT = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."
+_REMOTE_COMMANDS = ("sacct", "scancel", "scontrol", "sinfo", "sprio", "squeue", "sshare")
+"""The commands that work through a gateway."""
 _TIME_FORMAT_COMMANDS = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
@@ -46,7 +49,9 @@ def run(name: str, argv: list[str], **keywords: bool) -> int:
         raise ValueError(f"unknown command {name!r}; valid commands are {', '.join(COMMANDS)}")
     controller = _LazyController()
     status = _run(name, argv, controller, keywords)
-    if (
+    if status and controller.client is not None and controller.client.session and controller.client.is_unreachable:
+        print(f"No gateway is responding at {', '.join(controller.client.gateway().endpoints)}.", file=sys.stderr)
+    elif (
         status
         and (hint := terminal_hint(_NO_CONTROLLER_HINT))
         and controller.client is not None
@@ -87,6 +92,8 @@ def _run(name: str, argv: list[str], controller: _LazyController, keywords: dict
             if name in _TIME_FORMAT_COMMANDS and (time_format := os.environ.get("SLURM_TIME_FORMAT")):
                 _check_time_format(name, time_format)
             _warn_unsupported_env_vars(name)
+            if selected_login():
+                _prepare_remote_login(name, controller)
             status: int = import_module(f"flurm.client.{name}.command").run(argv, controller, **keywords)
             sys.stdout.flush()
             return status
@@ -112,6 +119,16 @@ def _run(name: str, argv: list[str], controller: _LazyController, keywords: dict
         return 1
     except KeyboardInterrupt:
         return INTERRUPTED
+
+
+def _prepare_remote_login(name: str, controller: _LazyController) -> None:
+    """Create the client early, because options name the cluster's users. Raises NotConfiguredError."""
+    if name not in _REMOTE_COMMANDS:
+        raise NotConfiguredError(
+            f"{name} needs a host of the cluster, and you are logged in to {selected_login()} from outside; start jobs "
+            "with `flurm run` or `flurm submit`, or select this host's own cluster with `flurm remote use local`"
+        )
+    controller()
 
 
 def _extract_config_option(name: str, argv: list[str]) -> list[str]:
@@ -160,7 +177,7 @@ class _LazyController:
         self._config: Config | None = None
 
     def config(self) -> Config | None:
-        """Load the configuration, or return None if it is invalid.
+        """Load the configuration, or return None if it is invalid or the user has logged in to another cluster.
 
         The error is reported later, when the controller client is first needed.
         """
@@ -168,7 +185,7 @@ class _LazyController:
         from flurm.config.errors import ConfigError
 
         with contextlib.suppress(ConfigError):
-            self._config = find_cluster()
+            self._config = None if selected_login() else find_cluster()
         return self._config
 
     def __call__(self) -> ControllerClient:

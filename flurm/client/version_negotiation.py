@@ -241,6 +241,8 @@ class NegotiatingClient(ControllerClient):
 
     def _probe_version(self, versions: Sequence[int] = PROBE_VERSIONS) -> int | None:
         """Return the first of `versions` in which a ping succeeds, or None."""
+        if self.is_remote_login:  # Only FLURM has a gateway, and it speaks every version.
+            return versions[0]
         silent = self._unreachable & self.failed_addresses  # A postponed controller may have responded after all.
         addresses = [address for address in self.addresses if address not in silent]
         remaining = {address: list(versions) for address in addresses}

@@ -195,6 +195,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     gateway_port: int = 0
     """The port of the gateway's HTTPS server. With 0, it serves only this host, on a socket in `state_dir`."""
     remote_access: bool = False
+    remote_login_days: int = 90
     http_host: str = ""
     http_port: int = 9090
     http_local_login: bool = True

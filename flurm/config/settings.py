@@ -80,6 +80,8 @@ CLUSTER = (
     Key("raft_port", v.port, restart=True),
     Key("join_port", v.integer(0, 65535), restart=True),
     Key("gateway_port", v.integer(0, 65535)),
+    Key("remote_access", v.flag),
+    Key("remote_login_days", v.integer(1, 3650)),
     Key("http_host", v.text, restart=True),
     Key("http_port", v.integer(0, 65535), restart=True),
     Key("http_local_login", v.flag),

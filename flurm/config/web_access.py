@@ -29,6 +29,8 @@ def find_conflicts(config: Config) -> Iterator[tuple[str, str]]:
         yield "http_cluster_certificate", "this needs a cluster made by `flurm init`; set http_certificate instead"
     if config.gateway_port and config.host_role is None:
         yield "gateway_port", "this needs a cluster made by `flurm init`, whose CA certifies the gateway"
+    if config.remote_access and not config.gateway_port:
+        yield "remote_access", "this key needs gateway_port; `flurm remote enable` sets both"
     if urlsplit(config.http_url).path.strip("/"):
         yield "http_url", "expected a URL without a path, because the web UI is served at /"
     if config.uses_https and urlsplit(config.http_url).scheme == "http":

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from flurm.core import commands as c
-from flurm.core import configuration, destinations, gpu_use, logins, request_dedup, versions
+from flurm.core import configuration, destinations, gpu_use, logins, personal_credentials, request_dedup, versions
 from flurm.core.burst_buffer import script_results as buffer_answers
 from flurm.core.burst_buffer import stages as buffer_stages
 
@@ -156,6 +156,9 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RotateKeys: host_credentials.rotate,
     c.DeliverKeys: host_credentials.deliver,
     c.RevokeLogin: logins.revoke_login,
+    c.IssueLoginCode: personal_credentials.issue_code,
+    c.RedeemLoginCode: personal_credentials.redeem_code,
+    c.RevokeCredentials: personal_credentials.revoke,
     c.AddDestination: destinations.add,
     c.RemoveDestination: destinations.remove,
     c.ProbeDestination: destinations.probe,

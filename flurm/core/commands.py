@@ -26,6 +26,7 @@ from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script, UndeliveredSignal
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.notifications import Destination
+from flurm.core.records.personal_credentials import PersonalCredential
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
 from flurm.core.records.reservations import ReservationRequest
@@ -716,6 +717,31 @@ class RevokeLogin(Command, frozen=True, tag="EndLogin"):
     expires_s: int
 
 
+class IssueLoginCode(Command, frozen=True):
+    """Store the one-time code with this digest, at the request of `user_id`. Reply: Done or Rejected."""
+
+    user_id: int
+    digest: str
+    code: PersonalCredential
+
+
+class RedeemLoginCode(Command, frozen=True):
+    """Replace a code of `user_id` with the personal credential that has `digest`. Reply: Done or Rejected."""
+
+    user_id: int
+    code_digest: str
+    digest: str
+    label: str
+    expires_s: int
+
+
+class RevokeCredentials(Command, frozen=True):
+    """Delete personal credentials and codes, at the request of `user_id`. Reply: Done."""
+
+    user_id: int
+    digests: tuple[str, ...]
+
+
 class AddDestination(Command, frozen=True):
     """Store a notification destination of the caller. Reply: Done or Rejected."""
 
@@ -985,6 +1011,7 @@ AnyCommand = (
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
+    | IssueLoginCode | RedeemLoginCode | RevokeCredentials
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions

@@ -7,6 +7,8 @@ jobs, associations, QOS and reservations by id, so ids assigned since the backup
 
 from collections.abc import Iterator
 
+from immutables import Map
+
 from flurm.core.burst_buffer.stages import buffer_of, with_buffer
 from flurm.core.fencing.leases import hold_after_restore
 from flurm.core.records.burst_buffer import BufferFunction, BufferStage
@@ -34,6 +36,9 @@ def prepare_restored_state(cluster: Cluster, replaced: Cluster | None = None) ->
     if cluster.settings.power is not None:
         cluster = _power_down_again(cluster, cluster.settings.power)
     cluster = hold_after_restore(cluster, replaced)
+    if cluster.personal_credentials or (replaced is not None and replaced.personal_credentials):
+        # Any of the backup's may have been revoked since.
+        cluster = cluster.with_(personal_credentials=Map() if replaced is None else replaced.personal_credentials)
     if replaced is None:
         return cluster
     # A join token grants the cluster key, so tokens revoked or used up since the backup must stay invalid.

@@ -1,7 +1,7 @@
 """The blocking HTTP client for a cluster's gateways, with failover between them.
 
-Any controller's gateway can serve any request. A request moves on to the next after a connection error, a timeout or
-status 503, so it must be safe to repeat. Connections are kept open for the next request.
+Any controller's gateway can serve any request. A request moves on to the next after a connection error, a timeout, or
+status 503 (not executed) or 504 (perhaps executed), so it must be safe to repeat. Connections are kept open.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import base64
 import contextlib
 import http.client
 import os
+import re
 import socket
 import ssl
 import threading
@@ -25,7 +26,7 @@ from flurm.config.records import Config, bracket_ipv6
 from protocol.auth.identity import FrameSigner
 from protocol.constants import MessageType
 from protocol.frame import Frame, encode_frame
-from protocol.gateway import CLUSTER_SCHEME, SERVER_NAME, SOCKET_NAME, Failure, signed_text
+from protocol.gateway import CLUSTER_SCHEME, REPEATED_HEADER, SERVER_NAME, SOCKET_NAME, Failure, signed_text
 from protocol.versions import NEWEST
 
 __all__ = [
@@ -36,6 +37,7 @@ __all__ = [
     "cluster_authorization",
     "cluster_gateway",
     "gateway_endpoints",
+    "split_certificates",
     "trust_only",
 ]
 
@@ -56,6 +58,9 @@ Authorization = Callable[[str, str], str]
 
 class GatewayError(Exception):
     """A gateway refused a request with an HTTP status. The message gives the reason."""
+
+    was_sent = False
+    """Whether a gateway that did not answer may have executed the request."""
 
     def __init__(self, status: int, text: str) -> None:
         super().__init__(text)
@@ -98,13 +103,19 @@ class GatewayClient:
     """A thread-safe client for the gateways of one cluster."""
 
     def __init__(
-        self, endpoints: Sequence[str], context: ssl.SSLContext | None, authorization: Authorization | None = None
+        self,
+        endpoints: Sequence[str],
+        context: ssl.SSLContext | None,
+        authorization: Authorization | None = None,
+        *,
+        max_response_bytes: int = MAX_RESPONSE_BYTES,
     ) -> None:
         """Prepare to reach `endpoints` with a TLS `context`, which a socket's path does not need."""
         self.endpoints = tuple(endpoints)
         self.last_endpoint = ""
         """The gateway that answered last, which is tried first."""
         self._context, self._authorization = context, authorization
+        self._max_response_bytes = max_response_bytes
         self._idle: list[_Connection] = []
         self._lock = threading.Lock()
         weakref.finalize(self, _close_all, self._idle)
@@ -166,15 +177,18 @@ class GatewayClient:
                 connection = connection or _Connection(endpoint, self._context)
                 connection.sock.settimeout(timeout_s)
                 proof = {"Authorization": self._authorization(method, path)} if self._authorization else {}
-                connection.request(method, path, body, {**(headers or {}), **proof})
+                connection.request(
+                    method, path, body, {**(headers or {}), **proof, **({REPEATED_HEADER: "1"} if was_sent else {})}
+                )
                 response = connection.getresponse()
                 if response.status >= 400:
                     raise _read_failure(response)
-                data = _read_body(response) if reads else b""
+                data = _read_body(response, self._max_response_bytes) if reads else b""
             except GatewayError as error:
                 assert connection is not None
                 connection.close()
-                if error.status != 503:
+                error.was_sent = was_sent = was_sent or error.status == 504
+                if error.status not in (503, 504):
                     raise
                 problems.append(f"{endpoint}: {error}")
             except _NETWORK_ERRORS as error:
@@ -218,13 +232,13 @@ def _close_all(connections: list[_Connection]) -> None:
         connections.pop().close()
 
 
-def _read_body(response: http.client.HTTPResponse) -> bytes:
-    if response.length is not None and response.length <= MAX_RESPONSE_BYTES:
+def _read_body(response: http.client.HTTPResponse, max_bytes: int) -> bytes:
+    if response.length is not None and response.length <= max_bytes:
         return response.read()  # Unlike a limited read, this notices a truncated body.
     data = bytearray()
     while chunk := response.read(1 << 20):
-        if len(data) + len(chunk) > MAX_RESPONSE_BYTES:
-            raise GatewayError(502, "the gateway's response is too large")
+        if len(data) + len(chunk) > max_bytes:
+            raise GatewayError(500, "the gateway's response is too large")
         data += chunk
     return bytes(data)
 
@@ -241,6 +255,16 @@ def _describe(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not valid for this cluster: {error.verify_message}"
     return getattr(error, "strerror", None) or str(error).strip() or type(error).__name__
+
+
+def split_certificates(text: str) -> dict[bytes, str]:
+    """Return each certificate of a PEM text, keyed by its DER form."""
+    certificates = {}
+    for pem in re.findall(f"{ssl.PEM_HEADER}[A-Za-z0-9+/=\r\n]+{ssl.PEM_FOOTER}", text):
+        with contextlib.suppress(ValueError):
+            der = ssl.PEM_cert_to_DER_cert(pem)
+            certificates[der] = ssl.DER_cert_to_PEM_cert(der)  # No other bytes may reach the trust store.
+    return certificates
 
 
 def trust_only(authority: str) -> ssl.SSLContext:

@@ -18,6 +18,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Registry
 from flurm.core.records.triggers import Trigger, TriggerKind, TriggerResource
 from protocol.constants import DebugFlag
+from protocol.personal_credentials import ID_LENGTH
 
 __all__ = ["ACTIONS", "audit_events"]
 
@@ -33,6 +34,7 @@ ACTIONS: dict[type, str] = {
     c.SetCrontab: "set crontab", c.RevokeLogin: "log out", c.SetSuspendExclusions: "keep powered",
     c.RotateKeys: "rotate keys", c.SetQuota: "set quota", c.AddDestination: "add destination",
     c.RemoveDestination: "remove destination", c.ProbeDestination: "test destination",
+    c.IssueLoginCode: "issue code", c.RedeemLoginCode: "log in", c.RevokeCredentials: "revoke credential",
 }  # fmt: skip
 _TARGET_FIELDS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _OMITTED_FIELDS = {
@@ -98,6 +100,12 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
             return f"{command.scope} {command.name}".strip(), changes
         case c.AddDestination(destination=destination):
             return destination.name, {"service": destination.service, "host": destination.origin}
+        case c.IssueLoginCode(code=code):
+            return command.digest[:ID_LENGTH], {"user": code.user_name}
+        case c.RedeemLoginCode():
+            return command.digest[:ID_LENGTH], {"code": command.code_digest[:ID_LENGTH], "computer": command.label}
+        case c.RevokeCredentials():
+            return ",".join(digest[:ID_LENGTH] for digest in command.digests), {}
         case c.SetCrontab():
             return _format_uid(command.owner), {"entries": len(command.entries)}
         case c.SetSuspendExclusions():

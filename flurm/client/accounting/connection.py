@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from flurm.bridge import name_service
 from flurm.bridge.accounting import tres
 from flurm.bridge.times import parse_timestamp
-from flurm.client import formatting
+from flurm.client import formatting, users
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.config.accounting import accounting_addresses, accounting_backend, build_accounting_settings
@@ -24,6 +24,9 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PersistFlag
 from protocol.errors import EncodeError
 from protocol.versions import NEWEST
+
+if TYPE_CHECKING:
+    from flurm.client.remote.session import AccountingSession
 
 __all__ = [
     "TRES_IN_MIB",
@@ -46,7 +49,7 @@ TRES_IN_MIB = ("mem", "bb/lua")
 class AccountingClient:
     """An open connection to the accounting server, with cached TRES and QOS names."""
 
-    def __init__(self, connection: PersistentConnection, cluster: str) -> None:
+    def __init__(self, connection: PersistentConnection | AccountingSession, cluster: str) -> None:
         """Wrap an open connection to the accounting server. `cluster` is the local cluster's name."""
         self._connection, self.call, self.cluster = connection, connection.ask, cluster
 
@@ -118,8 +121,14 @@ def open_accounting(
         raise CommandError(f"{program}: error: {str(error).strip()}") from error
 
 
-def _connect(program: str, controller: ControllerClient, max_version: int) -> PersistentConnection:
+def _connect(
+    program: str, controller: ControllerClient, max_version: int
+) -> AbstractContextManager[PersistentConnection | AccountingSession]:
     """Connect to the accounting server, or raise CommandError if accounting is disabled."""
+    if controller.session is not None:
+        from flurm.client.remote.session import AccountingSession
+
+        return nullcontext(AccountingSession(controller.session, max_version))
     config = controller.config
     if accounting_backend(config) != "nobody":
         try:
@@ -165,6 +174,6 @@ def parse_gid(text: str) -> int:
 
 def parse_uid(text: str) -> int:
     """Return the uid for a user name or number. Raises ValueError."""
-    if (uid := name_service.uid_of(text)) is None:
+    if (uid := users.uid_of(text)) is None:
         raise ValueError(f"Invalid user id: {text}")
     return uid

@@ -54,7 +54,7 @@ class ClientSource:
 
     def __init__(self, controller: ControllerClient) -> None:
         """Use the addresses and credentials of `controller`."""
-        self.uid, self._controller = os.geteuid(), controller
+        self.uid, self._controller = controller.uid if controller.is_remote_login else os.geteuid(), controller
         self.tres_ids: dict[str, int] = {}
         self._nodes: dict[str, NodeClient] = {}
         self._unreachable: set[str] = set()
@@ -95,6 +95,8 @@ class ClientSource:
 
         Root reads it as the job's owner.
         """
+        if self._controller.is_remote_login:
+            return None
         if self._has_local_timeout:
             raise TimeoutError
         owner = wire.JobInfo(user_id=job.user_id, group_id=job.group_id)

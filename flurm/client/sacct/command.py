@@ -41,6 +41,7 @@ from flurm.client.sacct.fields import (
     parse_job_state,
 )
 from flurm.client.steps.step_ids import parse_selected_step
+from flurm.client.users import current_uid
 from protocol import credential
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState
@@ -193,8 +194,8 @@ def _build_job_filter(options: dict[str, str | None], client: AccountingClient) 
     """
     user_names = split_commas(options.get("user"))
     cluster_names = split_commas(options.get("clusters")) or [client.cluster]
-    if not (user_names or options.keys() & {"allusers", "jobs"}) and os.getuid():
-        user_names = [str(os.getuid())]
+    if not (user_names or options.keys() & {"allusers", "jobs"}) and current_uid():
+        user_names = [str(current_uid())]
     cpus, nodes = _parse_range(options.get("ncpus")), _parse_range(options.get("nnodes"))
     hetjob_flag = (
         table.match_keyword(options["whole_hetjob"] or "yes", _WHOLE_HETJOB_FLAGS, "--whole-hetjob")

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from flurm.bridge.name_service import uid_of
 from flurm.bridge.state_names import parse_job_state
 from flurm.bridge.step_ids import format_selected_job
 from flurm.client import cluster_selection, federation
@@ -21,6 +20,7 @@ from flurm.client.hostfiles import read_hostfile
 from flurm.client.jobs import format_id_ranges, format_job_id, includes_any_node, parse_task_ids, split_job_ids
 from flurm.client.options import Argument, flag, is_false_value, parse, with_arg
 from flurm.client.squeue.arrays import narrow_to_tasks
+from flurm.client.users import current_uid, uid_of
 from flurm.core.jobs.targets import parse_target
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.name_case import ascii_lower
@@ -142,7 +142,7 @@ def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
 def parse_request(argv: list[str]) -> CancelRequest:
     """Parse scancel's command line and SCANCEL_* variables. Raises UsageError or CommandError."""
     parsed, operands = parse("scancel", OPTIONS, argv)
-    parsed = [("user", str(os.getuid())) if name == "me" else (name, value) for name, value in parsed]
+    parsed = [("user", str(current_uid())) if name == "me" else (name, value) for name, value in parsed]
     options = _options_from_env() | dict(parsed)
     targets = [text for operand in operands for text in _split_operand(operand)]
     for text in targets:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge import name_service
 from flurm.client import cluster_selection, federation, formatting, help_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import split_commas
@@ -17,6 +16,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import FormatField, parse_short_format, render
 from flurm.client.options import ParsedOptions, UsageError, flag, optional_arg, parse, with_arg
 from flurm.client.raw_job_ids import resolve_raw_job_id
+from flurm.client.users import uid_of
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.messages.common import LastUpdate
 from protocol.messages.stats import PriorityFactors, PriorityFactorsRequest, PriorityFactorsResponse
@@ -105,9 +105,7 @@ def _collect_options(parsed: ParsedOptions, operands: list[str]) -> dict[str, st
     if operands:
         raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; use -j to select jobs")
     options = table.collect_options(parsed, "jobs", "partition", "user")
-    if unknown_user := next(
-        (item for item in split_commas(options.get("user")) if name_service.uid_of(item) is None), None
-    ):
+    if unknown_user := next((item for item in split_commas(options.get("user")) if uid_of(item) is None), None):
         raise CommandError(f"sprio: error: Invalid user: {unknown_user}")
     return options
 

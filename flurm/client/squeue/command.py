@@ -48,6 +48,7 @@ from flurm.client.squeue.filters import (
     parse_users,
 )
 from flurm.client.squeue.sorting import sort_jobs, sort_latest_first, sort_steps
+from flurm.client.users import current_uid
 from flurm.core.records.name_case import ascii_lower
 from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
@@ -214,13 +215,13 @@ def _build_filter(options: dict[str, str | None], parsed: ParsedOptions) -> JobF
     elif "start" in options:
         job_filter.states = [JobState.PENDING]
     if "me" in options and [name for name, _ in parsed if name in ("me", "users")][-1] == "me":
-        job_filter.users = {os.getuid()}
+        job_filter.users = {current_uid()}
     elif (users := options.get("users")) is not None:
         job_filter.users = parse_users(
             users, lambda token: print(f"squeue: error: Invalid user: {token}\n", file=sys.stderr)
         )
     if "notme" in options:
-        job_filter.excluded_uid = os.getuid()
+        job_filter.excluded_uid = current_uid()
     for name in ("partitions", "reservations", "licenses"):
         if (text := options.get(name)) is not None:
             setattr(job_filter, name, set(text.split(",")))

@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.bridge import name_service
 from flurm.bridge.state_names import JOB_STATE_NAMES, parse_job_state
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.squeue.arrays import narrow_to_tasks
 from flurm.client.squeue.fields import format_step_info_id
+from flurm.client.users import find_uid
 from flurm.core.records.name_case import ascii_lower
 from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, JobState, JobStateFlag
@@ -207,8 +207,8 @@ def parse_users(text: str, on_unknown: Callable[[str], None]) -> set[int]:
     """Parse user names and uids. Unknown users are passed to `on_unknown` and match nothing."""
     uids = {NO_VAL}
     for token in filter(None, text.split(",")):
-        try:
-            uids.add(name_service.get_passwd_entry(token).pw_uid)
-        except KeyError:
+        if (uid := find_uid(token)) is None:
             on_unknown(token)
+        else:
+            uids.add(uid)
     return uids

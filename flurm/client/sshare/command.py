@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterable
 from functools import partial
 
@@ -14,6 +13,7 @@ from flurm.client.accounting.table import Column
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import JSON_YAML_OPTIONS, UsageError, flag, parse, with_arg
+from flurm.client.users import current_uid
 from flurm.core.records.registry import SHARES_USE_PARENT
 from protocol.constants import INFINITE64, NO_VAL, MessageType
 from protocol.messages.stats import SharesRequest, SharesResponse
@@ -110,7 +110,7 @@ def _show(options: dict[str, str | None], controller: ControllerClient) -> int:
     requested = [
         formatting.user_name(int(user)) if _is_uid(user) else user for user in split_commas(options.get("users"))
     ]
-    users = requested or (None if "all" in options else [formatting.user_name(os.getuid())])
+    users = requested or (None if "all" in options else [formatting.user_name(current_uid())])
     if options.keys() & {"json", "yaml"}:
         from flurm.client.structured_output import StructuredPrinter
 

@@ -7,6 +7,7 @@ import copy
 import time
 from collections.abc import Sequence
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from flurm.client.connection import VERSION, ControllerClient
 from flurm.client.errors import RpcError
@@ -19,6 +20,9 @@ from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.schema import Record
 from protocol.versions import Version
+
+if TYPE_CHECKING:
+    from flurm.client.remote.session import Session
 
 __all__ = ["NodeClient"]
 
@@ -82,6 +86,8 @@ class NodeClient:
     def request(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | RpcError:
         """Send a request to one node, retrying while it is busy. Errors are returned, not raised."""
         controller = self._controller
+        if controller.session is not None:
+            return _request_through_gateway(controller.session, name, msg_type, record)
         connect_s = self._timeout_s or controller.timeout_s
         connect_deadline_s = time.monotonic() + connect_s
         deadline_s = time.monotonic() + (timeout_s := timeout_s or connect_s)
@@ -111,3 +117,13 @@ class NodeClient:
         with create_thread_pool("sends RPCs to nodes", self._max_rpcs) as executor:
             responses = executor.map(lambda name: self.request(name, msg_type, record, timeout_s), self.names)
             return dict(zip(self.names, responses, strict=True))
+
+
+def _request_through_gateway(session: Session, name: str, msg_type: int, record: Record) -> Record | RpcError:
+    """Have a gateway send a request to a node. Only its refusal of the user or of the request is raised."""
+    try:
+        body = session.ask_node(name, msg_type, record).body
+    except RpcError:
+        return RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+    code = Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0)
+    return RpcError(code, getattr(body, "err_msg", None)) if code or body is None else body

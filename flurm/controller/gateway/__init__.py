@@ -7,7 +7,9 @@ the controller to run a function.
     app         authenticates each request and applies the caller's limits
     handling    what a handler needs: request bodies, responses and `in_controller`
     callers     verifies credentials, in the controller
-    accounts    the routes that describe the caller and other users
+    accounts    the routes that log in and that describe users
+    relay       the routes that carry Slurm requests, of which `allowed` has the list
+    on_behalf   makes those requests as the caller, in the controller
     messages    the values that pass between the two processes
 
 This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.

@@ -16,6 +16,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
+from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
 from flurm.config.records import Config
 from flurm.controller.gateway import callers
 from flurm.controller.gateway.handling import config_of, in_controller, json_response
@@ -23,12 +24,15 @@ from flurm.controller.gateway.messages import Caller, HttpError
 from flurm.controller.gateway.routes import ROUTES, Access, GatewayRoute
 from flurm.net.server.http_callers import ACCOUNT, caller_of
 from flurm.otp.specs import resolve_start
-from protocol.gateway import CLUSTER_SCHEME, Failure
+from protocol.gateway import CLUSTER_SCHEME, PERSONAL_SCHEME, Failure
+from protocol.personal_credentials import digest_of
 
 USER_LIMITS, DAEMON_LIMITS, VISITOR_LIMITS = (8, 64), (64, 1024), (2, 8)
 """How many requests of one caller may run, and how many more may wait. A visitor is anonymous."""
 MAX_VERIFICATIONS = 8
 """How many credentials the controller verifies at a time."""
+VERIFICATION_LIMITS, REFUSAL_DELAY_S = (2, 256), 0.02
+"""One address's share of that. The delay keeps a stream of wrong credentials from occupying the controller."""
 MAX_HEADER_LENGTH = 16 << 10
 
 log = structlog.get_logger(__name__)
@@ -110,16 +114,26 @@ class _Endpoint:
 
 def _require_remote_access(request: Request) -> None:
     if not config_of(request).remote_access:
-        raise HttpError(403, "remote access is off; an administrator turns it on with `flurm remote enable`")
+        raise HttpError(403, REMOTE_ACCESS_OFF)
 
 
 async def _authenticate(request: Request) -> Caller:
     """Return the sender of a request. Raises HttpError."""
     scheme, _, proof = request.headers.get("authorization", "")[:MAX_HEADER_LENGTH].partition(" ")
-    if scheme != CLUSTER_SCHEME:
+    if scheme not in (CLUSTER_SCHEME, PERSONAL_SCHEME):
         raise HttpError(401, "the request has no credential")
-    query = request.scope["query_string"]
+    query, state = request.scope["query_string"], request.app.state
     target = (request.scope["raw_path"] + (b"?" + query if query else b"")).decode("latin-1")
     peer = request.client.host if request.client else "127.0.0.1"
-    async with request.app.state.verifications:
-        return await in_controller(request, callers.verify_cluster_credential, proof, request.method, target, peer)
+    async with state.turns.take(peer, VERIFICATION_LIMITS):
+        try:
+            async with state.verifications:
+                if scheme == PERSONAL_SCHEME:
+                    return await in_controller(request, callers.verify_personal_credential, digest_of(proof))
+                return await in_controller(
+                    request, callers.verify_cluster_credential, proof, request.method, target, peer
+                )
+        except HttpError:
+            with anyio.CancelScope(shield=True):  # Hanging up must not shorten the delay.
+                await anyio.sleep(REFUSAL_DELAY_S)
+            raise

@@ -7,7 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from flurm.bridge import name_service
+from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
 from flurm.controller.gateway.messages import Caller, HttpError
+from flurm.core import personal_credentials
+from flurm.core.records.cluster import Cluster
 from flurm.net.gateway_client import cluster_authorization
 from protocol.auth import CredentialError
 from protocol.errors import ProtocolError
@@ -30,6 +33,44 @@ def verify_cluster_credential(system: ControllerSystem, proof: str, method: str,
         raise HttpError(401, f"the credential was rejected: {error}") from None
     name = name_service.user_name(identity.uid) or str(identity.uid)
     return Caller(identity.uid, identity.gid, name, is_daemon=env.authority.is_privileged(identity.uid))
+
+
+def verify_personal_credential(system: ControllerSystem, digest: str) -> Caller:
+    """Return the user whose personal credential has this digest. Raises HttpError."""
+    env = system.env
+    found = personal_credentials.find(_current_state(system), digest, env.clock.time(), is_code=False)
+    if found is None:
+        raise HttpError(401, "your login has expired or was revoked; run `flurm login URL` again")
+    ids = name_service.uid_and_gid(found.user_name)
+    if ids is None or ids[0] != found.user_id or not env.authority.is_user_allowed(found.user_id):
+        raise HttpError(401, f"the account {found.user_name} has been removed or changed, or may not use this cluster")
+    return Caller(*ids, found.user_name, is_remote=True)
+
+
+def require_known_secret(system: ControllerSystem, *digests: str) -> None:
+    """Raise HttpError unless one of these is a code or credential, so that a guess never reaches the leader."""
+    if not any(digest in _current_state(system).personal_credentials for digest in digests):
+        raise HttpError(403, personal_credentials.INVALID_CODE)
+
+
+def _current_state(system: ControllerSystem) -> Cluster:
+    """Return the state, unless remote access is off or this controller may have missed a revocation."""
+    env = system.env
+    cluster = env.published.known_cluster
+    if cluster is None or not env.listener.is_open or env.published.is_alone or env.published.is_diverged:
+        raise HttpError(503, "the controller is starting, or is cut off from the others")
+    if not env.config.remote_access:
+        raise HttpError(403, REMOTE_ACCESS_OFF)
+    return cluster
+
+
+def find_user(system: ControllerSystem, text: str) -> tuple[int, str] | None:
+    """Return the uid and name for a name or number, or None if there is no such user."""
+    try:
+        entry = name_service.get_passwd_entry(text)
+    except KeyError:
+        return None
+    return entry.pw_uid, entry.pw_name
 
 
 def authorize_controller(system: ControllerSystem, method: str, target: str) -> str:

@@ -27,5 +27,11 @@ class GatewayRoute(NamedTuple):
 
 
 ROUTES = (
+    GatewayRoute("GET", "/v1/greeting", f"{_PACKAGE}.accounts:greet", Access.ANYONE),
+    GatewayRoute("POST", "/v1/login", f"{_PACKAGE}.accounts:log_in", Access.ANYONE),
+    GatewayRoute("GET", "/v1/users", f"{_PACKAGE}.accounts:describe_user", Access.USER),
+    GatewayRoute("POST", "/v1/controller", f"{_PACKAGE}.relay:to_controller", Access.USER),
+    GatewayRoute("POST", "/v1/nodes/{name}", f"{_PACKAGE}.relay:to_node", Access.USER),
+    GatewayRoute("POST", "/v1/accounting", f"{_PACKAGE}.relay:to_accounting", Access.USER),
     GatewayRoute("GET", "/v1/account", f"{_PACKAGE}.accounts:describe_caller", Access.USER),
 )  # fmt: skip

@@ -166,7 +166,7 @@ class RpcService:
         if forwarded is not None:
             rpc_request.request_id, rpc_request.is_forwarded = forwarded.request_id, not forwarded.is_local
             rpc_request.may_forward, rpc_request.is_retry = forwarded.may_forward, forwarded.is_retry
-            rpc_request.is_from_http = forwarded.is_local
+            rpc_request.is_from_http = forwarded.is_local and not forwarded.is_from_gateway
         else:
             rpc_request.request_id = credential_id(frame) or (self._request_ids.next() if self._request_ids else "")
         return rpc_request

@@ -79,6 +79,8 @@ class ForwardedRequest(msgspec.Struct, frozen=True):
     """Whether it arrived at this controller over HTTP, and so may be routed like a direct client request."""
     is_retry: bool = msgspec.field(default=False, name="is_repeated")
     """Whether an earlier attempt may still be executed, in which case the client must not be asked to retry."""
+    is_from_gateway: bool = False
+    """Whether a local request is from the gateway, whose clients decode only Slurm's messages."""
 
     def __repr__(self) -> str:
         """Describe the request for a crash report or a trace, without its content, which may hold secrets."""

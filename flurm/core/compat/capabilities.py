@@ -151,6 +151,11 @@ def supports_host_credentials(cluster: Cluster) -> bool:
     return cluster.machine_version >= 7
 
 
+def supports_personal_credentials(cluster: Cluster) -> bool:
+    """Return whether users can log in from outside the cluster."""
+    return cluster.machine_version >= 7
+
+
 def supports_notifications(cluster: Cluster) -> bool:
     """Return whether users can store notification destinations, and jobs can have --notify."""
     return cluster.machine_version >= 7

@@ -37,12 +37,14 @@ def enrol(cluster: Cluster, command: EnrolHost) -> Outcome:
 
 
 def rotate(cluster: Cluster, command: RotateKeys) -> Outcome:
-    """Store the new keys of the recipients, and revoke all other credentials and all join tokens."""
+    """Store the new keys of the recipients, and revoke all other credentials, personal ones too, and join tokens."""
     if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if is_rotating(cluster, command.now_s):
         return rejected(cluster, Refusal.UNSPECIFIED, ROTATING)
     hosts = Map({host.id: host for host in command.recipients})
+    if cluster.personal_credentials:  # Whoever had the old key could have issued one for any user.
+        cluster = cluster.with_(personal_credentials=Map())
     return Outcome(cluster.with_(hosts=hosts, key_rotation=command.rotation, join_tokens=Map()))
 
 

@@ -28,6 +28,7 @@ from flurm.core.records.mcs import Mcs
 from flurm.core.records.node_health import Avoidance, NodeFailure, Quarantine, QuarantineSettings
 from flurm.core.records.nodes import HelperSettings, Node, Partition, Switch
 from flurm.core.records.notifications import Destination
+from flurm.core.records.personal_credentials import PersonalCredential
 from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import INITIAL_REGISTRY, Registry
@@ -327,6 +328,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """Revoked logins by uid (`flurm.core.logins`)."""
     destinations: Map[int, tuple[Destination, ...]] = Map()
     """Notification destinations by uid (`flurm.core.destinations`)."""
+    personal_credentials: Map[str, PersonalCredential] = Map()
+    """Users' credentials and one-time codes by digest (`flurm.core.personal_credentials`)."""
     programs: Map[int, ProgramRun] = Map()
     """Programs that are queued or running on the leader (`flurm.core.scripts.prolog_epilog`)."""
     mails: Index[Map[int, int]] = Map()

@@ -1,7 +1,8 @@
 """The two routes of an OpenID Connect login: the redirect to the provider, and the return from it.
 
 The secrets of an unfinished login are in an encrypted cookie. That binds the login to the browser that began it, lets
-any controller finish it, and costs the controllers no memory. The result is an ordinary login token.
+any controller finish it, and costs the controllers no memory. The result is an ordinary login token, or a one-time
+code for `flurm login URL`. Only a fresh sign-on gives a code, because its credential outlasts any session.
 """
 
 from __future__ import annotations
@@ -9,23 +10,29 @@ from __future__ import annotations
 import hmac
 import os
 from collections.abc import Callable
+from pathlib import Path
 
 import anyio.to_thread
 import msgspec
 import structlog
 from starlette.responses import RedirectResponse, Response
 
+from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
 from flurm.bridge.tokens import LOGIN_AUDIT_ADDRESS, LoginAudit
+from flurm.client.errors import CommandError
 from flurm.client.login import JWT_REQUIRED_MESSAGE, NoTokenError
+from flurm.client.remote.codes import issue_code
 from flurm.config.web_access import is_protected_url
 from flurm.web.auth import THIS_HOST, HttpUser, PersistentRpcError
 from flurm.web.oidc.setup import ProviderError, require_packages
 from flurm.web.oidc.users import LoginRefusedError, claimed_user_name, find_local_user
-from flurm.web.pages import login, sessions
+from flurm.web.pages import login, render, sessions
 from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.auth import CredentialError, Identity
 from protocol.constants import MessageType
+from protocol.gateway import CODE_PAGE
 from protocol.messages import ForwardData
+from protocol.personal_credentials import CODE_LIFETIME_S
 
 __all__ = ["begin", "finish"]
 
@@ -114,14 +121,33 @@ def _create_session(page: PageRequest) -> Response:
         config, pending.redirect_uri, page.query["code"], pending.code_verifier, pending.nonce
     )
     identity = find_local_user(claimed_user_name(claims, config), config, system.env.authority)
-    token = login.issue_token(HttpUser(system, identity, _peer(page)))
+    user = HttpUser(system, identity, _peer(page))
+    if pending.back == CODE_PAGE:
+        response = _show_login_code(page, user)
+    else:
+        response = RedirectResponse(pending.back, 303)
+        sessions.set_session_cookie(system, page.request, response, login.issue_token(user))
     audit = LoginAudit(identity.uid, config.oidc_issuer, str(claims["sub"])[:255])
     controller = HttpUser(system, Identity(os.getuid(), os.getgid()), _peer(page))
     data = msgspec.json.encode(audit)
     controller.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(LOGIN_AUDIT_ADDRESS, len(data), data))
-    response = RedirectResponse(pending.back, 303)
-    sessions.set_session_cookie(system, page.request, response, token)
     sessions.clear_cookie(page.request, response, _COOKIE)
+    return response
+
+
+def _show_login_code(page: PageRequest, user: HttpUser) -> Response:
+    """Issue a code for a user who has just signed on, and return the page that shows it."""
+    config = page.site.system.env.config
+    if not config.remote_access:
+        raise LoginRefusedError(REMOTE_ACCESS_OFF)
+    try:
+        code = issue_code(user.ask, Path(config.raft_ca).read_text(errors="replace"))
+    except (OSError, CommandError) as error:
+        raise LoginRefusedError(f"cannot issue a login code: {error}") from error
+    response = render.render_page(
+        page, "login_code", {"code": code, "name": user.name, "minutes": CODE_LIFETIME_S // 60}
+    )
+    response.headers["Cache-Control"] = "no-store"
     return response
 
 

@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import pwd
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
+from actors.gateway import keeper
 from flurm.app.application import Application
 from flurm.app.managed_host import seed_cluster
+from flurm.bridge import name_service
 from flurm.cli.hosts import files, keys
+from flurm.client.connection import ControllerClient
+from flurm.client.remote import codes, log_in
+from flurm.client.remote.store import StoredLogin
 from flurm.config import load
 from flurm.config.munge_key import create_key
 from flurm.net.gateway_client import GatewayClient, cluster_gateway
@@ -45,3 +53,42 @@ def signer_of(application: Application, uid: int) -> Signer:
 def gateway_of(application: Application, uid: int) -> GatewayClient:
     """Return the client of a user on a host of the cluster."""
     return cluster_gateway(application.config, signer_of(application, uid))
+
+
+USERS = {"alice": 41001, "bob": 41002}
+
+
+@contextlib.contextmanager
+def controller_with_remote_access(directory: Path, **settings: Any) -> Iterator[Application]:
+    """Start a controller that knows USERS and accepts personal credentials. Logins are stored below `directory`."""
+    entries = [pwd.struct_passwd((name, "x", uid, uid, "", f"/home/{name}", "/bin/sh")) for name, uid in USERS.items()]
+    known = {key: entry for entry in entries for key in (entry.pw_name, entry.pw_uid)}
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_CONFIG_HOME", str(directory / "config"))
+        patch.setattr(keeper, "wildcard_address", lambda config: "127.0.0.1")
+        for name in ("_passwd_by_name", "_passwd_by_uid"):
+            real = getattr(name_service, name)
+            patch.setattr(name_service, name, lambda key, real=real: known.get(key) or real(key))
+        with controller_with_gateway(directory, remote_access=True, **settings) as application:
+            yield application
+
+
+def client_on_host(application: Application, uid: int) -> ControllerClient:
+    """Return the controller client of a user on a host of the cluster."""
+    config = application.config
+    return ControllerClient([("127.0.0.1", config.slurmctld_port)], signer_of(application, uid), config=config)
+
+
+def url_of(application: Application) -> str:
+    return f"https://127.0.0.1:{application.config.gateway_port}"
+
+
+def issue_code(application: Application, user: str) -> str:
+    """Return a code that a user has issued on a host of the cluster."""
+    authority = Path(application.config.raft_ca).read_text()
+    return codes.issue_code(client_on_host(application, USERS[user]).request, authority)
+
+
+def log_in_as(application: Application, user: str) -> StoredLogin:
+    """Return a new login of a user."""
+    return log_in.redeem(log_in.contact_gateway(url_of(application)), issue_code(application, user), None)

@@ -30,8 +30,8 @@ from tests.support.transcripts import ROOT
 from tests.support.waiting import wait_until
 
 TIMEOUT_S = 240
-HOST_USERS = USERS | {"carol": 1003}
-"""carol exists only on the hosts of a `GpuLab`."""
+HOST_USERS = USERS | {"carol": 1003, "dana": 1500}
+"""carol exists only on the hosts of a `GpuLab`, and dana only on a laptop."""
 needs_hosts = pytest.mark.skipif(skip_reason("22.05") is not None, reason=skip_reason("22.05") or "")
 
 _BOOT = r"""

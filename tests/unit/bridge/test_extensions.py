@@ -36,6 +36,8 @@ def test_only_the_expected_extensions_are_open_to_users():
     open_to_users = {name for name, row in extensions.TABLE.items() if row.permission.role in OPEN_ROLES}
     assert open_to_users == {
         "/dev/null/flurm-gateway",
+        "/dev/null/flurm-code",
+        "/dev/null/flurm-credentials",
         "/dev/null/flurm-logout/",
         "/dev/null/flurm-runs/",
         "/dev/null/flurm-gpus",

@@ -1,0 +1,62 @@
+"""One-time login codes, and the requests that manage them and the credentials that they become.
+
+A code is the fingerprint of the cluster's CA followed by a secret, in base 32. With the fingerprint, a client can
+recognize the cluster before it reveals the secret, although no public CA has certified the gateway.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+import secrets
+from collections.abc import Callable
+
+import msgspec
+
+from flurm.client.errors import CommandError
+from flurm.net.gateway_client import split_certificates
+from protocol.constants import MessageType
+from protocol.messages import ForwardData
+from protocol.personal_credentials import ISSUE_ADDRESS, IssueRequest, digest_of
+
+FINGERPRINT_BYTES, SECRET_BYTES = 16, 14
+_CODE = re.compile(r"[a-z2-7]{48}")
+
+SendRequest = Callable[[MessageType, ForwardData], object]
+
+
+def send_json(send_request: SendRequest, address: str, request: msgspec.Struct) -> object:
+    """Send one of the requests of `protocol.personal_credentials`, and return the response."""
+    data = msgspec.json.encode(request)
+    return send_request(MessageType.REQUEST_FORWARD_DATA, ForwardData(address, len(data), data))
+
+
+def issue_code(send_request: SendRequest, authority: str, user: str | None = None) -> str:
+    """Return a new code for the sender or for `user`, which pins the first CA in the PEM text `authority`.
+
+    Raises CommandError, and propagates errors from `send_request`.
+    """
+    if not (certificates := split_certificates(authority)):
+        raise CommandError("the cluster has no CA certificate for the code to pin")
+    raw = _fingerprint(next(iter(certificates))) + secrets.token_bytes(SECRET_BYTES)
+    code = base64.b32encode(raw).decode().lower()
+    send_json(send_request, ISSUE_ADDRESS, IssueRequest(digest_of(code), user))
+    return code
+
+
+def normalize_code(text: str) -> str:
+    """Return a pasted code without white space. Raises CommandError if it is not a code."""
+    if not _CODE.fullmatch(code := "".join(text.split()).lower()):
+        raise CommandError("this is not a login code, which has 48 letters and digits; copy all of it")
+    return code
+
+
+def find_pinned(code: str, authorities: str) -> str | None:
+    """Return the certificate in a PEM text that a code pins, or None."""
+    fingerprint = base64.b32decode(code.upper())[:FINGERPRINT_BYTES]
+    return next((pem for der, pem in split_certificates(authorities).items() if _fingerprint(der) == fingerprint), None)
+
+
+def _fingerprint(certificate: bytes) -> bytes:
+    return hashlib.sha256(certificate).digest()[:FINGERPRINT_BYTES]

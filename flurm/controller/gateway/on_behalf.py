@@ -1,0 +1,144 @@
+"""The functions that make Slurm requests for the gateway's callers. They run in the controller."""
+
+from __future__ import annotations
+
+import queue
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from flurm.config.accounting import accounting_addresses, accounting_backend
+from flurm.controller.gateway.messages import Caller, HttpError
+from flurm.controller.rpc import forwarding
+from flurm.core.records.name_case import ascii_lower
+from flurm.net.gateway_client import gateway_endpoints
+from flurm.net.persistent import PersistentRpcError, connect_to_accounting
+from flurm.net.rpc import UnreachableError
+from protocol.auth.identity import FrameSigner
+from protocol.auth.munge import ANY
+from protocol.codec import decode_body, encode_body
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.errors import EncodeError
+from protocol.exchange import make_request
+from protocol.frame import decode_frame_head
+from protocol.gateway import unsigned_frame
+from protocol.messages import ForwardData
+from protocol.personal_credentials import REDEEM_ADDRESS, RedeemRequest
+from protocol.schema import Record
+from protocol.versions import NEWEST, OLDEST
+
+if TYPE_CHECKING:
+    from flurm.controller.environment import ControllerSystem
+
+REPLY_TIMEOUT_S = 60.0
+_STANDBY_ERRORS = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
+_RETURN_CODES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
+
+
+class Relayed(NamedTuple):
+    """An unsigned frame for the controller, with the name of its type, its ID and the client's address."""
+
+    data: bytes
+    name: str
+    request_id: str
+    peer: tuple[str, int]
+    is_repeated: bool = False
+    """Whether another gateway may have executed it."""
+
+
+def ask_controller(system: ControllerSystem, caller: Caller, request: Relayed) -> tuple[bytes, tuple[str, ...]]:
+    """Return the unsigned reply to a caller's request, and the addresses of all gateways. Raises HttpError."""
+    env = system.env
+    if not env.service.take_token(caller.uid, request.name, request.peer[0]):
+        raise HttpError(504 if request.is_repeated else 429, "RPC rate limit exceeded; try again later")
+    reply = _dispatch(system, caller.uid, caller.gid, request)
+    return unsigned_frame(*reply), gateway_endpoints(env.config)
+
+
+def redeem_code(system: ControllerSystem, request: RedeemRequest, peer: tuple[str, int]) -> None:
+    """Have the leader exchange a code for a credential. Raises HttpError."""
+    data, signer = msgspec.json.encode(request), system.env.authority.signer
+    body = encode_body(MessageType.REQUEST_FORWARD_DATA, ForwardData(REDEEM_ADDRESS, len(data), data), NEWEST)
+    relayed = Relayed(unsigned_frame(MessageType.REQUEST_FORWARD_DATA, NEWEST, body), "", "", peer)
+    msg_type, version, body = _dispatch(system, signer.uid, signer.gid, relayed)
+    reply: Any = decode_body(msg_type, body, version)
+    if reply.return_code:
+        text = getattr(reply, "err_msg", None)
+        raise HttpError(403, text) if text else HttpError(503, "the controller is busy")
+
+
+def _dispatch(system: ControllerSystem, uid: int, gid: int, request: Relayed) -> tuple[int, int, bytes]:
+    """Pass a request to the connection handlers, and return the type, version and body of the reply."""
+    env = system.env
+    if not env.listener.is_open:
+        raise HttpError(503, "the controller is not serving clients")
+    if len(request.data) > env.listener.max_message:
+        raise HttpError(413, "the request is larger than the controller accepts")
+    request_id = request.request_id or (env.request_ids.next() if env.request_ids else "")
+    forwarded = forwarding.ForwardedRequest(
+        request_id, request.data, uid, gid, request.peer,
+        may_forward=True, is_local=True, is_retry=request.is_repeated, is_from_gateway=True,
+    )  # fmt: skip
+    connection = forwarding.LocalConnection(forwarded, env.published)
+    env.listener.enqueue_forwarded(connection)
+    try:
+        reply = connection.replies.get(timeout=REPLY_TIMEOUT_S)
+    except queue.Empty:
+        reply = None
+    if reply is None:
+        raise HttpError(504, "the controller did not reply")
+    head, body = decode_frame_head(reply[0]), bytes(reply[1])
+    if head.msg_type in _RETURN_CODES and int.from_bytes(body[:4], "big") in _STANDBY_ERRORS:
+        raise HttpError(503, "the controller cannot reach a leader")
+    return head.msg_type, head.version, body
+
+
+def unreachable_node(name: str) -> HttpError:
+    """Return the refusal for a node that does not answer. An unknown node gets the same, because of PrivateData."""
+    return HttpError(502, f"node {name[:64]} does not respond")
+
+
+def sign_for_node(
+    system: ControllerSystem, caller: Caller, name: str, record: Record | None
+) -> tuple[tuple[str, int], bytes]:
+    """Return a node's address, and a REQUEST_FORWARD_DATA with the caller's credential. Raises HttpError."""
+    env = system.env
+    if (cluster := env.published.known_cluster) is None:
+        raise HttpError(503, "the controller is starting")
+    if (node := cluster.nodes.get(name)) is None or node.facts is None:  # It has never registered.
+        raise unreachable_node(name)
+    signed = make_request(
+        MessageType.REQUEST_FORWARD_DATA, record, node.facts.protocol_version or OLDEST, _signer_of(system, caller),
+        env.clock.time(), restrict_uid=env.node_uids.get(name, ANY),
+    )  # fmt: skip
+    return (node.address or node.hostname or name, node.port), signed
+
+
+def ask_accounting(
+    system: ControllerSystem, caller: Caller, msg_type: int, record: Record | None, version: int
+) -> bytes:
+    """Return the unsigned reply to a caller's accounting query. Raises HttpError."""
+    config = system.env.config
+    if accounting_backend(config) == "nobody":
+        raise HttpError(404, "accounting storage is disabled")
+    # This controller comes first, so that the query does not wait for one that is down.
+    addresses = sorted(accounting_addresses(config), key=lambda address: address[0] != config.slurmctld_host)
+    try:
+        with connect_to_accounting(
+            addresses,
+            ascii_lower(config.cluster_name),
+            _signer_of(system, caller),
+            max_version=version,
+            silence_s=config.tcp_timeout,
+        ) as connection:
+            reply_type, body = connection.ask_packed(msg_type, record)
+            return unsigned_frame(reply_type, connection.version, body)
+    except UnreachableError as error:
+        raise HttpError(503, f"accounting storage is unavailable: {error}") from error
+    except (PersistentRpcError, EncodeError) as error:
+        raise HttpError(400, f"accounting refused the query: {error}") from error
+
+
+def _signer_of(system: ControllerSystem, caller: Caller) -> FrameSigner:
+    return msgspec.structs.replace(system.env.authority.signer, uid=caller.uid, gid=caller.gid)

@@ -1,0 +1,103 @@
+"""The gateway's routes that relay Slurm requests to the controller, to a node and to accounting.
+
+A request and a response are each one Slurm frame without length prefix or credential. The client's flags and
+forwarding list are dropped, and no credential of the cluster reaches the client.
+"""
+
+from __future__ import annotations
+
+import re
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from flurm.controller.gateway import allowed, on_behalf
+from flurm.controller.gateway.handling import Caller, HttpError, in_controller, in_thread, read_body
+from flurm.net import rpc
+from protocol.codec import decode_body, message_name
+from protocol.constants import MessageType
+from protocol.errors import ProtocolError
+from protocol.frame import Frame, decode_frame
+from protocol.gateway import CONTROLLERS_HEADER, REPEATED_HEADER, REQUEST_ID_HEADER, unsigned_frame
+from protocol.schema import Record
+from protocol.versions import is_supported
+
+MAX_REQUEST_BYTES, MAX_QUERY_BYTES, MAX_NODE_RESPONSE_BYTES = 8 << 20, 64 << 10, 16 << 20
+NODE_TIMEOUT_S = 5.0
+_REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{16,64}")
+
+
+async def to_controller(request: Request, caller: Caller) -> Response:
+    """Execute a request as the caller. Requests with the same ID are executed once, whichever gateway gets them."""
+    if not _REQUEST_ID.fullmatch(request_id := request.headers.get(REQUEST_ID_HEADER, "")):
+        raise HttpError(400, f"expected a header {REQUEST_ID_HEADER} of 16 to 64 letters and digits")
+    frame = await _read_frame(request, MAX_REQUEST_BYTES)
+    if frame.msg_type not in allowed.CONTROLLER_REQUESTS and not _is_extension(frame, allowed.CONTROLLER_EXTENSIONS):
+        raise _not_relayed(frame)
+    relayed = on_behalf.Relayed(
+        unsigned_frame(frame.msg_type, frame.version, frame.body),
+        message_name(frame.msg_type),
+        f"gateway/{caller.uid}/{request_id}",
+        peer_of(request),
+        REPEATED_HEADER in request.headers,
+    )
+    reply, endpoints = await in_controller(request, on_behalf.ask_controller, caller, relayed)
+    return Response(reply, headers={CONTROLLERS_HEADER: ",".join(endpoints)})
+
+
+async def to_node(request: Request, caller: Caller) -> Response:
+    """Send a request to a node as the caller. The node's response does not pass through the controller."""
+    frame = await _read_frame(request, MAX_QUERY_BYTES)
+    if not _is_extension(frame, allowed.NODE_EXTENSIONS):
+        raise _not_relayed(frame)
+    name = request.path_params["name"]
+    address, signed = await in_controller(request, on_behalf.sign_for_node, caller, name, _decode(frame))
+    try:
+        reply = await in_thread(
+            lambda: rpc.send(address, signed, timeout_s=NODE_TIMEOUT_S, limit=MAX_NODE_RESPONSE_BYTES).frame
+        )
+    except (rpc.UnreachableError, ProtocolError):
+        raise on_behalf.unreachable_node(name) from None
+    return Response(unsigned_frame(reply.msg_type, reply.version, reply.body))
+
+
+async def to_accounting(request: Request, caller: Caller) -> Response:
+    """Send one query to accounting as the caller."""
+    frame = await _read_frame(request, MAX_QUERY_BYTES)
+    if frame.msg_type not in allowed.ACCOUNTING_QUERIES:
+        raise _not_relayed(frame)
+    query = frame.msg_type, _decode(frame), frame.version
+    return Response(await in_controller(request, on_behalf.ask_accounting, caller, *query))
+
+
+def peer_of(request: Request) -> tuple[str, int]:
+    """Return the client's address, which is this host's on a Unix socket."""
+    return (request.client.host, request.client.port) if request.client else ("127.0.0.1", 0)
+
+
+async def _read_frame(request: Request, max_bytes: int) -> Frame:
+    try:
+        frame = decode_frame(await read_body(request, max_bytes), is_request=True)
+    except ProtocolError as error:
+        raise HttpError(400, f"the request is malformed: {error}") from None
+    if not is_supported(frame.version):
+        raise HttpError(400, "the request's protocol version is not supported")
+    return frame
+
+
+def _decode(frame: Frame) -> Record | None:
+    if len(frame.body) > MAX_QUERY_BYTES:
+        raise HttpError(413, f"the request is larger than {MAX_QUERY_BYTES} bytes")
+    try:
+        return decode_body(frame.msg_type, frame.body, frame.version)
+    except ProtocolError as error:
+        raise HttpError(400, f"the request is malformed: {error}") from None
+
+
+def _is_extension(frame: Frame, names: frozenset[str]) -> bool:
+    return frame.msg_type == MessageType.REQUEST_FORWARD_DATA and allowed.is_extension(_decode(frame), names)
+
+
+def _not_relayed(frame: Frame) -> HttpError:
+    text = f"this is not available from outside the cluster ({message_name(frame.msg_type)}); run it on a cluster host"
+    return HttpError(403, text)
