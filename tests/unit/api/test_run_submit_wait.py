@@ -77,7 +77,7 @@ def test_wait_option_is_not_treated_as_abbreviation():
 
 def test_stats_counts_job_with_two_runs_once():
     run = SimpleNamespace(job=wire.DbJob(jobid=7, elapsed=5), allocated=lambda _: 1, cpu_us=int)
-    figures = stats._summarize([run, run])
+    figures = stats._summarize([run, run], {})
     assert (figures["jobs"], figures["cpu_held_s"]) == (1, 10)
 
 
