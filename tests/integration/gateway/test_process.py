@@ -6,11 +6,13 @@ import os
 import signal
 from pathlib import Path
 
+import psutil
 import pytest
 
 from flurm.client.connection import client_from_config
 from flurm.controller.gateway.messages import GATEWAY
 from flurm.net.gateway_client import GatewayClient, GatewayError, cluster_authorization, cluster_gateway, trust_only
+from flurm.otp.isolation.proxy import CodeChanged
 from protocol.auth import Signer
 from protocol.auth.munge import MungeKey
 from tests.support.controller.gateway import controller_with_gateway, gateway_of, signer_of
@@ -94,3 +96,15 @@ def test_gateway_of_a_single_machine_starts_for_the_first_client_of_its_socket(t
         assert uid_at(client_from_config(application.config).gateway()) == os.getuid()
         assert application.system.is_alive(GATEWAY)
     assert not (tmp_path / "state" / "gateway.sock").exists()
+
+
+@thorough_only
+def test_gateway_serves_again_after_a_hot_upgrade(tmp_path):
+    with controller_with_gateway(tmp_path) as application:
+        gateway = gateway_of(application, UID)
+        uid_at(gateway)
+        old = application.system.find(GATEWAY).state
+        old.code = {}  # This differs from what the controller has loaded.
+        application.system.info(GATEWAY, CodeChanged())
+        wait_until(lambda: not psutil.pid_exists(old.pid), 60)
+        assert uid_at(gateway) == UID

@@ -6,8 +6,10 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 
 from flurm.bridge import name_service
+from flurm.cli.login import command as login_command
 from flurm.client import users
 from flurm.client.connection import client_for_login
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
@@ -96,6 +98,20 @@ def test_code_works_once(application):
     assert log_in.redeem(contact, code, None).account.home == "/home/bob"
     with pytest.raises(CommandError, match="has been used"):
         log_in.redeem(contact, code, None)
+
+
+def test_login_asks_for_the_code_and_replaces_the_previous_credential(application):
+    def log_in_at_prompt():
+        code, arguments = issue_code(application, "bob"), [url_of(application), "--name", "prompted"]
+        result = CliRunner().invoke(login_command, arguments, input=f"{code}\n")
+        assert "Logged in to prompted as bob" in result.output
+        return store.load("prompted")
+
+    first, second = log_in_at_prompt(), log_in_at_prompt()
+    client_for_login(second).request(MessageType.REQUEST_PING)
+    with pytest.raises(NotConfiguredError, match="revoked"):
+        client_for_login(first).request(MessageType.REQUEST_PING)
+    store.delete("prompted")
 
 
 def test_credential_is_no_code(alice):
