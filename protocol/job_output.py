@@ -4,7 +4,8 @@ The request is a REQUEST_FORWARD_DATA to an address that cannot be a socket, so 
 replies with the same message type: the address is the file's path, and the data is one chunk (empty at end of file).
 The reply is never signed, because it has a request's type and the user chooses its content.
 
-The `usage` stream returns the node's CPU and memory samples for the job in a single chunk.
+The `usage` stream returns the node's CPU and memory samples for the job in a single chunk. A request `for_status`
+returns the file's modification time and size instead of its content.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = ["OUTPUT_PREFIX", "JobOutputRequest"]
+__all__ = ["OUTPUT_PREFIX", "JobOutputRequest", "parse_file_status"]
 
 OUTPUT_PREFIX = "/dev/null/flurm-output/"
-_ADDRESS_PATTERN = re.compile(OUTPUT_PREFIX + r"([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})(/third-party)?")
+_ADDRESS_PATTERN = re.compile(
+    OUTPUT_PREFIX + r"([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})(/third-party)?(/status)?"
+)
 
 
 class JobOutputRequest(NamedTuple):
@@ -26,16 +29,23 @@ class JobOutputRequest(NamedTuple):
     offset: int
     for_third_party: bool = False
     """Whether the data is for someone other than the job's owner. Nodes of earlier releases refuse such a request."""
+    for_status: bool = False
+    """Whether to return the input of `parse_file_status`. Nodes of release 0.2.0 and earlier refuse such a request."""
 
     @property
     def address(self) -> str:
         """The REQUEST_FORWARD_DATA address that encodes this request."""
-        return f"{OUTPUT_PREFIX}{self.job_id}/{self.stream}/{self.offset}" + (
-            "/third-party" if self.for_third_party else ""
-        )
+        flags = "/third-party" * self.for_third_party + "/status" * self.for_status
+        return f"{OUTPUT_PREFIX}{self.job_id}/{self.stream}/{self.offset}{flags}"
 
     @classmethod
     def from_address(cls, address: str | None) -> JobOutputRequest | None:
         """Parse a REQUEST_FORWARD_DATA address. Return None if it is not a job output request."""
         match = _ADDRESS_PATTERN.fullmatch(address or "")
-        return cls(int(match[1]), match[2], int(match[3]), bool(match[4])) if match else None
+        return cls(int(match[1]), match[2], int(match[3]), bool(match[4]), bool(match[5])) if match else None
+
+
+def parse_file_status(data: bytes) -> tuple[int, int] | None:
+    """Return a file's modification time in nanoseconds and its size, or None if the job has not opened it yet."""
+    match = re.fullmatch(rb"(-?[0-9]{1,30}) ([0-9]{1,20})", data)
+    return (int(match[1]), int(match[2])) if match else None

@@ -4,6 +4,7 @@ A client asks the controller with a REQUEST_FORWARD_DATA, which slurmctld and ea
 a RESPONSE_BATCH_SCRIPT. Accounting has a record for each run, and keeps what that lacks in its SystemComment.
 """
 
+import json
 import re
 
 import msgspec
@@ -50,6 +51,8 @@ class JobRuns(msgspec.Struct, kw_only=True):
     stall_timeout_s: int = 0
     gpu_usage: dict[int, tuple[int, int]] = {}
     """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
+    idle_runs: dict[int, IdleGpus | None] = {}
+    """In a reply only: the evidence of the runs whose cause is IDLE_GPUS, by run number."""
 
     @property
     def display_id(self) -> str:
@@ -66,6 +69,29 @@ class RunComment(msgspec.Struct, omit_defaults=True):
     output_ends: dict[int, tuple[int | None, int | None]] = {}
     """The `stdout_end` and `stderr_end` of earlier runs, by run number. They were unknown when those runs ended."""
     idle_gpus: IdleGpus | None = None
+
+
+def encode_reply_item(job: JobRuns) -> str:
+    """Return one element of the controller's JSON reply.
+
+    Clients of release 0.2.0 fail on a cause or a field of `JobRun` that they do not know, but ignore new fields of
+    `JobRuns`. They see a run that was ended for idle GPUs as failed, as they do in accounting.
+    """
+    idle_runs = {run.number: run.idle_gpus for run in job.runs if run.cause is RunCause.IDLE_GPUS}
+    runs = tuple(run.with_(cause=RunCause.EXIT, idle_gpus=None) if run.number in idle_runs else run for run in job.runs)
+    return json.dumps(msgspec.to_builtins(msgspec.structs.replace(job, runs=runs, idle_runs=idle_runs)))
+
+
+def decode_reply(text: str) -> list[JobRuns]:
+    """Parse the controller's reply, a JSON array of the results of `encode_reply_item`."""
+    jobs = msgspec.convert(json.loads(text), list[JobRuns], str_keys=True)
+    for job in jobs:
+        idle_runs, job.idle_runs = job.idle_runs, {}
+        job.runs = tuple(
+            run.with_(cause=RunCause.IDLE_GPUS, idle_gpus=idle_runs[run.number]) if run.number in idle_runs else run
+            for run in job.runs
+        )
+    return jobs
 
 
 def encode_comment(comment: RunComment) -> str:

@@ -14,18 +14,21 @@ from flurm.client import job_monitor
 @click.command("logs")
 @config_option
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new output until the job ends.")
+@click.option("-n", "--tail", type=click.IntRange(0), metavar="N", help="Print only the last N lines written so far.")
 @click.argument("job")
-def command(config_path: Path | None, follow: bool, job: str) -> int:
+def command(config_path: Path | None, follow: bool, tail: int | None, job: str) -> int:
     """Print the output of a batch job.
 
-    You do not need to know the output file or its node. For a range of array tasks, the outputs are printed one after
+    You do not need to know the output file or its node. If the job was retried or requeued, its runs are printed in
+    order, even if their nodes share no file system. For a range of array tasks, the outputs are printed one after
     another.
 
     \b
     Examples:
       flurm logs --follow 12
+      flurm logs --tail 20 12
       flurm logs '12_[3-5]'
     """
     with job_commands.connect(config_path) as controller:
-        job_monitor.show_outputs(job, controller, job_commands.print_notice, follow=follow)
+        job_monitor.show_outputs(job, controller, job_commands.print_notice, follow=follow, tail=tail)
     return 0

@@ -11,20 +11,24 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import BinaryIO
+from functools import cached_property
+from typing import TYPE_CHECKING, BinaryIO
 
 from flurm.bridge import state_names
 from flurm.client import federation, jobs
 from flurm.client.cancelled_array_tasks import ArrayTaskTracker
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_output import STREAMS, OutputReader, is_configuring, stream_path
+from flurm.client.job_output import STREAMS, OutputReader, describe_unreachable, is_configuring, stream_path
 from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
 from flurm.client.steps.wait_statuses import exit_status
 from flurm.core.records.enums import Reason
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
 from protocol.errno import Errno
+
+if TYPE_CHECKING:
+    from flurm.client.history.all_runs import AllRuns
 
 __all__ = [
     "fetch_all_jobs",
@@ -122,12 +126,14 @@ def show_output(
     *,
     follow: bool,
     output: OutputReader | None = None,
+    tail: int | None = None,
 ) -> wire.JobInfo:
     """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
 
-    Raises RpcError or CommandError.
+    With `tail`, only that many lines of the existing output are printed. Raises RpcError or CommandError.
     """
-    output, last_reason, start_s = output or OutputReader(controller), "", time.monotonic()
+    printer = _OutputPrinter(controller, output or OutputReader(controller), log, tail)
+    last_reason, start_s = "", time.monotonic()
     for records_by_name in (
         _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
     ):
@@ -141,27 +147,78 @@ def show_output(
                 is_stuck = follow and jobs.reason_name(job.state_reason) in _STUCK_REASONS
                 status_text = "will not start without intervention" if is_stuck else "is pending"
                 log(f"job {name} {status_text}" + f": {(last_reason := reason)}" * has_reason)
-        if not follow and jobs.is_pending(job):
-            _log_previous_output_path(job, log)
-        _print_new_output(output, job, must_exist=is_last and not is_preparing)
+        try:
+            printer.print_new(job, is_last=is_last)
+        except RpcError as error:
+            if not (follow and error.is_transient):
+                raise
+            continue
         if is_last:
             break
     return job
 
 
-def _print_new_output(output: OutputReader, job: wire.JobInfo, *, must_exist: bool) -> None:
-    """Copy the job's unread stdout and stderr to the same streams of this process."""
-    for stream in STREAMS:
-        sink: BinaryIO = getattr(sys, stream).buffer
-        for chunk in output.read_new(job, stream, must_exist=must_exist):
-            sink.write(chunk)
-            sink.flush()
+class _OutputPrinter:
+    """Copies the unread stdout and stderr of all of a job's runs to the same streams of this process."""
+
+    def __init__(
+        self, controller: ControllerClient, output: OutputReader, log: Callable[[str], None], tail: int | None
+    ) -> None:
+        self._controller, self._output, self._log, self._tail = controller, output, log, tail
+        self._requeues_seen = 0
+        self._reported_node: str | None = None
+
+    @cached_property
+    def _all_runs(self) -> AllRuns:
+        from flurm.client.history.all_runs import AllRuns  # Slow to import, and most jobs run once.
+
+        return AllRuns(self._controller, self._output, self._log, self._tail)
+
+    def print_new(self, job: wire.JobInfo, *, is_last: bool) -> None:
+        """Print what is new. `is_last` means that no further call follows. Raises RpcError or CommandError."""
+        is_preparing = _is_preparing_nodes(job)
+        if job.restart_cnt or self._tail is not None:
+            has_started = bool(job.batch_host) and not (jobs.is_pending(job) or is_preparing)
+            if not (has_started and self._all_runs.catch_up(job)):
+                self._print_previous_run(job, is_last=is_last)
+                self._all_runs.keep_all_lines()
+                return
+        self._print_run(job, must_exist=is_last and not is_preparing)
+
+    def _print_previous_run(self, job: wire.JobInfo, *, is_last: bool) -> None:
+        """Print the output so far of a requeued job whose next run has not begun, once for each requeue."""
+        if job.restart_cnt == self._requeues_seen:
+            return
+        if (previous := self._all_runs.last_ended_run(job)) is not None:
+            self._all_runs.catch_up(previous)
+            try:
+                self._print_run(previous, must_exist=True)
+            except CommandError as error:
+                self._log(str(error))
+        elif is_last and os.access(path := stream_path(job, "stdout"), os.F_OK):  # Slurm may not know the run's node.
+            self._log(f"the job was requeued; the output of its previous run is in {path}")
+        self._requeues_seen = job.restart_cnt
+
+    def _print_run(self, job: wire.JobInfo, *, must_exist: bool) -> None:
+        for stream in STREAMS:
+            sink: BinaryIO = getattr(sys, stream).buffer
+            for chunk in self._output.read_new(job, stream, must_exist=must_exist):
+                sink.write(chunk)
+                sink.flush()
+        # A site has a shared file system, and may well keep its login hosts from reaching the nodes.
+        node = self._output.unreachable_node if self._controller.config.slurm_conf is None else None
+        if node is not None and node != self._reported_node:
+            place = describe_unreachable(self._controller, node)
+            self._log(f"the output of job {jobs.format_job_id(job)} may be incomplete: it is written on {place}")
+        self._reported_node = node
 
 
-def show_outputs(name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool) -> None:
+def show_outputs(
+    name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool, tail: int | None = None
+) -> None:
     """Print the output of a job, or of each task in an array range in turn."""
     if not is_task_range(parse_job_target(name)):
-        _show_or_explain(name, controller, log, follow)
+        _show_or_explain(name, controller, log, follow, tail)
         return
     records = next(_poll_jobs([name], controller, log))[name] if follow else fetch_with_history(name, controller)
     pending = [] if follow else [job for job in records if jobs.is_pending(job)]
@@ -170,7 +227,7 @@ def show_outputs(name: str, controller: ControllerClient, log: Callable[[str], N
         label = f"{records[0].array_job_id}_{task}"
         log(f"job {label}:")
         try:
-            _show_or_explain(label, controller, log, follow)
+            _show_or_explain(label, controller, log, follow, tail)
         except CommandError as error:
             log(str(error))
             missing.append(task)
@@ -204,18 +261,13 @@ def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
     return records[0]
 
 
-def _show_or_explain(name: str, controller: ControllerClient, log: Callable[[str], None], follow: bool) -> None:
+def _show_or_explain(
+    name: str, controller: ControllerClient, log: Callable[[str], None], follow: bool, tail: int | None
+) -> None:
     """Print a job's output, or explain that it ended while pending."""
-    job = show_output(name, controller, log, follow=follow)
+    job = show_output(name, controller, log, follow=follow, tail=tail)
     if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
         log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
-        _log_previous_output_path(job, log)
-
-
-def _log_previous_output_path(job: wire.JobInfo, log: Callable[[str], None]) -> None:
-    """Log the stdout path of a requeued job's previous run, if that file exists locally."""
-    if job.restart_cnt and os.access(path := stream_path(job, "stdout"), os.F_OK):
-        log(f"the job was requeued; the output of its previous run is in {path}")
 
 
 def _is_preparing_nodes(job: wire.JobInfo) -> bool:

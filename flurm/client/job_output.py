@@ -16,9 +16,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from flurm.bridge.state_names import format_node_state
 from flurm.client import federation, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.nodes import fetch_node
 from flurm.client.output_paths import expand_job_path
 from flurm.client.steps.node_client import NodeClient
 from flurm.node import output_file
@@ -29,7 +31,16 @@ from protocol.errno import Errno
 from protocol.fault_tolerance import reported_options
 from protocol.job_output import JobOutputRequest
 
-__all__ = ["STREAMS", "OutputMissingError", "OutputReader", "is_configuring", "open_failure_message", "stream_path"]
+__all__ = [
+    "STREAMS",
+    "OutputMissingError",
+    "OutputReader",
+    "describe_unreachable",
+    "is_configuring",
+    "job_streams",
+    "open_failure_message",
+    "stream_path",
+]
 
 OVERLAP_BYTES = 256
 """The number of bytes reread with each chunk to detect that the file was truncated."""
@@ -71,7 +82,11 @@ class OutputReader:
         skipped.
         """
         self._controller = controller
-        self._restart_count: int | None = None
+        self.run: int | None = None
+        """The restart count of the run that is being read."""
+        self.unreachable_node: str | None = None
+        """The run's node, if it did not answer the latest request."""
+        self._reads_locally = True
         self._positions = dict.fromkeys(STREAMS, (0, b""))
         """By stream, the offset and content of the last bytes read."""
         self._node_serves_output = False
@@ -89,7 +104,7 @@ class OutputReader:
         Yields nothing for stderr if it shares the stdout file. A missing file raises CommandError if `must_exist` is
         set.
         """
-        if jobs.is_pending(job) or is_configuring(job) or (stream == "stderr" and job.std_err in (None, job.std_out)):
+        if jobs.is_pending(job) or is_configuring(job) or stream not in job_streams(job):
             return
         if not job.batch_host:
             if must_exist and self._sibling_client(job) is not None:
@@ -100,11 +115,7 @@ class OutputReader:
             return
         if reason := open_failure_message(job):
             raise CommandError(f"job {jobs.format_job_id(job)}: {reason}")
-        if self._restart_count != job.restart_cnt:
-            appends = self._appends or (self._restart_count is not None and self._keeps_output(job))
-            self._initial_positions = self._positions | self._initial_positions if appends else {}
-            self._restart_count, self._positions = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
-            self._nodes = NodeClient(self._sibling_client(job) or self._controller, [job.batch_host])
+        self._enter_run(job)
         if stream in self._initial_positions:
             # flurmd does not serve an old file while the job starts.
             if not self._read_chunk(job, stream, 0, must_exist)[0]:
@@ -120,6 +131,29 @@ class OutputReader:
                 yield chunk[len(tail) :]
             else:
                 return
+
+    def offset(self, stream: str) -> int:
+        """Return the offset in its file up to which a stream has been read."""
+        offset, tail = self._initial_positions.get(stream) or self._positions[stream]
+        return offset + len(tail)
+
+    def seek(self, job: wire.JobInfo, stream: str, position: tuple[int, bytes], *, reads_locally: bool) -> None:
+        """Continue with the run of `job`, after the bytes whose offset and content `position` gives.
+
+        Unless `reads_locally` is set, a local file is no substitute for that on the run's node.
+        """
+        self._enter_run(job)
+        self._initial_positions.pop(stream, None)
+        self._positions[stream], self._reads_locally = position, reads_locally
+
+    def _enter_run(self, job: wire.JobInfo) -> None:
+        """Turn to the node and the files of the job's current run, if it is a new one."""
+        if self.run != job.restart_cnt:
+            appends = self._appends or (self.run is not None and self._keeps_output(job))
+            self._initial_positions = self._positions | self._initial_positions if appends else {}
+            self.run, self._positions = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
+            self._nodes = NodeClient(self._sibling_client(job) or self._controller, [job.batch_host or ""])
+            self._reads_locally = True
 
     def _keeps_output(self, job: wire.JobInfo) -> bool:
         """Return whether a later run of the job appends by default. If it truncates, the overlap check notices."""
@@ -138,23 +172,26 @@ class OutputReader:
         (node,) = self._nodes.names
         request = wire.ForwardData(JobOutputRequest(job.job_id, stream, offset).address)
         response = self._nodes.request(node, MessageType.REQUEST_FORWARD_DATA, request)
+        code = response.number if isinstance(response, RpcError) else 0
+        self.unreachable_node = node if code == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR else None
         if isinstance(response, wire.ForwardData):
             self._node_serves_output = True
             return response.data, True
         path = stream_path(job, stream, self._nodes)
-        if isinstance(response, RpcError) and response.number in (
-            errno.ESPIPE,
-            *(() if must_exist else _NOT_STARTED_ERRORS),
-        ):
+        if code == errno.ESPIPE or (code in _NOT_STARTED_ERRORS and not must_exist):
             return b"", False
         try:
             if self._controller.is_remote_login:
                 raise FileNotFoundError(errno.ENOENT, "this host is outside the cluster")
+            if not self._reads_locally:
+                raise FileNotFoundError(errno.ENOENT, "the nodes do not share this file")
             return read_locally(job, path, offset)[1], not self._node_serves_output
         except OSError as error:
             if error.errno == errno.ESPIPE:  # The output goes to a pipe or to a device such as /dev/null.
                 return b"", False
-            code = response.number if isinstance(response, RpcError) else 0
+            if must_exist and self.unreachable_node and error.errno == errno.ENOENT:
+                place = f"{path} on {describe_unreachable(self._controller, node)}"
+                raise CommandError(f"the output of job {jobs.format_job_id(job)} is in {place}") from error
             is_forbidden = (
                 isinstance(error, PermissionError) and code in _PERMANENT_ERRORS and job.user_id != os.getuid()
             )
@@ -173,12 +210,24 @@ class OutputReader:
         return b"", False
 
 
+def describe_unreachable(controller: ControllerClient, name: str) -> str:
+    """Name a node that does not answer, with its state if the controller tells it."""
+    state = ""
+    with suppress(RpcError):
+        state = f" (state {format_node_state(fetch_node(controller, name).node_state).lower()})"
+    return f"node {name}, which is off or unreachable{state}"
+
+
+def job_streams(job: wire.JobInfo) -> tuple[str, ...]:
+    """Return the names of the job's streams that have a file of their own."""
+    return STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
+
+
 def open_failure_message(job: wire.JobInfo) -> str:
     """Explain that the script never ran because its files could not be opened, or return "" otherwise."""
     if job.exit_code != Errno.ESLURMD_IO_ERROR or not jobs.is_finished(job):
         return ""
-    streams = STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
-    files = [f"write {path}" for path in dict.fromkeys(stream_path(job, stream) for stream in streams)]
+    files = [f"write {path}" for path in dict.fromkeys(stream_path(job, stream) for stream in job_streams(job))]
     files += [f"read {job.std_in}"] if job.std_in not in (None, os.devnull) else []
     return f"the batch script did not run: node {job.batch_host} could not {' or '.join(files)}"
 

@@ -42,6 +42,7 @@ def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | Def
         operation |= {
             "opened": opened_file(spool_dir, paths, request.stream),
             "for_third_party": request.for_third_party,
+            "for_status": request.for_status,
         }
         error_number, data = request_file_op(
             paths | operation | {"stale_before_ns": stale_before_ns(spool_dir, paths)}, system

@@ -91,6 +91,8 @@ def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
     `paths` is the job's spooled record of its output paths. A file last modified before that time holds an earlier
     job's output and is about to be truncated.
     """
+    if opened_file(spool_dir, paths, "stdout") is not None:  # A retry appends to the output of its earlier runs.
+        return 0
     step: Path = spool_dir / paths.get("name", "")
     with contextlib.suppress(FileNotFoundError):
         if (step / spool.STATUS).exists() or time.time() - (step / spool.STARTED).stat().st_mtime > OPEN_GRACE_S:
@@ -101,13 +103,13 @@ def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
 
 
 def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
-    """Copy a chunk of a job's output file to `block_fd`.
+    """Copy a chunk of a job's output file, or its modification time and size, to `block_fd`.
 
     Raises OSError, also for a pipe or device, where reading would consume the data.
     """
     directory = Path.cwd() if enter_directory(request["work_dir"]) else request["work_dir"]
     with open_output(str(Path(directory, request["path"])), request["uid"]) as file:
-        if os.fstat(file.fd).st_mtime_ns < request["stale_before_ns"]:
+        if (status := os.fstat(file.fd)).st_mtime_ns < request["stale_before_ns"]:
             return
         initial_size, *identity = request.get("opened") or [0]
         is_original, offset = describe_file(file.fd)[1:] == identity, request["offset"]
@@ -117,7 +119,10 @@ def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
             if not is_original:
                 raise make_os_error(errno.EPERM)
             offset += initial_size  # The job may have been made to append to a private file.
-        os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, offset))
+        if request.get("for_status"):
+            os.write(block_fd, b"%d %d" % (status.st_mtime_ns, status.st_size))
+        else:
+            os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, offset))
 
 
 def build_append_error_request(plan: BatchPlan, text: str) -> dict[str, Any]:

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import json
-
-import msgspec
-
 from flurm.bridge.authorization import may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
-from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment
+from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment, encode_reply_item
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
@@ -34,7 +30,7 @@ def job_runs(job_id: int, whole_array: bool, context: Context) -> RpcResponse:
             continue
         if not can_modify_job(cluster, job, context.uid):
             return rc_response(Errno.ESLURM_ACCESS_DENIED)
-        items.append(json.dumps(msgspec.to_builtins(to_job_runs(job))))
+        items.append(encode_reply_item(to_job_runs(job)))
         if (size := size + len(items[-1])) > MAX_REPLY_CHARS:
             break
     return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(f"[{','.join(items)}]")

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
 from collections.abc import Container, Sequence
 from datetime import UTC, datetime
 
-import msgspec
-
 from flurm.bridge.array_tasks import format_id_ranges
-from flurm.bridge.run_records import JobRuns, format_address
+from flurm.bridge.run_records import JobRuns, decode_reply, format_address
 from flurm.bridge.sanitize import restore_text
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
@@ -39,7 +36,7 @@ def history_of_records(records: Sequence[wire.JobInfo], controller: ControllerCl
 
 def job_history(source: HistorySource, job_id: int, task_id: int | None = None, *, output: bool = True) -> JobHistory:
     """Return the runs of one job. `task_id` narrows the query for the task that has its array's job ID."""
-    job = _fetch_runs(source, job_id, task_id).get(job_id)
+    job = fetch_runs(source, job_id, task_id).get(job_id)
     if job is None or not job.runs:
         return JobHistory()
     runs = tuple(
@@ -52,7 +49,7 @@ def job_history(source: HistorySource, job_id: int, task_id: int | None = None, 
 
 def array_history(source: HistorySource, array_id: int, job_ids: Container[int]) -> JobHistory:
     """Summarize the failed runs of an array's tasks with these job IDs, with examples of the common failures."""
-    tasks = [job for job in _fetch_runs(source, array_id, whole_array=True).values() if job.job_id in job_ids]
+    tasks = [job for job in fetch_runs(source, array_id, whole_array=True).values() if job.job_id in job_ids]
     groups: dict[str, list[tuple[JobRuns, JobRun]]] = defaultdict(list)
     for job in sorted(tasks, key=lambda job: job.task_id or 0):
         for run in reversed(job.runs):
@@ -80,12 +77,12 @@ def _join_first(separator: str, items: list[str]) -> str:
     return separator.join(items if len(items) <= MAX_LISTED else [*items[:MAX_LISTED], "..."])
 
 
-def _fetch_runs(
+def fetch_runs(
     source: HistorySource, job_id: int, task_id: int | None = None, *, whole_array: bool = False
 ) -> dict[int, JobRuns]:
     """Return the runs by job ID, preferring the controller's account of a run to that of accounting."""
     reply = source.ask_controller(wire.ForwardData(format_address(job_id, whole_array=whole_array)))
-    live = {job.job_id: job for job in msgspec.convert(json.loads(reply or "[]"), list[JobRuns])}
+    live = {job.job_id: job for job in decode_reply(reply or "[]")}
     selector = wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL if task_id is None else task_id, NO_VAL)
     flags = JobCondFlag.DUP | JobCondFlag.NO_TRUNC | (JobCondFlag.NO_STEP if whole_array else 0)
     records = source.ask_accounting(selector, flags)

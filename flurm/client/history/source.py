@@ -90,6 +90,10 @@ class ClientSource:
             self._unreachable.add(name)
         return response if isinstance(response, wire.ForwardData) else None
 
+    def is_unreachable(self, name: str) -> bool:
+        """Return whether a node has failed to answer a request for output."""
+        return name in self._unreachable
+
     def read_locally(self, job: JobRuns, path: Path, offset: int) -> bytes | None:
         """Return a chunk of a file on this host, or None if it cannot be read. Raises TimeoutError.
 

@@ -73,7 +73,7 @@ class _WebSource:
     def __init__(self, user: HttpUser, probes: NodeProbes, job: Job) -> None:
         self.uid, self._user, self._probes, self._job = user.uid, user, probes, job
         self.tres_ids = {name: row.id for name, row in user.system.env.published.cluster.registry.tres.items()}
-        self._failed: set[tuple[str, str]] = set()
+        self._failed: set[tuple[str, str, bool]] = set()
 
     def ask_controller(self, request: wire.ForwardData) -> str | None:
         try:
@@ -90,13 +90,14 @@ class _WebSource:
     def read_from_node(self, name: str, request: JobOutputRequest) -> wire.ForwardData | None:
         node = self._user.system.env.published.cluster.nodes.get(name)
         is_allowed = self.uid in (0, self._job.spec.user_id)  # The request is signed as the job's owner.
-        if not is_allowed or node is None or not node.is_up or (name, request.stream) in self._failed:
+        key = name, request.stream, request.for_status
+        if not is_allowed or node is None or not node.is_up or key in self._failed:
             return None
         message = MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(request.address)
         try:
             response = anyio.from_thread.run(self._probes.call_node, name, *message, self._job)
         except NodeQueryError:
-            self._failed.add((name, request.stream))
+            self._failed.add(key)
             return None
         return response if isinstance(response, wire.ForwardData) else None
 

@@ -10,6 +10,7 @@ from flurm.api.records import job_infos
 from flurm.client import job_monitor, job_output
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.history import all_runs
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
@@ -38,6 +39,7 @@ def scripted_controller(monkeypatch):
         monkeypatch.setattr(job_monitor, "fetch_with_history", next_response)
         return ControllerClient([], NoneSigner(0, 0, "here"))
 
+    monkeypatch.setattr(all_runs, "fetch_runs", lambda *_: {})
     monkeypatch.setattr(job_monitor, "PENDING_NOTICE_DELAY_S", -1)
     monkeypatch.setattr(job_monitor, "INITIAL_POLL_DELAY_S", 0)
     return make_controller
@@ -186,8 +188,8 @@ def test_job_ended_while_pending_reports_outcome_and_previous_output(scripted_co
     (tmp_path / "out").touch()
     job_monitor.show_outputs("7", scripted_controller(ended), messages.append, follow=False)
     assert messages == [
-        f"job 7 {outcome} while pending",
         f"the job was requeued; the output of its previous run is in {tmp_path}/out",
+        f"job 7 {outcome} while pending",
     ]
 
 

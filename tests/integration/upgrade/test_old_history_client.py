@@ -1,0 +1,56 @@
+"""`flurm why` and `Job.history` of release 0.2.0, given the replies and accounting records of this release."""
+
+import json
+import subprocess
+import sys
+
+from flurm.bridge.jobs.run_history import accounting_comment
+from flurm.bridge.run_records import decode_reply, format_address
+from flurm.core.records.fault_tolerance import FaultTolerance, JobRun
+from tests.support.resources.gpu_world import TIMEOUT_S, GpuWorld, sample
+from tests.support.upgrade.releases import RELEASE_0_2_0, pythonpath_prefix, unpack_release
+from tests.thorough import thorough_only
+
+OLD_CLIENT = """
+import json, sys, types
+import flurm
+from flurm.client.history.query import job_history
+from protocol.constants import NO_VAL, JobState
+from protocol.messages import DbJob
+
+reply, comment = json.load(sys.stdin)
+record = DbJob(jobid=1, array_task_id=NO_VAL, state=JobState.FAILED, start=1, end=2, nodes="n1", system_comment=comment)
+print(flurm.__version__)
+for text, records in ((reply, []), (None, [record])):
+    source = types.SimpleNamespace(tres_ids={}, ask_controller=lambda _: text, ask_accounting=lambda *_: records)
+    print(*(run.cause for run in job_history(source, 1, output=False).runs))
+"""
+
+
+def end_job_for_idle_gpus():
+    """Return the world and the controller's reply about its job."""
+    world = GpuWorld()
+    job_id = world.start(tres_per_node="gres/gpu:2", fault_tolerance=FaultTolerance(retries=3))
+    world.report(sample(0), sample(1), seconds=2 * TIMEOUT_S)
+    return world, world.ask(format_address(job_id, whole_array=False))[1].data
+
+
+def test_current_client_gets_the_cause_and_the_evidence():
+    world, reply = end_job_for_idle_gpus()
+    (job,) = decode_reply(reply)
+    assert job.runs == world.job(1).runs and job.runs[0].idle_gpus is not None
+
+
+def test_run_has_no_further_field_that_release_0_2_0_would_reject():
+    """A new field must be moved out of the reply's runs as `idle_gpus` is."""
+    known = "number cause start_s end_s nodes exit_status failed_nodes peak_memory_bytes stdout_end stderr_end"
+    assert JobRun.__struct_fields__ == (*known.split(), "idle_gpus")
+
+
+@thorough_only
+def test_old_client_sees_a_failed_run(tmp_path):
+    world, reply = end_job_for_idle_gpus()
+    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_2_0)), sys.executable, "-c", OLD_CLIENT]
+    data = json.dumps([reply, accounting_comment(world.cluster, 1, 0)])
+    result = subprocess.run(command, input=data, capture_output=True, text=True, check=False)
+    assert result.stdout.split() == ["0.2.0", "exit", "exit"], result.stderr
