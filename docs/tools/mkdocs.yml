@@ -45,6 +45,7 @@ nav:
   - User guide:
       - user-guide/batch-jobs.md
       - user-guide/laptop.md
+      - user-guide/results.md
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
       - user-guide/sharing-gpus.md
@@ -170,4 +171,5 @@ nav:
           - decisions/041-fair-sharing.md
           - decisions/042-gpu-samples.md
           - decisions/044-gateway.md
+          - decisions/046-retained-jobs.md
   - Changelog: changelog.md

@@ -13,7 +13,7 @@ import msgspec
 import sqlalchemy as sa
 
 from flurm.accounting.event_types import AuditRecord
-from flurm.accounting.history import jobs, listings, usage
+from flurm.accounting.history import jobs, listings, retained_jobs, usage
 from flurm.accounting.registry import filters, users
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.net.persistent import PersistentRpcError
@@ -90,6 +90,7 @@ QUERIES = {
     "active jobs": HistoryQuery(
         lambda _, txn, connection: jobs.find_active_jobs(connection), None, list[jobs.ActiveJob], allows_gap=False
     ),
+    "retained jobs": HistoryQuery(retained_jobs.find_retained_jobs, tuple[str, int, bool], retained_jobs.RetainedJobs),
     "events": HistoryQuery(listings.get_events, wire.DbEventCond, wire.DbdEvents),
     "reservations": HistoryQuery(listings.get_reservations, wire.DbReservationCond, wire.DbdReservations),
     "transactions": HistoryQuery(listings.get_transactions, wire.DbTxnCond, wire.DbdTxns),

@@ -101,7 +101,7 @@ class Cluster:
             JobFailed: A job in `after` failed more than `MinJobAge` ago.
 
         Example:
-            train = flurm.submit(["python", "train.py"], gpus=1, time="2:00:00")
+            train = flurm.submit(["python", "train.py"], gpus=1, time="2h")
             flurm.submit("python report.py", after=train)
         """
         check_env(env)

@@ -17,7 +17,7 @@ from flurm.api.dependencies import check_purged_dependencies
 from flurm.api.errors import strip_cli_prefix
 from flurm.api.handle import check_same_cluster, log
 from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
-from flurm.cli.value_formats import add_format_hint
+from flurm.cli.value_formats import add_format_hint, to_slurm_value
 from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
@@ -137,9 +137,8 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             raise TypeError(f"{keyword}={value!r}: expected a path")
         is_flag = value is True and option.argument is not Argument.REQUIRED
         is_path = option.dest in batch_submit.PATH_OPTIONS + NODE_LIST_OPTIONS
-        parsed[option.dest] = (
-            None if is_flag else _format_path(keyword, value) if is_path else _format_value(keyword, value)
-        )
+        format_value = _format_path if is_path else _format_value
+        parsed[option.dest] = None if is_flag else to_slurm_value(option.dest, format_value(keyword, value))
     return list(parsed.items())
 
 

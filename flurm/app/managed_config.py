@@ -50,6 +50,7 @@ _VERSION_7_KEYS = (
     "gpu_health_check",
     "avoid_occupied_gpus",
     "idle_gpu_timeout",
+    "job_retention",
     "max_job_share",
     "max_retries",
     "retries_keeping_priority",

@@ -13,7 +13,7 @@ from flurm.bridge.node_rank import rank_nodes
 from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
 from flurm.bridge.released_fields import newer_fields_in
 from flurm.config import ConfigFiles, config_mtime_s, effective_config, load_configless_files
-from flurm.config.accounting import build_accounting_settings
+from flurm.config.accounting import build_accounting_settings, job_retention_s
 from flurm.config.burst_buffer import burst_buffer_settings
 from flurm.config.cpu_bind import parse_cpu_bind
 from flurm.config.mcs import build_mcs_settings
@@ -115,6 +115,7 @@ def _build_settings(config: Config) -> Settings:
         max_array_size=config.max_array_size,
         max_node_count=config.max_node_count,
         min_job_age_s=config.min_job_age,
+        job_retention_s=job_retention_s(config),
         kill_wait_s=config.kill_wait,
         fence_lease_s=config.fence_lease,
         over_time_limit_min=UNLIMITED if config.over_time_limit is None else config.over_time_limit,

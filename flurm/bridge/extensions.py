@@ -17,6 +17,7 @@ from flurm.bridge.authorization import (
     CONTROLLERS,
     DAEMONS,
     OWNER,
+    VIEW_JOBS,
     VIEW_NODES,
     Permission,
     check_permission,
@@ -24,7 +25,7 @@ from flurm.bridge.authorization import (
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.jobs import run_history
+from flurm.bridge.jobs import retained_jobs, run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol.extensions import extension_name
@@ -37,6 +38,7 @@ from protocol.node_health import HEALTH_ADDRESS
 from protocol.notifications import NOTIFY_ADDRESS
 from protocol.personal_credentials import ISSUE_ADDRESS, MANAGE_ADDRESS, REDEEM_ADDRESS
 from protocol.quotas import SET_ADDRESS, SHOW_ADDRESS
+from protocol.retained_jobs import RETAINED_PREFIX
 from protocol.run_messages import RUN_ADDRESS
 
 
@@ -74,6 +76,7 @@ TABLE: dict[str, Extension] = {
     LEASE_ADDRESS: Extension(DAEMONS, _renew_leases, "Renew the leases of a node's fenced runs"),
     RUN_ADDRESS: Extension(DAEMONS, run_reports.handle_run_message, "Get a run's time left, or report on the run"),
     run_records.ADDRESS_PREFIX: Extension(OWNER, _job_runs, "Get a job's run history"),
+    RETAINED_PREFIX: Extension(VIEW_JOBS, retained_jobs.handle_request, "Get the records of a purged job"),
     SHOW_ADDRESS: Extension(ANY_USER, quotas.show_quotas, "Get quotas and their use"),
     SET_ADDRESS: Extension(ADMINS_ACCESS_DENIED, quotas.set_quota, "Change a quota"),
     tokens.LOGIN_AUDIT_ADDRESS: Extension(CONTROLLERS, tokens.audit_login, "Audit an OpenID Connect login"),

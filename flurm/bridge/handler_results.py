@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from flurm.bridge.admin_requests import AdminRequest
@@ -23,7 +24,15 @@ class ManagerCall(NamedTuple):
     command: AnyCommand
 
 
-Action = ManagerCall | AdminRequest | LeaseRequest | Rejected | Done
+@dataclass(frozen=True)
+class RetainedJobQuery:
+    """A request that needs a purged job from the history: its records, or its submission for `flurm retry`."""
+
+    job_id: int
+    wants_submission: bool
+
+
+Action = ManagerCall | AdminRequest | LeaseRequest | RetainedJobQuery | Rejected | Done
 """The action that a request maps to. `Done` acknowledges the request without doing anything."""
 
 RpcResponse = tuple[MessageType, Record | Body | None]

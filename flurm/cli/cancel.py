@@ -16,11 +16,12 @@ from flurm.cli.group import config_option
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """Cancel jobs.
 
-    This command accepts the options of scancel; see `flurm scancel --help`.
+    This command accepts the options of scancel; see `flurm scancel --help`. Unlike scancel, it fails for a job that
+    does not exist, and says so if a job has already ended or none matches the filters.
 
     \b
     Examples:
       flurm cancel 12 13
       flurm cancel --name train
     """
-    return job_commands.run_slurm_command(config_path, "scancel", *words)
+    return job_commands.run_slurm_command(config_path, "scancel", *words, reports_misses=True)

@@ -19,6 +19,7 @@ COMMAND_GROUPS = {
         "run": "Run a command as a job and stream its output.",
         "submit": "Submit a command or script as a batch job.",
         "queue": "List pending and running jobs.",
+        "history": "List your recent jobs and their results.",
         "logs": "Print the output of a batch job.",
         "show": "Show the details of a job.",
         "why": "Explain why a job is pending or has failed.",

@@ -6,13 +6,14 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import click
 
 from flurm.cli import job_hints
-from flurm.cli.value_formats import add_format_hint, slurm_duration
+from flurm.cli.value_formats import add_format_hint, to_slurm_value
 from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
@@ -45,7 +46,7 @@ PASSTHROUGH_SETTINGS = {
 """Click context settings for commands that pass their options on to a Slurm command."""
 JOB_OPTIONS = (
     ("-c, --cpus N", "Number of CPUs per task."),
-    ("--mem SIZE", "Memory per node, e.g. 500M or 4G."),
+    ("--mem SIZE", "Memory per node, e.g. 500M, 4G or 1.5G."),
     ("-G, --gpus N", "Number of GPUs."),
     (
         "-t, --time TIME",
@@ -53,7 +54,7 @@ JOB_OPTIONS = (
         "and is 60 minutes after `flurm start`.",
     ),
     ("-p, --partition NAME", "Partition to run the job in."),
-    ("-J, --job-name NAME", "Name of the job."),
+    ("-J, --job-name, --name NAME", "Name of the job."),
     ("--env NAME[=VALUE]", "Set a variable in the job, by default to its value here. May be repeated."),
     ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
     *(
@@ -66,6 +67,7 @@ JOB_OPTIONS = (
     ),
 )
 """Help for the most common job options. They are parsed with sbatch's other options, not by click."""
+_INTERPRETERS = {".py": "python", ".sh": "bash", ".r": "Rscript", ".jl": "julia"}
 
 
 class JobCommand(click.Command):
@@ -102,7 +104,9 @@ def _as_click_errors() -> Iterator[None]:
     except RpcError as error:
         raise click.ClickException(error.message or str(error)) from error
     except (CommandError, NotConfiguredError) as error:
-        raise click.ClickException(add_format_hint(re.sub("(sbatch|stats): error: ", "", str(error)))) from error
+        raise click.ClickException(
+            add_format_hint(re.sub("(sbatch|stats|history): error: ", "", str(error)))
+        ) from error
 
 
 def resolve_config_option(args: Sequence[str], config_path: Path | None) -> Path | None:
@@ -135,11 +139,7 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         raise click.UsageError(
             "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
         )
-    options = [
-        (name, slurm_duration(value) if value and name in ("time", "time_min") else value)
-        for name, value in options
-        if name != "config"
-    ]
+    options = [(name, value and to_slurm_value(name, value)) for name, value in options if name != "config"]
     variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
     options = [option for option in options if option[0] != "env"]
     if not command or not command[0].strip():
@@ -150,6 +150,8 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
     # With --chdir, a relative path such as ./job.sh is a command in that directory, not the file here.
     is_elsewhere = "chdir" in dict(options) and "/" in command[0] and not command[0].startswith("/")
     is_script = not is_elsewhere and batch_submit.is_batch_script(command[0])
+    if not (is_script or is_elsewhere):
+        _refuse_source_file_as_command(args, command)
     script = (
         _read_batch_script(command)
         if is_script
@@ -190,6 +192,30 @@ def _parse_variable(text: str) -> tuple[str, str]:
     if not equals and name not in os.environ:
         raise click.UsageError(f"--env {name}: this variable is not set; export it, or write --env {name}=VALUE")
     return name, value if equals else os.environ[name]
+
+
+def _refuse_source_file_as_command(args: Sequence[str], command: list[str]) -> None:
+    """Catch `flurm submit train.py`, which would wait in the queue only to fail, and say what to run instead."""
+    word = command[0].split()[0] if len(command) == 1 else command[0]
+    interpreter = _INTERPRETERS.get(Path(word).suffix.lower())
+    if interpreter is None or not os.path.isfile(word):  # noqa: PTH113
+        return
+    # A shell runs an executable file without a #! line as a shell script.
+    if (program := shutil.which(word)) and (interpreter == "bash" or _may_have_shebang(program)):
+        return
+    if interpreter == "python" and not shutil.which("python"):
+        interpreter = "python3"
+    fixed = [interpreter, *command] if word == command[0] else [f"{interpreter} {command[0]}"]
+    line = shlex.join([str(click.get_current_context().command.name), *args[: len(args) - len(command)], *fixed])
+    raise click.ClickException(f"{word} cannot be run by itself; name its interpreter: flurm {line}")
+
+
+def _may_have_shebang(path: str) -> bool:
+    try:
+        with Path(path).open("rb") as file:
+            return file.read(2) == b"#!"
+    except OSError:
+        return True
 
 
 def _refuse_destination_as_command(word: str, controller: ControllerClient) -> None:
@@ -234,7 +260,8 @@ def _parse_job_args(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
     """Split `args` into the parsed options and the job's command."""
     # Click stops parsing at the first unknown value, so the command's own options are accepted here too.
     extra_options = (flag("parsable"), flag("help"), with_arg("config"), recent(with_arg("env")), flag("wait", "W"))
-    return parse("flurm", (*batch_submit.OPTIONS, *extra_options), args, stop_at_operand=True)
+    name_option = recent(with_arg("job_name", "", "name"))
+    return parse("flurm", (*batch_submit.OPTIONS, *extra_options, name_option), args, stop_at_operand=True)
 
 
 def _export_config_path(config_path: Path | None) -> None:

@@ -17,12 +17,12 @@ from flurm.cli.group import config_option
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """List pending and running jobs.
 
-    This command accepts the options of squeue; see `flurm squeue --help`. On a terminal, it adds the column GPUS if a
-    listed job has requested any.
+    This command accepts the options of squeue; see `flurm squeue --help`. On a terminal, it shows whole names, and
+    adds the column GPUS if a listed job has requested any.
 
     \b
     Examples:
       flurm queue
       flurm queue --me --states PENDING
     """
-    return job_commands.run_slurm_command(config_path, "squeue", *words, shows_gpus=sys.stdout.isatty())
+    return job_commands.run_slurm_command(config_path, "squeue", *words, is_for_terminal=sys.stdout.isatty())

@@ -28,8 +28,8 @@ from protocol.errno import Errno
 def command(config_path: Path | None, cancelled: bool, parsable: bool, name: str) -> None:
     """Submit a failed job, or the failed tasks of a job array, as a new job.
 
-    The new job has the same owner, script, environment and options, but no dependencies or begin time. The controller
-    stores a script for MinJobAge after its job ends.
+    The new job has the same owner, script, environment and options, but no dependencies or begin time. A new cluster
+    keeps them for seven days after the job ends (job_retention).
 
     \b
     Examples:
@@ -92,7 +92,7 @@ def _fetch_submission(job_id: int, controller: ControllerClient) -> dict[str, An
         if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_SCRIPT_MISSING):
             raise
         raise CommandError(
-            f"the script of job {job_id} is no longer stored, because the controller keeps it only for MinJobAge "
-            f"after the job ends; submit it again yourself (`flurm sacct -X -j {job_id}` shows what failed)"
+            f"the script of job {job_id} is no longer stored, because the cluster keeps it only for job_retention "
+            f"or MinJobAge after the job ends; submit it again yourself (`flurm why {job_id}` shows what failed)"
         ) from None
     return dict(json.loads(text))

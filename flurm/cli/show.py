@@ -1,7 +1,8 @@
-"""`flurm show`: a wrapper around `scontrol show job`."""
+"""`flurm show`: a wrapper around `scontrol show job` that also knows purged jobs."""
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 
@@ -9,10 +10,17 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
-from flurm.client import job_monitor
+from flurm.client import job_monitor, jobs
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
-from flurm.client.job_targets import array_task_ids
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
+from flurm.client.purged_jobs import fetch_retained_records
 from flurm.client.scontrol.show_job import format_job
+from protocol.errno import Errno
+from protocol.messages import JobInfo
+
+_SINGLE_ID = re.compile(r"[1-9][0-9]{0,8}(?:[_+][0-9]{1,6})?")
 
 
 @click.command("show")
@@ -21,19 +29,37 @@ from flurm.client.scontrol.show_job import format_job
 def command(config_path: Path | None, job: str) -> int:
     """Show the details of a job, in the format of `scontrol show job`.
 
+    Unlike scontrol, this command still knows a job for seven days after its end on a new cluster (job_retention).
+
     \b
     Example:
       flurm show 12
     """
-    if "[" not in job:
-        return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
     # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
-    with job_commands.connect(config_path) as controller:
-        records = [
-            record for record in job_monitor.fetch_job_records(job, controller) if record.job_id != PLACEHOLDER_JOB_ID
-        ]
+    is_range, records = "[" in job, []
+    if is_range or _SINGLE_ID.fullmatch(job):
+        with job_commands.connect(config_path) as controller:
+            records = _fetch_records(job, controller, is_range=is_range)
     if not records:
+        return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
+    if not (records := [record for record in records if record.job_id != PLACEHOLDER_JOB_ID]):
         raise click.ClickException(f"job {job} was cancelled while pending, so no details were recorded")
     for record in sorted(records, key=array_task_ids):
         click.echo(format_job(record, time.time(), one_line=False, details=False, threads={}), nl=False)
     return 0
+
+
+def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo]:
+    """Fetch the records of a finished job or of a range of array tasks. Return [] for what is left to scontrol."""
+    try:
+        records = job_monitor.fetch_job_records(name, controller)
+    except RpcError as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID:
+            raise
+        target = parse_job_target(name)
+        records = filter_by_target(fetch_retained_records(target.job_id, controller), target)
+        if is_range and not records:
+            raise
+        return records
+    # A finished job could be purged before scontrol asks again.
+    return records if is_range or (len(records) == 1 and jobs.is_finished(records[0])) else []

@@ -18,7 +18,8 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
     """Submit a command or script as a batch job and print the job ID.
 
     COMMAND is a program with arguments, a quoted shell command line or a batch script. Put options before COMMAND. The
-    other job options of sbatch are accepted too; see `flurm sbatch --help`.
+    other job options of sbatch are accepted too; see `flurm sbatch --help`. A file without a #! line needs its
+    interpreter, as in `python train.py`.
 
     `flurm submit job.sh` submits the script and applies its #SBATCH lines. An executable given by its path (./job.sh)
     or found in PATH runs as an ordinary command, and its #SBATCH lines are ignored.

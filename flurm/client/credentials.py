@@ -107,7 +107,8 @@ def _no_credentials_message(config: Config, key: str, sockets: Sequence[str]) ->
         directories = dict.fromkeys((config.state_dir, SYSTEM_STATE_DIR))
         return (
             f"no cluster found: there is none in {' or '.join(directories)}, and /etc/slurm/slurm.conf does not exist. "
-            "Start one with `flurm start`, or set FLURM_CONF to a flurm.toml or SLURM_CONF to a slurm.conf"
+            "Start one with `flurm start`, connect to one with `flurm login URL`, or set FLURM_CONF to a flurm.toml or "
+            "SLURM_CONF to a slurm.conf"
         )
     if config.host_role:
         daemon = "the controller" if config.host_role == "controller" else "flurmd"

@@ -36,6 +36,7 @@ COMMANDS = tuple(COMMAND_INFO)
 _NO_CONTROLLER_HINT = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."
 _REMOTE_COMMANDS = ("sacct", "scancel", "scontrol", "sinfo", "sprio", "squeue", "sshare")
 """The commands that work through a gateway."""
+_START_HINT = "Start one with `flurm start`, or connect to another cluster with `flurm login URL`. "
 _TIME_FORMAT_COMMANDS = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
@@ -63,7 +64,7 @@ def run(name: str, argv: list[str], **keywords: bool) -> int:
         is_remote = uses_other_cluster() or is_node_or_login_host(controller.client.config)
         addresses = ", ".join(f"{host}:{port}" for host, port in controller.client.addresses)
         print(
-            hint.lstrip().format(addresses, "" if is_remote else "Start one with `flurm start`. "),
+            hint.lstrip().format(addresses, "" if is_remote else _START_HINT),
             file=sys.stderr,
         )
     return status

@@ -1,4 +1,4 @@
-"""Accounting lookups for jobs that the controller has purged after MinJobAge."""
+"""Lookups of jobs that the controller has purged after MinJobAge."""
 
 from __future__ import annotations
 
@@ -8,14 +8,27 @@ from flurm.bridge.sanitize import restore_record
 from flurm.client import jobs
 from flurm.client.accounting.connection import AccountingClient, open_accounting
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, RpcError
 from flurm.config.accounting import accounting_backend
 from protocol import messages as wire
 from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag
+from protocol.errno import Errno
 from protocol.hostlist import expand
+from protocol.retained_jobs import format_address
 
-__all__ = ["fetch_finished_history", "fetch_job_history"]
+__all__ = ["fetch_finished_history", "fetch_job_history", "fetch_retained_records", "to_job_info"]
+
+
+def fetch_retained_records(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Return the complete records that the cluster keeps of a job for `job_retention`, if any. Raises RpcError."""
+    request = wire.ForwardData(format_address(job_id))
+    try:
+        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_FORWARD_DATA, request).jobs
+    except RpcError as error:
+        if error.is_transient or error.number == Errno.ESLURM_DB_CONNECTION:
+            raise
+        return []  # The job is unknown, or the controller is Slurm or an earlier release.
 
 
 def fetch_finished_history(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
@@ -45,10 +58,10 @@ def _query_accounting(job_id: int, controller: ControllerClient) -> list[wire.Jo
             flags=JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC,
             step_list=[wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)],
         )
-        return [_to_job_info(job, session) for job in session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)]
+        return [to_job_info(job, session) for job in session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)]
 
 
-def _to_job_info(job: wire.DbJob, session: AccountingClient) -> wire.JobInfo:
+def to_job_info(job: wire.DbJob, session: AccountingClient) -> wire.JobInfo:
     """Convert an accounting record to a JobInfo, assuming a batch job run from its first node."""
     restore_record(job)
     nodes = expand(job.nodes) if job.nodes and job.nodes != "None assigned" else []

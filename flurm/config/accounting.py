@@ -9,6 +9,7 @@ from __future__ import annotations
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.option_codes import ENFORCE_BITS
 from flurm.config.records import Config
+from flurm.config.values import time_span_s
 from flurm.core.records import cluster as cluster_records
 from flurm.core.records.registry import GPU_USAGE_TRES
 from protocol.constants import SLURMDBD_PORT
@@ -19,6 +20,7 @@ __all__ = [
     "build_accounting_settings",
     "client_accounting_settings",
     "has_extern_steps",
+    "job_retention_s",
     "tracked_tres",
 ]
 
@@ -58,6 +60,13 @@ def build_accounting_settings(config: Config) -> cluster_records.AccountingSetti
     return cluster_records.AccountingSettings(
         backend, is_explicit, enforced, store_flags, tracks_wckeys, has_extern_steps(config), tracked_tres(config)
     )
+
+
+def job_retention_s(config: Config) -> int | None:
+    """Return `job_retention` in seconds, or None if it depends on whether the cluster was upgraded."""
+    if config.job_retention is not None:
+        return time_span_s(config.job_retention)
+    return None if config.slurm_conf is None else 0
 
 
 def tracked_tres(config: Config) -> tuple[str, ...]:

@@ -319,6 +319,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     over_time_limit: int | None = 0
     batch_start_timeout: int = 10
     min_job_age: int = 300
+    job_retention: str | None = None
     first_job_id: int = 1
     max_job_id: int = 67043328
     max_array_size: int = 1001

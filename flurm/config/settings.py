@@ -195,6 +195,7 @@ CLUSTER = (
     Key("over_time_limit", v.minutes),
     Key("batch_start_timeout", UINT16),
     Key("min_job_age", v.integer()),
+    Key("job_retention", v.retention),
     Key("first_job_id", POSITIVE),
     Key("max_job_id", v.integer(1, 0x03FFFFFF)),
     Key("max_array_size", v.integer(0, 4000001)),

@@ -150,6 +150,13 @@ def time_span_s(value: str) -> int:
     return 0 if is_unlimited(value) or value == "off" else parse_minutes_s(value)
 
 
+def retention(value: object) -> str:
+    """Check a duration for `time_span_s` that cannot be unlimited."""
+    if is_unlimited(value):
+        raise ValueError("expected a time of at most 365d, or 0")
+    return time_span(value)
+
+
 def over_time_limit(value: object) -> int:
     """Parse OverTimeLimit in minutes. Unlimited becomes 65535, to distinguish it from unset (None)."""
     limit = minutes(value)

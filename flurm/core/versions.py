@@ -31,6 +31,11 @@ def _no_migration(cluster: Cluster) -> Cluster:
     return cluster
 
 
+def _mark_upgraded(cluster: Cluster) -> Cluster:
+    """Record whether the cluster was in use. A new one also passes through every version, before its first job."""
+    return cluster.with_(is_upgraded=bool(cluster.jobs) or cluster.next_job_id > cluster.settings.first_job_id)
+
+
 class MachineVersion(msgspec.Struct, frozen=True):
     """A state machine version, with the function that converts the state on switching to it."""
 
@@ -44,7 +49,7 @@ VERSIONS: dict[int, MachineVersion] = {
     4: MachineVersion(),
     5: MachineVersion(),
     6: MachineVersion(),
-    7: MachineVersion(),
+    7: MachineVersion(_mark_upgraded),
 }
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)

@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterable, Iterator
 
 from flurm.accounting import event_types
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType, JobText
-from flurm.accounting.events import audit, jobs, nodes, reservations, steps
+from flurm.accounting.events import audit, jobs, nodes, reservations, retained_jobs, steps
 from flurm.aliases import install_aliases
 from flurm.core.change_set import ChangeSet
-from flurm.core.commands import ChangeRegistry, ReceivedOffer, ReceiveSiblingMessages, SubmitJob, WakeJobs
+from flurm.core.commands import ChangeRegistry, PurgeJobs, ReceivedOffer, ReceiveSiblingMessages, SubmitJob, WakeJobs
 from flurm.core.effects import Done, Submitted
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
@@ -43,6 +43,8 @@ def events_for_change(change: ChangeSet, read_blob: Callable[[str], bytes]) -> I
     yield from audit.audit_events(change)
     if isinstance(command, ChangeRegistry) and command.events and reply == Done():
         yield from event_types.decode_events(command.events)
+    if isinstance(command, PurgeJobs):
+        yield from retained_jobs.retention_events(change, command.ids, read_blob)
     if after.accounting.stored:
         yield from _text_events(after, [*_new_job_scripts(change), *_imported_scripts(change, events)], read_blob)
 

@@ -20,6 +20,7 @@ import sqlalchemy as sa
 from flurm.accounting.history import pages, rollup
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database
+from flurm.accounting.history.retained_jobs import IS_RETAINED
 from flurm.accounting.periods import HOUR_S, day_start, hour_start, month_start
 from flurm.storage.files import make_directory, write_atomically
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag
@@ -74,12 +75,13 @@ def purge_next_batch(
 def _select_expired(column: Any, before_s: int, clusters: list[str]) -> Any:
     """Return a query for one batch of accounting rows whose time `column` is before `before_s`.
 
-    Scripts and environments that jobs still refer to are spared.
+    Scripts and environments that jobs still refer to are spared, as are retained jobs, which must not be archived.
     """
     table = column.table
     if table is t.usage:
         before_s = month_start(before_s)  # daily and monthly usage are sums of the hourly rows
     query = table.select().where(column < before_s).limit(20 if table is t.texts else pages.PAGE_ROWS)
+    query = query.where(~IS_RETAINED) if table is t.texts else query
     for hash_column in (t.jobs.c.script_hash, t.jobs.c.env_hash) if table is t.texts else ():
         query = query.where(t.texts.c.digest.not_in(sa.select(hash_column).where(hash_column.is_not(None))))
     return query.where(table.c.cluster.in_(clusters)) if clusters and "cluster" in table.c else query

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from flurm.bridge import authorization, step_ids
 from flurm.bridge.context import Context
-from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.handler_results import RetainedJobQuery, RpcResponse
 from flurm.bridge.info import job_export
 from flurm.bridge.info import steps as show_steps
 from flurm.bridge.info.job_filter import in_listing_order, is_revoked
 from flurm.bridge.info.response_cache import ListingFilter
-from flurm.bridge.jobs import resubmission
+from flurm.bridge.jobs import resubmission, retained_jobs
 from flurm.bridge.jobs.remote_cluster import remote_cluster_name, with_remote_addresses
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, rc_response
 from flurm.config.accounting import has_extern_steps
@@ -254,11 +254,13 @@ def _allocation_error(job: Job | None) -> RpcResponse | None:
     return None
 
 
-def batch_script(request: wire.JobIdRequest, context: Context) -> RpcResponse | Rejected:
+def batch_script(request: wire.JobIdRequest, context: Context) -> RpcResponse | Rejected | RetainedJobQuery:
     """Handle REQUEST_BATCH_SCRIPT: return a job's script, byte for byte, to its owner or an operator."""
     if request.show_flags == ShowFlag.FAULT_TOLERANCE:
         return resubmission.confirm_fault_tolerance(context)
     records = _find_records(context.cluster, _job_id(request))
+    if not records and request.show_flags == ShowFlag.SUBMISSION:
+        return retained_jobs.look_up(_job_id(request), context, wants_submission=True)
     if not records:
         return _NO_SUCH_JOB
     job = context.cluster.components_of(records[0])[0]

@@ -78,6 +78,8 @@ class CancelRequest(msgspec.Struct):
     flags: int
     is_local: bool = False
     """Whether to ignore the jobs of federation siblings."""
+    reports_misses: bool = False
+    """Whether to say that there was nothing to cancel. Only `flurm cancel` does, unless it is --quiet."""
 
     @property
     def has_filters(self) -> bool:
@@ -85,11 +87,11 @@ class CancelRequest(msgspec.Struct):
         return any(name in self.options for name in _FILTERS) or "interactive" in self.options
 
 
-def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
+def run(argv: list[str], controller: Callable[[], ControllerClient], *, reports_misses: bool = False) -> int:
     """Run scancel and return the exit status."""
     request = parse_request(argv)
     clients = cluster_selection.requested_clusters("scancel", request.options, controller)
-    request.is_local = bool(clients)
+    request.is_local, request.reports_misses = bool(clients), reports_misses and "quiet" not in request.options
     return max([_cancel_on_cluster(request, client) for client in clients or [controller()]])
 
 
@@ -123,6 +125,8 @@ def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
         expanded = [(target, list(_exact_targets(_select_targets(matches, [target])))) for target in request.targets]
         return max([_signal_target(request, target, controller, records) for target, records in expanded], default=0)
     selected = _fetch_matching_jobs(request, controller)
+    if request.reports_misses and not selected:
+        print("flurm: no pending or running job matches, so nothing was cancelled", file=sys.stderr)
     if "interactive" in request.options:
         return max(
             [
@@ -349,7 +353,24 @@ def _signal_target(
             record.sibling = request.options.get("sibling")
             controller.request(MessageType.REQUEST_KILL_JOB, record)
     except RpcError as error:
+        if request.reports_misses and not dot and error.number in _ALREADY_FINISHED_ERRORS:
+            return _report_miss(error, target, controller)
         return _report_kill_error(error, target, request)
+    return 0
+
+
+def _report_miss(error: RpcError, target: str, controller: ControllerClient) -> int:
+    """Say why a job could not be signalled. Return 0 if it has already ended, and 1 if it does not exist."""
+    from flurm.client.job_monitor import fetch_with_history
+
+    try:
+        if error.number == Errno.ESLURM_INVALID_JOB_ID:
+            fetch_with_history(target.removesuffix("_*"), controller)
+    except RpcError as lookup_error:
+        reason = f"cannot be looked up: {lookup_error}" if lookup_error.is_transient else "does not exist"
+        print(f"Error: job {target} {reason}; `flurm queue` lists the jobs", file=sys.stderr)
+        return 1
+    print(f"flurm: job {target} has already ended", file=sys.stderr)
     return 0
 
 

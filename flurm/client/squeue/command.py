@@ -141,8 +141,8 @@ class SqueueRequest(msgspec.Struct):
     options: dict[str, str | None]
     filter: JobFilter
     header: bool = True
-    shows_gpus: bool = False
-    """Whether to add a GPU column to a default format. Only `flurm queue` does."""
+    is_for_terminal: bool = False
+    """Whether to add a GPU column and whole names to a default format. Only `flurm queue` does."""
 
     def has(self, name: str) -> bool:
         """Return whether the option was given."""
@@ -153,9 +153,9 @@ class SqueueRequest(msgspec.Struct):
         return self.options.get(name)
 
 
-def run(argv: list[str], controller: Callable[[], ControllerClient], *, shows_gpus: bool = False) -> int:
+def run(argv: list[str], controller: Callable[[], ControllerClient], *, is_for_terminal: bool = False) -> int:
     """Run squeue and return the exit status."""
-    request = replace(parse_request(argv), shows_gpus=shows_gpus)
+    request = replace(parse_request(argv), is_for_terminal=is_for_terminal)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
     if (period_s := request.value("iterate")) is not None:
@@ -333,10 +333,11 @@ def build_job_table(
         request, default, JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, "squeue: error: Invalid job format specification"
     )
     rows = request.filter.select(records)
-    if request.shows_gpus and not any(map(request.has, ("format", "Format", "only_job_state"))):
+    if request.is_for_terminal and not any(map(request.has, ("format", "Format", "only_job_state"))):
         from flurm.client.squeue.gpu_column import with_gpu_column
+        from flurm.client.squeue.whole_names import with_whole_names
 
-        columns = with_gpu_column(columns, rows)
+        columns = with_gpu_column(with_whole_names(columns, rows, view), rows)
     if not (request.has("array") or request.has("array_unique")):
         rows = merge_pending_tasks(rows)
     if request.has("priority"):

@@ -60,6 +60,7 @@ _TYPES = {
     "strings": "list",
     "text": "string",
     "time_span": "time, such as `30m`",
+    "retention": "time, such as `7d`",
     "weights": "string",
     "_absolute_path": "path",
     "_mail_address": "mail address",

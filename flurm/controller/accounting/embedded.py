@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 from pathlib import Path
@@ -24,6 +24,7 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.accounting.store import AccountingStore
 from flurm.config import Config
+from flurm.config.accounting import job_retention_s
 from flurm.controller.accounting import query_failover, recovery
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import proposals
@@ -49,6 +50,7 @@ CALLS = (MARK_CREDENTIAL_USED, *recovery.CALLS, *query_failover.CALLS)
 """The peer call types that this backend serves."""
 TIMEOUT_S, POLL_INTERVAL_S = 3.0, 0.01
 MAINTENANCE_WAIT_S = 1.0
+EXPIRY_INTERVAL_S = 600.0
 
 log = structlog.get_logger(__name__)
 
@@ -58,6 +60,10 @@ class EmbeddedBackend(AccountingBackend):
 
     _restored_s: int | None = None
     """After a start from a backup, the last second before startup. No new job can have started by then."""
+    _expiry: Iterator[bool] = iter(())
+    """The remaining steps of deleting expired retained jobs."""
+    _next_expiry_s = 0.0
+    _may_have_retained_jobs = True
 
     def __init__(self, system: SystemPort[ControllerEnvironment]) -> None:
         """Set up the controller's accounting store, with gap recovery and query failover through its peers.
@@ -185,6 +191,25 @@ class EmbeddedBackend(AccountingBackend):
         if (fault := self.store.fault) and fault != self.store.blocking_operation:
             raise AccountingUnavailableError(fault)
         return True
+
+    def _roll_up_or_purge(self) -> bool:
+        """Do one unit of rollup or purge work, or of deleting retained jobs. Return whether more may remain."""
+        return super()._roll_up_or_purge() or ((self.is_leader or self.has_replicas) and self._expire_retained_jobs())
+
+    def _expire_retained_jobs(self) -> bool:
+        """Delete one batch of the retained jobs that have expired, and return whether there was one."""
+        from flurm.accounting.history.retained_jobs import expire
+
+        if time.monotonic() >= self._next_expiry_s:
+            self._next_expiry_s = time.monotonic() + EXPIRY_INTERVAL_S
+            # The setting comes from the configuration, because the state of a controller that is catching up lacks it.
+            cluster = self._env.published.cluster
+            settings = cluster.settings.with_(job_retention_s=job_retention_s(self.config))
+            retention_s = cluster.with_(settings=settings).job_retention_s
+            if retention_s or self._may_have_retained_jobs:
+                self._expiry = expire(self.store.database(), self.local_cluster, int(time.time()) - retention_s)
+            self._may_have_retained_jobs = retention_s > 0
+        return next(self._expiry, False)
 
     def query(self, name: str, argument: Any, txn: RegistryTransaction) -> Any:
         """Run the accounting history query `name`, on another controller if the local store cannot.

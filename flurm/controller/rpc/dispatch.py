@@ -19,7 +19,7 @@ from flurm.bridge import handler_results, replies
 from flurm.bridge.admin_requests import AdminRequest, Notify, ReadAccounts
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
-from flurm.bridge.handler_results import ManagerCall
+from flurm.bridge.handler_results import ManagerCall, RetainedJobQuery
 from flurm.bridge.jobs import allocations, steps
 from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
@@ -57,6 +57,7 @@ from flurm.controller.rpc.manager_calls import (
 )
 from flurm.controller.rpc.rate_limit import RateLimiter, backoff_code
 from flurm.controller.rpc.request_shares import RequestShares
+from flurm.controller.rpc.retained_jobs import answer_from_history
 from flurm.controller.rpc.stepmgr_proxy import proxy_to_stepmgr
 from flurm.controller.rpc.unsupported_clients import UnsupportedClients
 from flurm.core.commands import AuditAdminRequest, SubmitJob
@@ -349,6 +350,10 @@ class RpcService:
                 return listing
             hand_off_dispatcher()
         call = early or self._translate(rpc_request, spec, context, system)
+        if isinstance(call, RetainedJobQuery):
+            hand_off_dispatcher()
+            with self.pool.blocking(system):
+                call = answer_from_history(call, context, self.env.accounts)
         if isinstance(call, _FINAL_REPLIES):
             return self._encode_reply(call, rpc_request, context)
         if isinstance(call, leases.LeaseRequest):

@@ -39,6 +39,8 @@ from flurm.core.records.steps import JobSteps
 from flurm.core.records.topology import Topology
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
+DEFAULT_JOB_RETENTION_S = 7 * 86400
+
 
 class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The configuration settings that affect how commands are applied."""
@@ -146,6 +148,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """After this many retries for its own faults, a job goes to the back of the queue. None means never."""
     fair_sharing: bool = False
     """Whether `flurm.core.jobs.fair_sharing` and `flurm.core.policy.quotas` apply. It is off before version 7."""
+    job_retention_s: int | None = 0
+    """None leaves it to `Cluster.job_retention_s`. It is 0 before machine version 7."""
 
 
 class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -299,6 +303,8 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """When that configuration was applied."""
     config_history: tuple[ConfigRevision, ...] = ()
     """The latest revisions of the managed configuration, oldest first."""
+    is_upgraded: bool = False
+    """Whether jobs were submitted before machine version 7."""
     next_job_id: int = 1
     next_priority: int = HIGHEST_PRIORITY
     version: int = 0
@@ -393,6 +399,13 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     """The nodes that each uid's jobs avoid or have recently avoided."""
     quarantines: Map[str, Quarantine] = Map()
     """The latest quarantine by node name."""
+
+    @property
+    def job_retention_s(self) -> int:
+        """How long after its end the history keeps a purged job. An upgraded cluster has to ask for that."""
+        if self.settings.job_retention_s is not None:
+            return self.settings.job_retention_s
+        return 0 if self.is_upgraded else DEFAULT_JOB_RETENTION_S
 
     @property
     def registry(self) -> Registry:

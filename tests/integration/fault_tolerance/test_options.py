@@ -175,7 +175,7 @@ def test_retry_submits_plain_job():
 
 
 def test_retry_says_that_script_is_no_longer_stored():
-    with flurm.testing.cluster(toml="min_job_age = 2"):
+    with flurm.testing.cluster(toml="min_job_age = 2\njob_retention = 0"):
         job, deadline_s = flurm.submit("false"), time.monotonic() + 120
         while flurm.jobs(state="all") and time.monotonic() < deadline_s:
             time.sleep(0.2)

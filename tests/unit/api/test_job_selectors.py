@@ -169,7 +169,7 @@ def test_logs_reports_job_cancelled_while_pending(controller):
     assert run_command(logs, "12_5")[-1] == "flurm: job 12_5 was cancelled while pending"
 
 
-@pytest.mark.parametrize(("option", "example"), [("--time=2x", "2:00:00"), ("--mem=1.5G", "1500M")])
+@pytest.mark.parametrize(("option", "example"), [("--time=2x", "2:00:00"), ("--mem=1.5", "1500M or 1.5G")])
 def test_invalid_time_or_size_error_gives_example(controller, option, example):
     with (
         pytest.raises(click.ClickException, match=example),

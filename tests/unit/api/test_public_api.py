@@ -93,8 +93,8 @@ def test_repeated_dst_hour_is_unambiguous():
     [
         ("true", {"partiton": "a"}, TypeError, "did you mean 'partition'"),
         ("true", {"memory": 1}, TypeError, "did you mean 'mem"),
-        ("true", {"mem": "lots"}, ValueError, "^Invalid --mem specification: expected a whole number with"),
-        ("true", {"time": "2h"}, ValueError, "2:00:00"),
+        ("true", {"mem": "lots"}, ValueError, "^Invalid --mem specification: expected a number with"),
+        ("true", {"time": "2x"}, ValueError, "2:00:00"),
         ("true", {"error": subprocess.STDOUT}, TypeError, "error=-2: expected a path"),
         ("true", {"output": subprocess.DEVNULL}, TypeError, "output=-3: expected a path"),
         ("true", {"cores": 2}, TypeError, "did you mean 'cpus'"),
@@ -286,7 +286,9 @@ def test_output_file_is_found_by_host_or_node_name(name, tmp_path, monkeypatch):
     job = wire.JobInfo(
         job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log", user_id=os.geteuid()
     )
-    assert list(OutputReader(None).read_new(job, "stdout", must_exist=True)) == [b"here"]
+    assert list(
+        OutputReader(ControllerClient([], NoneSigner(0, 0, "here"))).read_new(job, "stdout", must_exist=True)
+    ) == [b"here"]
 
 
 def test_command_argument_may_be_fraction():

@@ -40,6 +40,7 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-credentials",
         "/dev/null/flurm-logout/",
         "/dev/null/flurm-runs/",
+        "/dev/null/flurm-retained/",
         "/dev/null/flurm-gpus",
         "/dev/null/flurm-quotas",
         "/dev/null/flurm-notify",

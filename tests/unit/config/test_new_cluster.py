@@ -31,6 +31,7 @@ def summary(config):
         "fair": config.fair_sharing,
         "gpu_check": config.gpu_health_check and config.avoid_occupied_gpus,
         "shares": (config.max_job_share, config.max_retries, config.retries_keeping_priority),
+        "retention": config.job_retention,
         "except": config.propagate_resource_limits_except,
         "minutes": config.partitions[0].default_time,
         "ports": config.slurm.get("SrunPortRange"),
@@ -42,11 +43,13 @@ OLD = {
     "shares": (1, None, None),
     "fair": False,
     "gpu_check": False,
+    "retention": None,
     "except": None,
     "minutes": 60,
     "ports": None,
 }
 STARTED = OLD | {"fair": True, "proportional": True, "shares": (0.5, 20, 2), "gpu_check": True, "except": "MEMLOCK"}
+STARTED |= {"retention": "7d"}
 JOINED = STARTED | {"minutes": None, "ports": "60001-63000"}
 
 
@@ -106,7 +109,7 @@ def test_doctor_prints_the_command_that_adopts_the_defaults(tmp_path, load_machi
 def test_doctor_names_the_lines_for_a_cluster_with_its_own_file(tmp_path):
     (path := tmp_path / "flurm.toml").write_text(
         "[flurm]\ngpu_health_check = false\nmax_job_share = 1\nmax_retries = 5\nretries_keeping_priority = 5\n"
-        "avoid_occupied_gpus = false\nfair_sharing = false\n"
+        "avoid_occupied_gpus = false\nfair_sharing = false\njob_retention = 0\n"
     )
     (finding,) = defaults.check(load(path))
     assert finding.advice == (
