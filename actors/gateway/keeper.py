@@ -150,7 +150,9 @@ class GatewayKeeper(GenServer[ControllerEnvironment]):
         with stop, selectors.PollSelector() as selector:
             selector.register(listening, selectors.EVENT_READ)
             selector.register(stop, selectors.EVENT_READ)
-            if any(key.fileobj is stop for key, _ in selector.select()):
+            while not (ready := selector.select(TICK_INTERVAL_S)):
+                pass  # A thread that never wakes could not be made to fail by fault injection.
+            if any(key.fileobj is stop for key, _ in ready):
                 return
         try:
             if not self.system.is_alive(m.GATEWAY):

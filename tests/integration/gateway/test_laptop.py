@@ -95,6 +95,8 @@ def test_failed_job_can_be_explained_and_retried(laptop):
     wait_until(lambda: "FAILED" in laptop.check(f"flurm sacct -Xn -j {job_id} -o state", USER), TIMEOUT_S)
     again = laptop.check(f"flurm retry --parsable {job_id}", USER).strip()
     assert laptop.check(f"flurm logs --follow {again}", USER) == "broken\n"
+    assert laptop.check(f"flurm logs --tail 1 {job_id}", USER) == "broken\n"
+    assert re.search(rf"(?m)^ *{job_id} .*FAILED", laptop.check("flurm history", USER))
 
 
 def test_another_users_job_can_be_neither_read_nor_cancelled(lab, laptop):
