@@ -16,5 +16,10 @@ SPEC = Supervisor(
             "actors.gateway.keeper:GatewayKeeper",
             description="starts the gateway when a client connects",
         ),
+        Child(
+            "flurm_code_keeper",
+            "actors.gateway.code_keeper:CodeKeeper",
+            description="expires and replicates code snapshots",
+        ),
     ),
 )

@@ -46,6 +46,7 @@ CONTROLLER = {
     # The controller works without it. Its timeouts must allow for loading a snapshot.
     "flurm_read_replica": StallRule(15, 20, affects_health=False),
     "flurm_gateway_keeper": _AUXILIARY,
+    "flurm_code_keeper": _AUXILIARY,
     "flurm_gateway": StallRule(30, 60, affects_health=False),
     "flurm_federation_manager": _AUXILIARY,
     "flurm_replica_checker": _AUXILIARY,

@@ -7,7 +7,7 @@ Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEv
 Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent, StepOverdue, StepOpenedOutput and StepAbortRequested;
          PrologFinished, AllocationChecked, EpilogFinished
 Effects  starts, signals and terminates steps; runs prologs and epilogs; sends reports to the reporter and task
-         events to the srun notifier
+         events to the srun notifier; removes expired job directories
 
 The logic is in flurm/flurmd: step_launch.py, step_completion.py and prolog_epilog.py, with the state in job_state.py.
 """
@@ -23,8 +23,8 @@ from typing import Any
 import structlog
 
 from flurm.bridge.nodes.return_codes import LAUNCH_TIMED_OUT
+from flurm.flurmd import job_directories, reports, step_completion, step_launch, time_limits
 from flurm.flurmd import messages as m
-from flurm.flurmd import reports, step_completion, step_launch, time_limits
 from flurm.flurmd.environment import NodeEnvironment
 from flurm.flurmd.job_state import NodeJob, State, job_owner_uid
 from flurm.flurmd.pending_srun_events import PendingSrunEvents
@@ -179,6 +179,7 @@ class StepTracker(GenServer[NodeEnvironment]):
                 state.srun_events.release(key)
             case "sweep":
                 step_completion.sweep(state)
+                job_directories.start_sweep(self.system, {*state.jobs})
                 self.send_after(SWEEP_INTERVAL_S, "sweep")
         return NoReply(state)
 

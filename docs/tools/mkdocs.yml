@@ -49,6 +49,7 @@ nav:
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md
       - user-guide/sharing-gpus.md
+      - user-guide/code-snapshots.md
       - user-guide/network-placement.md
       - user-guide/fault-tolerance.md
       - user-guide/training.md
@@ -171,5 +172,6 @@ nav:
           - decisions/041-fair-sharing.md
           - decisions/042-gpu-samples.md
           - decisions/044-gateway.md
+          - decisions/045-code-snapshots.md
           - decisions/046-retained-jobs.md
   - Changelog: changelog.md

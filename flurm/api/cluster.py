@@ -88,7 +88,8 @@ class Cluster:
                 `timedelta`, and the last two also accept a `datetime`. A leading `~` in a path is expanded. The fault
                 tolerance options are accepted too, such as `retries=3`, `fence=True` or `stall_timeout="10m"`,
                 and so is `preemptible=True`. `notify=True` reports on the job to your notification destinations, and
-                `notify="slack"` to one.
+                `notify="slack"` to one. `sync=True` runs the job in a snapshot of the current directory, and
+                `sync=path` in one of another directory.
 
         Returns:
             The submitted `Job`.

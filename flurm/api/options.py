@@ -70,7 +70,7 @@ def build_job_description(
         ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)]
     )
     try:
-        job = batch_submit.build_submission(script, sbatch_options, submit_line, controller)
+        job = batch_submit.build_submission(script, sbatch_options, submit_line, controller, log.info, log.warning)
     except (CommandError, UsageError) as error:
         raise ValueError(add_format_hint(strip_cli_prefix(error))) from None
     for unknown in check_purged_dependencies(dependencies, controller):
@@ -109,8 +109,8 @@ def check_env(env: object) -> None:
 def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
     """Convert keyword arguments to parsed sbatch options. Raises TypeError or ValueError.
 
-    None and False omit an option, except that `requeue`, `fence` and `preemptible` have a `--no-` form for False,
-    and `notify=False` overrides the script.
+    None and False omit an option, except that `requeue`, `fence`, `preemptible` and `sync` have a `--no-` form for
+    False, and `notify=False` overrides the script.
     """
     parsed: dict[str, str | None] = {}
     for keyword, value in options.items():
@@ -121,7 +121,7 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             )
         if value is None or (keyword == "gpus" and value == 0):
             continue
-        if value is False and keyword in ("requeue", "fence", "preemptible"):
+        if value is False and keyword in ("requeue", "fence", "preemptible", "sync"):
             parsed[f"no_{keyword}"] = None
         if value is False and keyword == "notify":
             parsed[keyword] = fault_tolerance.NO_DESTINATIONS

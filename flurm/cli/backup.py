@@ -303,3 +303,6 @@ def _print_summary(summary: dict[str, object], outcome: str, as_json: bool) -> N
         click.echo(
             f"missing   {len(missing)} scripts or environments could not be read: their jobs cannot start", err=True
         )
+    if missing := summary.get("missing_code"):
+        assert isinstance(missing, list | tuple)
+        click.echo(f"missing   {len(missing)} code snapshots could not be read: their jobs will fail", err=True)

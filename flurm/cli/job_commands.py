@@ -57,6 +57,11 @@ JOB_OPTIONS = (
     ("-J, --job-name, --name NAME", "Name of the job."),
     ("--env NAME[=VALUE]", "Set a variable in the job, by default to its value here. May be repeated."),
     ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
+    (
+        "--sync [DIR], --no-sync",
+        "Run the job in a snapshot of DIR (default: the current directory), without what .gitignore and .flurmignore "
+        "list. This is the default on a computer outside the cluster.",
+    ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
         for option in fault_tolerance.OPTIONS
@@ -157,7 +162,7 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         if is_script
         else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
     )
-    job = batch_submit.build_submission(script, options, submit_line, controller)
+    job = batch_submit.build_submission(script, options, submit_line, controller, print_notice, print_notice)
     inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
     job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
     if job.array_inx and not allow_array:
@@ -258,6 +263,24 @@ def wants_parsable(args: Sequence[str]) -> bool:
 
 def _parse_job_args(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
     """Split `args` into the parsed options and the job's command."""
+    options, command = _parse_options(args)
+    if options[-1:] == [("sync", None)] and command and args[-len(command) - 1] != "--" and _is_sync_directory(command):
+        later_options, rest = _parse_job_args(command[1:])
+        return [*options[:-1], ("sync", command[0]), *later_options], rest
+    return options, command
+
+
+def _is_sync_directory(words: list[str]) -> bool:
+    """Return whether the word after --sync is its DIR, and not the start of the command."""
+    word = words[0]
+    if os.path.isdir(word):  # noqa: PTH112
+        return not shutil.which(word)  # A project may well have a directory called python or make.
+    # A mistyped directory is refused, instead of being submitted as a command that the snapshot cannot contain.
+    is_relative_path = re.fullmatch(r"[\w.-][\w./-]*", word) and "/" in word
+    return bool(words[1:] and (word.endswith("/") or (is_relative_path and not os.path.lexists(word))))
+
+
+def _parse_options(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
     # Click stops parsing at the first unknown value, so the command's own options are accepted here too.
     extra_options = (flag("parsable"), flag("help"), with_arg("config"), recent(with_arg("env")), flag("wait", "W"))
     name_option = recent(with_arg("job_name", "", "name"))

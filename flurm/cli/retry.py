@@ -15,6 +15,7 @@ from flurm.client import fault_tolerance, job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids
+from flurm.client.sync.upload import confirm_snapshot
 from protocol import messages as wire
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
@@ -48,6 +49,7 @@ def command(config_path: Path | None, cancelled: bool, parsable: bool, name: str
         if tasks:
             throttle = f"%{submission['max_running']}" if submission["max_running"] else ""
             request.array_inx = jobs.format_id_ranges(tasks) + throttle
+        confirm_snapshot(request, controller)
         job_id = job_commands.submit_job(request, controller)
     retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id
     click.echo(job_id if parsable else f"Submitted job {job_id} to retry {retried}")

@@ -17,7 +17,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import expand_hostfiles
 from flurm.client.job_fields import JOB_FIELDS
-from flurm.client.options import ParsedOptions, optional_arg, with_arg
+from flurm.client.options import ParsedOptions, flag, optional_arg, recent, with_arg
 from flurm.client.remote.submission import build_remote_description
 from flurm.client.sbatch.directives import parse_directives
 from flurm.client.sbatch.environment import without_job_task_env
@@ -49,6 +49,8 @@ OPTIONS = (
     with_arg("export"),
     optional_arg("propagate"),
     *fault_tolerance.OPTIONS,
+    recent(optional_arg("sync")),
+    recent(flag("no_sync")),
 )
 """The sbatch options that describe the job, and FLURM's own."""
 PATH_OPTIONS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container", "heartbeat_file")
@@ -115,12 +117,13 @@ def dedent_script(text: str) -> str:
 
 
 def build_submission(
-    script: Script, given: ParsedOptions, submit_line: str, controller: ControllerClient
-) -> JobDescription:
-    """Build the job description to submit. Raises CommandError or UsageError.
+    script: Script, given: ParsedOptions, submit_line: str, controller: ControllerClient,
+    log: Callable[[str], object] = len, warn: Callable[[str], object] = len,
+) -> JobDescription:  # fmt: skip
+    """Build the job description to submit, and upload its code snapshot. Raises CommandError, RpcError or UsageError.
 
     Explicit options override SBATCH_* variables, which override the script's directives. Python's output is unbuffered
-    unless the caller's environment or --export sets PYTHONUNBUFFERED.
+    unless the caller's environment or --export sets PYTHONUNBUFFERED. `log` and `warn` report on the upload.
     """
     directives = parse_directives(script.text, script.name, dict(options_from_env(os.environ)))
     defaults = merge_env_options(directives, dict(options_from_env(os.environ, OPTIONS)))
@@ -137,7 +140,25 @@ def build_submission(
     fault_tolerance.add_options(job, [*select_notify_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
+    if (directory := _sync_directory(given, options.get("chdir"), controller)) is not None:
+        from flurm.client.sync.upload import attach_snapshot
+
+        attach_snapshot(job, directory, options, controller, log, warn)
     return job
+
+
+def _sync_directory(given: ParsedOptions, chdir: str | None, controller: ControllerClient) -> str | None:
+    """Return the directory to snapshot, or None.
+
+    A remote login sends the current directory by default, unless --chdir names no directory inside it.
+    """
+    for name, value in reversed(given):
+        if name in ("sync", "no_sync"):
+            return None if name == "no_sync" else "." if value is None else os.path.expanduser(value)  # noqa: PTH111
+    if controller.session is None:
+        return None
+    work_dir = Path(os.path.realpath(chdir or "."))
+    return "." if os.path.isdir(work_dir) and work_dir.is_relative_to(Path.cwd()) else None  # noqa: PTH112
 
 
 def submit(

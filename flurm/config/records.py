@@ -289,6 +289,12 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     notify_mail_server: str | None = None
     notify_mail_from: str | None = None
     notify_mail_login_file: str | None = None
+    sync_max_size: int = 256
+    sync_max_files: int = 100_000
+    sync_quota: int = 4096
+    job_directory: str = "~/flurm-jobs"
+    job_directory_days: int = 30
+    job_directory_is_shared: bool = False
 
     slurm_user: str = "root"
     slurmd_user: str = "root"

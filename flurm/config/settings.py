@@ -61,6 +61,13 @@ def _absolute_path(value: object) -> object:
     return value
 
 
+def _job_directory(value: object) -> object:
+    text = v.text(value)
+    if not text.startswith(("/", "~/")) or "%" in text.replace("%u", "") or len(text) > 512:
+        raise ValueError("expected a path that starts with / or ~/, in which %u stands for the user's name")
+    return value
+
+
 def _user_map(value: object) -> object:
     if not isinstance(value, dict) or not all(key and isinstance(name, str) and name for key, name in value.items()):
         raise ValueError('expected a table of user names with quoted keys, such as {"a.smith@example.org" = "alice"}')
@@ -166,6 +173,12 @@ CLUSTER = (
     Key("notify_mail_server", _mail_server),
     Key("notify_mail_from", _mail_address),
     Key("notify_mail_login_file", _absolute_path),
+    Key("sync_max_size", v.memory_mib),
+    Key("sync_max_files", v.integer(1, 250_000)),
+    Key("sync_quota", v.memory_mib),
+    Key("job_directory", _job_directory),
+    Key("job_directory_days", v.integer(0, 36_500)),
+    Key("job_directory_is_shared", v.flag),
     Key("slurm_user", v.text, restart=True),
     Key("slurmd_user", v.text, restart=True),
     Key("select_type", v.one_of("select/cons_tres", "select/cons_res", "select/linear"), restart=True),

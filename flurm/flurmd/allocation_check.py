@@ -31,6 +31,7 @@ from protocol.messages.common import StepId
 __all__ = [
     "MAX_LAUNCH_AGE_S",
     "NO_LOCAL_COMPONENT",
+    "has_job_ended",
     "is_allocated_here",
     "launch_if_allocated",
     "query_local_component",
@@ -114,6 +115,15 @@ def is_allocated_here(job_id: int, system: NodeSystem) -> bool | None:
         log.info("cannot ask the controller whether a delayed job launch is still valid", job=job_id, reason=str(error))
         return None
     return False if return_code(response) in _NOT_RUNNING_CODES else None
+
+
+def has_job_ended(job_id: int, system: NodeSystem) -> bool | None:
+    """Ask the active controller whether a job has finished or been purged. Return None without an answer."""
+    try:
+        response = _query_allocation(MessageType.REQUEST_JOB_ALLOCATION_INFO, job_id, system)
+    except (rpc.UnreachableError, ProtocolError):
+        return None
+    return return_code(response) in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_ALREADY_DONE)
 
 
 def query_local_component(job_id: int, system: NodeSystem) -> int | None:

@@ -8,7 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.bridge.nodes.reports import CONFINEMENT_FLAGS, FLURMD_FLAG, NO_CONTACT_FLAG, PARTITIONS_KEY, SUPERVISION_FLAG
+from flurm.bridge.nodes.reports import (
+    CODE_FLAG,
+    CONFINEMENT_FLAGS,
+    FLURMD_FLAG,
+    NO_CONTACT_FLAG,
+    PARTITIONS_KEY,
+    SUPERVISION_FLAG,
+)
 from flurm.config.debug_levels import to_slurm_level
 from flurm.flurmd.settings import FlurmdSettings, release_text
 from flurm.node import inventory
@@ -97,6 +104,7 @@ def build_registration(
         step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.component) for key in steps],
         flags=FLURMD_FLAG
         | SUPERVISION_FLAG
+        | CODE_FLAG
         | sum(CONFINEMENT_FLAGS[constraint] for constraint in settings.confines)
         | reason_flags,
         gres_info_size=len(gres),

@@ -27,7 +27,7 @@ from typing import Any, cast
 
 import structlog
 
-from flurm.node import output_records, private_dirs, spool, step_results, systemd_scope
+from flurm.node import job_directory, output_records, private_dirs, spool, step_results, systemd_scope
 from flurm.node.deferred_commands import DeferredCommands
 from flurm.node.idle_stepds import IdleStepdPool, wake_stepd
 from flurm.node.job_cgroups import JobCgroups
@@ -175,6 +175,7 @@ class Launcher:
                 log.warning("spool directory was deleted; recreating it", spool=str(self.spool_dir))
                 spool.prepare(self.spool_dir)
             plan["private"] = self.ensure_private_dirs(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
+            job_directory.record(self.spool_dir, plan)
             if self._cgroup_root:
                 self._place_in_cgroup(plan, key)
             if not spool.create_step(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):

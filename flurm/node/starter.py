@@ -39,6 +39,7 @@ _SUPPORTED_PLAN_KEYS = {
 _SUPPORTED_SETTINGS = {
     "task_epilog", "unkillable", "unkillable_s", "login_s", "login_required", "appends", "slurm_conf", "conf_dir",
     "ram_percent", "least_ram_mib", "swap_percent", "private_dirs", "kill_wait_s", "pam_timeout_s",
+    "suggests_sync",
 }  # fmt: skip
 
 
@@ -73,7 +74,7 @@ def _is_supported_plan(plan: StepPlan, cgroup: Cgroup | None) -> bool:
     is_known = _uses_only_keys(plan, _SUPPORTED_PLAN_KEYS) and _uses_only_keys(
         plan.get("programs", {}), _SUPPORTED_SETTINGS
     )
-    return is_confined and is_known and "TMPDIR" in plan["environment"]
+    return is_confined and is_known and "code" not in plan.get("run", ()) and "TMPDIR" in plan["environment"]
 
 
 def _uses_only_keys(settings: Mapping[str, Any], known: set[str]) -> bool:

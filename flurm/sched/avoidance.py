@@ -3,6 +3,9 @@
 A bad node is usually the only idle one, so a mere preference would send every retry back to it. A job therefore treats
 such nodes as excluded, but only for a bounded time and only if it could run without them. After that time, a retry
 still takes other nodes first if they are free.
+
+A job with a code snapshot has its checkpoints in a directory on its nodes. It therefore keeps off all other nodes,
+unless its own were at fault or can no longer run it.
 """
 
 from __future__ import annotations
@@ -13,10 +16,12 @@ from typing import NamedTuple
 from flurm.core.nodes.health.avoidance import MAX_PERIOD_S, PROBATION_S
 from flurm.core.nodes.health.failures import FAILURE_CAUSES
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.fault_tolerance import JobRun
+from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
+from flurm.core.records.wait_status import split_wait_status
 from flurm.sched.cache.idle_cluster import IdleCluster
 from flurm.sched.job_shapes import JobShape
+from protocol.job_directory import UNPACK_FAILED
 
 RETRY_WAIT_S = 60
 """How long a retry waits for nodes on which it has not failed, counted from the end of its retry delay."""
@@ -33,6 +38,17 @@ class AvoidedNodes(NamedTuple):
 def failed_runs(job: Job) -> list[JobRun]:
     """Return the failed runs of a job with retries, oldest first. Other requeued jobs are placed as in Slurm."""
     return [run for run in job.runs if run.cause in FAILURE_CAUSES] if job.spec.fault_tolerance.retries else []
+
+
+def directory_nodes(cluster: Cluster, job: Job, now_s: int) -> int:
+    """Return the mask of the nodes to which a job returns for the directory of its previous run, or 0."""
+    if (code := job.spec.code) is None or code.is_on_shared_storage or not job.runs:
+        return 0
+    last = job.runs[-1]
+    could_not_unpack = last.cause is RunCause.EXIT and split_wait_status(last.exit_status) == (UNPACK_FAILED, 0)
+    if could_not_unpack or last.cause in (RunCause.NODE_FAILURE, RunCause.LAUNCH_FAILURE):
+        return 0
+    return 0 if avoided_nodes(cluster, job, now_s).for_user.keys() & last.nodes else _mask_of(cluster, last.nodes)
 
 
 def nodes_of_runs(cluster: Cluster, runs: Iterable[JobRun]) -> int:
@@ -60,12 +76,15 @@ def avoided_nodes(cluster: Cluster, job: Job, now_s: int) -> AvoidedNodes:
 def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleCluster, now_s: int) -> tuple[int, int]:
     """Return the mask of the nodes to exclude from a job's shape, and the time at which it changes (0 for never)."""
     for_job, for_user = avoided_nodes(cluster, job, now_s)
+    previous = directory_nodes(cluster, job, now_s)
     # The components of a heterogeneous job could each fit without the nodes, and yet not fit together.
-    if not (for_job or for_user) or job.het_components or shape.static_reason is not None:
+    if not (for_job or for_user or previous) or job.het_components or shape.static_reason is not None:
         return 0, 0
     usable = shape.eligible & idle.usable
     for other in shape.constraints.overlapping(now_s, now_s + shape.duration_s):
         usable &= ~other.nodes
+    if previous and idle.fits(shape.demand, usable & previous):
+        return shape.eligible & ~previous, 0
     suspect, failed = _mask_of(cluster, for_user) & usable, _mask_of(cluster, for_job)
     if 2 * suspect.bit_count() > usable.bit_count():  # Jobs that fail on most nodes are themselves at fault.
         suspect = 0
@@ -74,7 +93,7 @@ def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleClus
         wider = excluded | nodes & shape.eligible & ~shape.demand.required
         if wider != excluded and idle.fits(shape.demand, usable & ~wider):
             excluded = wider
-    return excluded, min([*for_job.values(), *for_user.values()])
+    return excluded, min([*for_job.values(), *for_user.values()], default=0)
 
 
 def _mask_of(cluster: Cluster, names: Iterable[str]) -> int:

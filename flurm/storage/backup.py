@@ -1,8 +1,8 @@
 """Backups: one cluster state and everything that it refers to, in a single file.
 
-A backup is a `.tar.gz` of `manifest.json`, `snapshot`, `blobs/<SHA-256>` and accounting history pages
-`history/<number>`, in that order. The manifest describes the backup and has each file's SHA-256. Votes and membership
-belong to the old cluster and are not included, so a restored cluster starts with one member.
+A backup is a `.tar.gz` of `manifest.json`, `snapshot`, `blobs/<SHA-256>`, the code snapshots in `code/` and accounting
+history pages `history/<number>`, in that order. The manifest describes the backup and has each file's SHA-256. Votes
+and membership belong to the old cluster and are not included, so a restored cluster starts with one member.
 
 Creating a backup blocks nothing, because the state and blobs are immutable. A restore unpacks and verifies everything
 in a staging directory before it touches the existing state. The parts are then renamed into place, while a marker file
@@ -34,7 +34,7 @@ from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
 from flurm.core.restore import hold_all_jobs, prepare_restored_state
 from flurm.raft.records import Configuration, HardState
-from flurm.storage import read_only
+from flurm.storage import code_backup, read_only
 from flurm.storage.archive import CompressedContent, write_archive
 from flurm.storage.blobs import BlobMissingError, BlobStore
 from flurm.storage.errors import CorruptBlobError, CorruptFileError, StorageError, from_os_error
@@ -46,6 +46,7 @@ from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state, referenced_blobs, replay
 from flurm.util.throttle import yielding
+from protocol.code_snapshots import InvalidSnapshotError
 
 FORMAT = 1
 _MANIFEST, _SNAPSHOT, _BLOBS = "manifest.json", "snapshot", "blobs/"
@@ -83,13 +84,15 @@ class Manifest(msgspec.Struct, frozen=True):
     blobs: int
     missing: tuple[str, ...] = ()
     """Blobs that the state refers to, but that could not be read when the backup was taken."""
+    missing_code: tuple[str, ...] = ()
+    """The same for the code snapshots of unfinished jobs."""
     files: dict[str, str] = {}
     format: int = FORMAT
 
     def summary(self) -> dict[str, object]:
         """Return the manifest as plain data, without the per-file checksums."""
         fields = msgspec.structs.asdict(self)
-        return {name: value for name, value in fields.items() if name != "files"}
+        return {name: value for name, value in fields.items() if name != "files" and (value or name != "missing_code")}
 
 
 class CorruptBackupError(CorruptFileError):
@@ -118,15 +121,20 @@ def create(
     page_hashes: dict[str, str] = {}
     page_sizes: list[int] = []
 
-    def write(missing: set[str]) -> Manifest:
+    needed_code = code_backup.needed_snapshots(state.cluster)
+
+    def write(missing: set[str], *, verify_code: bool = False) -> Manifest:
         """Write the archive without the blobs in `missing`, and return its manifest."""
+        code = code_backup.CodeExport(store.directory, needed_code, verify=verify_code)
         manifest = _build_manifest(cluster_name, state, len(digests) - len(missing), missing)
+        manifest = msgspec.structs.replace(manifest, missing_code=tuple(sorted(code.missing)))
         blob_hashes = ((_BLOBS + digest, digest) for digest in digests if digest not in missing)
-        hashes = chain([(_SNAPSHOT, contents.sha256)], blob_hashes, page_hashes.items())
+        hashes = chain([(_SNAPSHOT, contents.sha256)], blob_hashes, code.hashes(), page_hashes.items())
         head = (_MANIFEST, CompressedContent(_encode_manifest(manifest, hashes))), (_SNAPSHOT, contents)
         blobs = ((_BLOBS + digest, store.blobs.get(digest)) for digest in digests if digest not in missing)
         history_file.seek(0)
-        write_archive(file, chain(head, blobs, zip(page_hashes, map(history_file.read, page_sizes), strict=True)))
+        pages = zip(page_hashes, map(history_file.read, page_sizes), strict=True)
+        write_archive(file, chain(head, blobs, code.contents(), pages))
         return manifest
 
     try:
@@ -137,9 +145,9 @@ def create(
                 page_sizes.append(history_file.write(page))
             try:
                 return write(missing)
-            except (BlobMissingError, CorruptBlobError):
+            except (BlobMissingError, CorruptBlobError, code_backup.UnreadableSnapshotError):
                 # The manifest must list the unreadable blobs. They are rare, so they are searched for only now.
-                return write(set(_unreadable_blobs(store.blobs, digests)))
+                return write(set(_unreadable_blobs(store.blobs, digests)), verify_code=True)
     except OSError as error:
         raise from_os_error("writing", file, error) from error
 
@@ -413,6 +421,7 @@ def _unpack(
         manifest = _parse_manifest(file, data)
         blobs = BlobStore(make_directory(staging) / "blobs")
         history = make_directory(staging / RESTORED_HISTORY)
+        code = code_backup.CodeImport(staging)
         try:
             batch: list[bytes] = []
             for number, (name, content) in enumerate(files):
@@ -426,11 +435,17 @@ def _unpack(
                 if name.startswith(_HISTORY):  # Keep the order: a database inserts rows fastest in key order.
                     write_atomically(history / f"{number:012d}", [content])
                     continue
+                if name.startswith(code_backup.PREFIX):
+                    code.add(name, content)
+                    continue
                 batch.append(content)
                 if sum(map(len, batch)) > _BATCH_BYTES:
                     blobs.put_many(batch)
                     batch = []
             blobs.put_many(batch)
+            code.finish()
+        except InvalidSnapshotError as error:
+            raise CorruptBackupError(file, f"a code snapshot in the backup is invalid: {error}") from error
         finally:
             blobs.close()
     HardStateFile(staging / "raft" / "hard_state").save(HardState(manifest.term))

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
-from flurm.storage import damaged, rejoin, trusted_paths
+from flurm.storage import code_store, damaged, rejoin, trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.layout import RESTORE_MARKER
@@ -32,7 +32,7 @@ __all__ = [
 
 RESTORED_HISTORY = "restored-history"
 """Holds a backup's history pages until accounting has imported them and the history agrees with the state."""
-STATE_SUBDIRS = ("raft", "snapshots", "blobs", RESTORED_HISTORY)
+STATE_SUBDIRS = ("raft", "snapshots", "blobs", code_store.DIRECTORY, RESTORED_HISTORY)
 
 
 class StateExistsError(StorageError):

@@ -8,6 +8,7 @@
     raft/repair             a repair that waits for the other controllers
     snapshots/*.snap        the last two snapshots
     blobs/                  job scripts and environments
+    code/                   users' code snapshots, which the gateway writes
     checkpoint/             a backup of the latest state, read only on request
     damaged/                the files that repairs have replaced
 

@@ -16,6 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
+from flurm.bridge.jobs.code_snapshots import with_code_snapshot
 from flurm.bridge.jobs.fair_sharing import without_unknown_names
 from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, script_from_desc, split_fields
@@ -138,6 +139,8 @@ def build_het_submit(
             return command
         if (refusal := budget.charge(command.spec, command.dependencies)) is not None:
             return refusal
+        if command.spec.code is not None:
+            return Rejected(Refusal.NOT_SUPPORTED, "a heterogeneous job cannot have a code snapshot")
         if components and command.spec.user_id != components[0].spec.user_id:
             return Rejected(Refusal.USER_ID_MISSING)
         if components:  # The first component has the script, and its options govern the whole job.
@@ -197,7 +200,9 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     labelled = with_group_label(context.cluster.settings.mcs, resolved)
     if isinstance(labelled, Rejected):
         return labelled
-    return RequestBudget(context.cluster).charge(spec) or (labelled, script_from_desc(record))
+    script = script_from_desc(record)
+    request = with_code_snapshot(labelled, script, record, context) if record.spank_job_env else (labelled, script)
+    return RequestBudget(context.cluster).charge(spec) or request
 
 
 def _build_spec(record: JobDescription, context: Context) -> JobSpec | Rejected:

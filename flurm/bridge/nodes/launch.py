@@ -222,6 +222,10 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
             f"SLURM_ARRAY_TASK_STEP={job.array.step}",
         ]
     items = _set_variable(items, "SLURM_JOB_NAME", restore_text(job.script.name))
+    if job.script.job_dir is not None:  # The submitter's directory may exist on the node too, with other code.
+        items = _set_variable(items, "FLURM_JOB_DIR", restore_text(job.script.job_dir))
+        for name in ("SLURM_SUBMIT_DIR", "PWD"):
+            items = _set_variable(items, name, restore_text(job.script.work_dir))
     if job.spec.segment_size:
         items = _set_variable(items, "SLURM_JOB_SEGMENT_SIZE", str(job.spec.segment_size))
     if open_mode and "\0SLURM_OPEN_MODE=" not in text:

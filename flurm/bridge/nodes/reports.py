@@ -78,6 +78,8 @@ NO_CONTACT_FLAG = 0x1000
 """Registration flag: the daemon registers only because no controller has contacted it for a heartbeat interval."""
 SUPERVISION_FLAG = 0x0800
 """Registration flag: the daemon implements the options in `flurm.node.launch.run_options`."""
+CODE_FLAG = 0x0400
+"""Registration flag: the daemon unpacks code snapshots."""
 PARTITIONS_KEY = "Partitions"
 """The key under which a dynamic node lists the partitions that it joins."""
 
@@ -361,6 +363,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         is_flurm=bool(record.flags & FLURMD_FLAG),
         supervises_runs=bool(record.flags & SUPERVISION_FLAG)
         and capabilities.supports_fault_tolerance(context.cluster),
+        unpacks_code=bool(record.flags & CODE_FLAG) and capabilities.supports_code_snapshots(context.cluster),
         daemon_start_s=record.slurmd_start_time,
     )
 

@@ -26,6 +26,8 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["time_left_s"] = left_s
     if quotas.is_preemptible(cluster, job.spec):
         options["grace_s"] = preempt_rules.grace_s(cluster, job)
+    if job.spec.code is not None and job.script.job_dir:
+        options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
     if job.runs:
         options["reports_output"] = True
     if _has_gpus(job) and (tres_ids := gpu_usage_tres(cluster)):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
@@ -11,10 +12,15 @@ from flurm.client.formatting import format_duration
 from flurm.client.history.report import RunInfo
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from protocol.errno import Errno
+from protocol.job_directory import MISSING_DIRECTORY_TEXT, UNPACK_FAILED, find_job_directory
 
 NEAR_LIMIT = 0.9
 IDLE_GPU_PERCENT, MIN_GPU_TIME = 10, timedelta(minutes=2)
 """A shorter run may spend most of its time starting up."""
+_MISSING_PROGRAM = re.compile(
+    r"can't open file .*No such file|cannot open .*No such file|\./\S+: (not found|No such file)"
+)
+"""What Python and the shells say about a script that is not there."""
 _BY_EXIT_CODE = {
     126: "Exit code 126 usually means that a command is not executable. Check its permissions and its #! line.",
     127: "Exit code 127 usually means that a command or shared library was not found. Check PATH and loaded modules.",
@@ -58,7 +64,24 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
             return "The node could not start the job. Ask an administrator to check the node's log and its Prolog."
         case RunCause.EXIT if job.runs[-1].exit_status == Errno.ESLURMD_IO_ERROR:
             return "Check that the node can read --input and can write --output and --error."
+        case RunCause.EXIT if text := _advise_on_files(job, run):
+            return text
     return _BY_EXIT_CODE.get(run.exit_code or 0, "")
+
+
+def _advise_on_files(job: JobRuns, run: RunInfo) -> str:
+    """Return advice for a run that failed for lack of its code, or ""."""
+    output = "\n".join(run.output)
+    if find_job_directory(job.work_dir or "", job.display_id):
+        if run.exit_code == UNPACK_FAILED:
+            return "The node may have failed to unpack the code. Check the space and permissions of your home there."
+        if _MISSING_PROGRAM.search(output):
+            return "The job has only the files that --sync sent. Check .gitignore and .flurmignore."
+    elif MISSING_DIRECTORY_TEXT in output:
+        return f"{job.work_dir} did not exist on the job's node. Submit with --sync to send your files along."
+    elif _MISSING_PROGRAM.search(output):
+        return f"If the node does not share {job.work_dir} with your host, submit with --sync to send your files along."
+    return ""
 
 
 def failures_by_node(runs: Sequence[JobRun]) -> Counter[str]:

@@ -63,6 +63,7 @@ _TYPES = {
     "retention": "time, such as `7d`",
     "weights": "string",
     "_absolute_path": "path",
+    "_job_directory": "path",
     "_mail_address": "mail address",
     "_mail_server": "URL",
     "_notify_allow": "list",

@@ -5,7 +5,10 @@ from __future__ import annotations
 from enum import Enum
 from typing import NamedTuple
 
+from protocol import code_snapshots as code
+
 _PACKAGE = "flurm.controller.gateway"
+_CODE = "flurm.controller.code_snapshots.routes"
 
 
 class Access(Enum):
@@ -34,4 +37,11 @@ ROUTES = (
     GatewayRoute("POST", "/v1/nodes/{name}", f"{_PACKAGE}.relay:to_node", Access.USER),
     GatewayRoute("POST", "/v1/accounting", f"{_PACKAGE}.relay:to_accounting", Access.USER),
     GatewayRoute("GET", "/v1/account", f"{_PACKAGE}.accounts:describe_caller", Access.USER),
+    GatewayRoute("GET", code.LIMITS_PATH, f"{_CODE}:get_limits", Access.USER),
+    GatewayRoute("PUT", code.SNAPSHOT_PATH, f"{_CODE}:put_manifest", Access.USER),
+    GatewayRoute("POST", code.UPLOAD_PATH, f"{_CODE}:upload_chunks", Access.USER),
+    GatewayRoute("POST", code.COMMIT_PATH, f"{_CODE}:commit", Access.USER),
+    GatewayRoute("GET", code.SNAPSHOT_PATH, f"{_CODE}:get_manifest", Access.USER),
+    GatewayRoute("POST", code.DOWNLOAD_PATH, f"{_CODE}:download_chunks", Access.USER),
+    GatewayRoute("POST", code.MAINTENANCE_PATH, f"{_CODE}:maintain", Access.DAEMON),
 )  # fmt: skip

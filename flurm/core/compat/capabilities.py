@@ -191,6 +191,11 @@ def supports_new_cluster_settings(cluster: Cluster) -> bool:
     return cluster.machine_version >= 7
 
 
+def supports_code_snapshots(cluster: Cluster) -> bool:
+    """Return whether a job can have a code snapshot, and a node can report that it unpacks them."""
+    return cluster.machine_version >= 7
+
+
 def supports_outage_recovery(cluster: Cluster) -> bool:
     """Return whether commands can carry what the leader knows about runs that an outage or a dead node has ended."""
     return cluster.machine_version >= 7

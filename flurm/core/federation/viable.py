@@ -28,6 +28,8 @@ def viable_clusters(
         local_kind = "a job with fault tolerance options"
     if spec.notify is not None:  # Only this cluster knows the destinations.
         local_kind = "a job with --notify"
+    if spec.code is not None:
+        local_kind = "a job with --sync"
     if local_kind and candidates and not local:
         return Rejected(Refusal.FED_NO_VALID_CLUSTERS, f"{local_kind} runs only on the cluster that it is submitted to")
     return (local if local and (local_kind or spec.immediate) else candidates) or Rejected(

@@ -217,6 +217,8 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         job = intern_job(job.with_(spec=licenses.with_choice(job.spec, start.licenses)))
     if (spec := spec_at_start(cluster, job.spec, partition)) is not job.spec:
         job = intern_job(job.with_(spec=spec))
+    if job.script.job_dir is not None:
+        job = job.with_(script=job.script.for_job(arrays.format_job_id(job)))
     started = job.with_(
         state=next_state(job.state, "start"),
         reason=Reason.NONE,

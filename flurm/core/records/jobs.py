@@ -19,6 +19,8 @@ from flurm.core.records.steps import Step
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
+JOB_ID_PLACEHOLDER = "%j"
+"""Stands for the ID of the job or array task in the name of a job's directory, until the job first starts."""
 
 
 class Script(Record, frozen=True):
@@ -37,6 +39,24 @@ class Script(Record, frozen=True):
     std_in: str | None = None
     std_out: str | None = None
     std_err: str | None = None
+    job_dir: str | None = None
+    """The directory into which nodes unpack the job's code snapshot, if it has one."""
+
+    def for_job(self, job_id: str) -> "Script":
+        """Return this record with the ID of a job, such as "12" or "12_3", in the name of its directory."""
+        if self.job_dir is None:
+            return self
+        parent, _, name = self.job_dir.rpartition("/")
+        job_dir = f"{parent}/{name.replace(JOB_ID_PLACEHOLDER, job_id)}"
+        return self.with_(job_dir=job_dir, work_dir=self.work_dir and self.work_dir.replace(self.job_dir, job_dir, 1))
+
+
+class CodeSnapshot(Record, frozen=True):
+    """A job's reference to one of its owner's code snapshots (--sync), which are stored outside the cluster state."""
+
+    digest: str
+    is_on_shared_storage: bool = False
+    """Whether all nodes see the same job directory, so that a retry need not return to the nodes of its last run."""
 
 
 class X11(Record, frozen=True):
@@ -223,11 +243,13 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """The number of nodes in each segment under topology/block (--segment), or 0 for a job without segments."""
     notify: NotifyOptions | None = None
     """What the job reports to its owner's destinations. None without --notify, and before machine version 7."""
+    code: CodeSnapshot | None = None
+    """The code that the job runs. None without --sync, and before machine version 7."""
 
     @property
     def needs_supervision(self) -> bool:
-        """Whether the job may run only on nodes whose daemon implements --fence and --stall-timeout."""
-        return bool(self.fault_tolerance.fence or self.fault_tolerance.stall_timeout_s)
+        """Whether the job may run only on nodes whose daemon enforces run options, such as --fence."""
+        return bool(self.fault_tolerance.fence or self.fault_tolerance.stall_timeout_s or self.code)
 
     @property
     def has_implicit_time_limit(self) -> bool:

@@ -28,6 +28,7 @@ class SiteSection(TypedDict, total=False):
     login_s: float
     login_required: bool
     appends: bool
+    suggests_sync: bool
     slurm_conf: str
     conf_dir: str
     command_dir: str
@@ -39,6 +40,13 @@ class SiteSection(TypedDict, total=False):
     pam_timeout_s: float
     private_dirs: dict[str, str]
     topology: dict[str, str]
+
+
+class CodeSection(TypedDict):
+    """A job's code snapshot, and the directory to unpack it into."""
+
+    digest: str
+    directory: str
 
 
 class RunOptions(TypedDict, total=False):
@@ -59,6 +67,7 @@ class RunOptions(TypedDict, total=False):
     """Whether to report the initial sizes of the output files, because an earlier run may have written to them."""
     gpu_tres: list[int]
     """The IDs of gres/gpumem and gres/gpuutil, if GPU usage is to be measured."""
+    code: CodeSection
 
 
 class ContainerSection(TypedDict):

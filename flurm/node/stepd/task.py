@@ -1,9 +1,9 @@
 """Setup of a task between fork and exec.
 
 The stepd runs as root and must stay responsive, so it never opens the user's files or runs the user's programs. It
-forks each task, which enters the job and becomes the user (`process_setup`), opens its files (`task_files`), loads the
-login environment if requested (`login_env`) and executes its program. The task reports its progress as JSON messages on
-a close-on-exec socket:
+forks each task, which enters the job and becomes the user (`process_setup`), unpacks any code snapshot
+(`job_directory`), opens its files (`task_files`), loads the login environment if requested (`login_env`) and executes
+its program. The task reports its progress as JSON messages on a close-on-exec socket:
 
     {"labeller": 4712}    the process that labels its output files (`labels`)
     {"opened": true}      its files are open; carries the stderr descriptor for the stepd's messages
@@ -26,7 +26,7 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
-from flurm.node import containers, scratch
+from flurm.node import containers, job_directory, scratch
 from flurm.node.bcast import resolve_bcast_path
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
@@ -48,6 +48,7 @@ from flurm.node.stepd.task_files import SetupError, make_tmpdir, open_files, wri
 from flurm.node.stepd.terminal import set_controlling_terminal
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.sockets import message_pair, receive_message, send_message
+from protocol.job_directory import UNPACK_FAILED
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import SrunPlan, StepPlan, TaskPlan
@@ -176,6 +177,8 @@ class _TaskSetup:
         if is_script:
             _wait_for_release(self.channel)
         environment: dict[str, str] = plan["environment"] | task_plan.get("environment", {})
+        if unpack_error := job_directory.unpack_code(plan):
+            _send_to_stepd(self.channel, {"log": unpack_error})  # The output may be on the same full disk.
         open_files(plan, task_plan, streams, prefix)
         if is_script:
             _send_to_stepd(self.channel, {"output_files": {"stdout": describe_file(1), "stderr": describe_file(2)}})
@@ -190,6 +193,8 @@ class _TaskSetup:
         _send_to_stepd(self.channel, {"opened": True}, stderr)
         if not is_script:
             _wait_for_release(self.channel)
+        if unpack_error:
+            _exit_with_error(plan, unpack_error, UNPACK_FAILED)
         return environment
 
     def _prepare_environment(self, environment: dict[str, str]) -> dict[str, str]:
@@ -277,10 +282,10 @@ def _wrap_in_container(
         _exit_with_error(plan, f"container {plan['container']['bundle']}: {error}")
 
 
-def _exit_with_error(plan: StepPlan, text: str) -> NoReturn:
-    """Write an error message to the task's stderr and exit with status 1."""
+def _exit_with_error(plan: StepPlan, text: str, status: int = 1) -> NoReturn:
+    """Write an error message to the task's stderr and exit."""
     write_task_error(2, text, message_prefix(plan))
-    os._exit(1)
+    os._exit(status)
 
 
 def _close(streams: tuple[int, ...]) -> None:

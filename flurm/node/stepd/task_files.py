@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from flurm.node.error_numbers import ESLURMD_IO_ERROR
 from flurm.node.private_dirs import host_path
+from protocol.job_directory import MISSING_DIRECTORY_TEXT
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
@@ -53,7 +54,9 @@ def open_files(plan: StepPlan, task_plan: TaskPlan, streams: tuple[int, int, int
     Descriptors in `streams` take precedence over the files in the task's plan.
     """
     work_dir = plan["work_dir"]
-    if (warning := enter_directory(work_dir)) and "tasks" not in plan and _is_within(work_dir, plan["stdout"]):
+    warning = enter_directory(work_dir)
+    hint = _describe_missing_directory(plan) if warning else ""
+    if warning and "tasks" not in plan and _is_within(work_dir, plan["stdout"]):
         make_parent_dirs(f"{host_path(plan, work_dir)}/")  # Create it like any other missing output directory.
         warning = enter_directory(work_dir)
     stdin, stdout, stderr = streams
@@ -73,6 +76,26 @@ def open_files(plan: StepPlan, task_plan: TaskPlan, streams: tuple[int, int, int
     if warning:
         for _ in ("the step manager", "the task"):
             write_task_error(2, warning, prefix)
+    if hint:
+        with contextlib.suppress(OSError):
+            os.write(2, hint.encode(errors="surrogateescape"))
+
+
+def _describe_missing_directory(plan: StepPlan) -> str:
+    """Return the advice for a batch script that could not enter its working directory, or "" if there is none."""
+    work_dir = plan["work_dir"]
+    if "tasks" in plan or "code" in plan.get("run", ()) or not plan.get("programs", {}).get("suggests_sync"):
+        return ""
+    try:
+        os.lstat(work_dir)
+    except FileNotFoundError:
+        return (
+            f"flurm: the working directory {work_dir} does not exist on {plan['node']}, {MISSING_DIRECTORY_TEXT}; "
+            "`flurm run --sync` and `flurm submit --sync` send them along\n"
+        )
+    except (OSError, ValueError):  # The warning gives the reason.
+        pass
+    return ""
 
 
 def output_open_flags(*, append: bool) -> int:

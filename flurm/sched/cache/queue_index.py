@@ -154,7 +154,7 @@ class QueueIndex:
                 members.append(entry)
                 continue
             # Each retry avoids its own nodes for its own time.
-            shared_key = NO_GROUP if job.runs and failed_runs(job) else key_cache[spec].group
+            shared_key = NO_GROUP if job.runs and (spec.code or failed_runs(job)) else key_cache[spec].group
             group_key = shared_key or job.id
             if job.array is not None and job.array.max_running:
                 group_key = group_key, job.array.job_id

@@ -58,7 +58,7 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
         pending = reasons.get(job.id) or PendingReason(job.reason, job.reason_text, job.start_s)
         text = _describe_queued(cluster, job, pending, reasons, now_s)
         if pending.avoided and (avoided := describe_avoidance(cluster, job, pending.avoided, now_s)):
-            lacks_nodes = pending.reason is Reason.RESOURCES
+            lacks_nodes = pending.reason is Reason.RESOURCES and job.spec.code is None
             text = f"is waiting for other nodes: {avoided}" if lacks_nodes else f"{text}; {avoided}"
         partition = cluster.partitions.get(pending.partition or job.partition)
         cleaning = nodes_in_cleanup(cluster, job, partition) if partition and pending.reason in _WAITS_FOR_NODES else []

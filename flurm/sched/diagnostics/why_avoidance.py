@@ -3,12 +3,18 @@
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.select.node_names import compress
-from flurm.sched.avoidance import avoided_nodes
+from flurm.sched.avoidance import avoided_nodes, directory_nodes
 from flurm.sched.diagnostics.why_resources import pluralize
 
 
 def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) -> str | None:
     """Describe why and for how long a job avoids the nodes in a mask, or return None if it no longer does."""
+    if (previous := directory_nodes(cluster, job, now_s)) and not previous & excluded:
+        listed = compress(sorted(job.runs[-1].nodes))
+        return (
+            f"it returns to {listed}, where its directory is; to start afresh elsewhere, use "
+            f"`flurm scontrol update JobId={job.id} ExcNodeList={listed}`"
+        )
     for_job, for_user = avoided_nodes(cluster, job, now_s)
     for_user = {name: until_s for name, until_s in for_user.items() if name not in for_job}
     parts = []

@@ -48,7 +48,8 @@ def test_mail_types_accumulate_in_scrontab():
 
 
 def test_mail_types_accumulate_in_python_api_and_web_ui():
-    assert batch_submit.build_submission(Script(SCRIPT, "job", []), MAIL_OPTIONS, "", None).mail_type == COMBINED_FLAGS
+    job = batch_submit.build_submission(Script(SCRIPT, "job", []), MAIL_OPTIONS, "", SimpleNamespace(session=None))
+    assert job.mail_type == COMBINED_FLAGS
     user = SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1)
     assert submit.job_from_form(ImmutableMultiDict(script=SCRIPT), user, 0).mail_type == BEGIN | END
 

@@ -252,7 +252,8 @@ def test_restore_rejects_locked_directory_and_needs_force_to_replace_state(tmp_p
     backup.restore(file, source, force=True)
     (replaced_dir,) = source.glob("replaced-*")
     assert {path.name for path in replaced_dir.iterdir()} == set(install_state.STATE_SUBDIRS) - {
-        install_state.RESTORED_HISTORY
+        install_state.RESTORED_HISTORY,
+        "code",
     }
     assert (source / "other").exists()
     store = Store(source)

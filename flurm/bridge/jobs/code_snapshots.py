@@ -1,0 +1,54 @@
+"""Resolution of a submitted job's code snapshot (`--sync`) into `JobSpec.code` and the job's directory.
+
+The leader does not look at the snapshot. The client has stored it on a majority first, and a job that names a snapshot
+which its owner does not have merely fails on its node.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+
+from flurm.bridge.context import Context
+from flurm.bridge.nodes.identities import job_user_identity
+from flurm.bridge.sanitize import sanitize_text
+from flurm.core.compat import capabilities
+from flurm.core.effects import Rejected
+from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
+from protocol.code_snapshots import InvalidSnapshotError, requested_snapshot
+from protocol.job_directory import job_directory_name
+from protocol.messages import JobDescription
+
+NEEDS_UPGRADE = "--sync needs state machine version 7; upgrade all controllers first"
+
+
+def with_code_snapshot(
+    spec: JobSpec, script: Script, record: JobDescription, context: Context
+) -> tuple[JobSpec, Script] | Rejected:
+    """Return the spec and script of a job with the snapshot that it names, if any."""
+    try:
+        requested = requested_snapshot(record.spank_job_env)
+    except InvalidSnapshotError as error:
+        return Rejected(Refusal.INVALID_ARGUMENT, str(error))
+    if requested is None:
+        return spec, script
+    if not capabilities.supports_code_snapshots(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
+    if not record.script:
+        return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have a code snapshot")
+    nodes = context.cluster.nodes
+    if nodes and all(node.facts and not node.facts.unpacks_code for node in nodes.values()):
+        return Rejected(Refusal.NOT_SUPPORTED, "--sync needs a current flurmd; upgrade or restart the nodes' daemons")
+    config, user = context.config, job_user_identity(spec)
+    values = {"~": (user.pw_dir or "").rstrip("/"), "%u": user.pw_name or ""}
+    if any(name in config.job_directory and not value for name, value in values.items()):
+        text = f"--sync needs the name and home directory of uid {spec.user_id} on the controller (job_directory)"
+        return Rejected(Refusal.USER_ID_MISSING, text)
+    base = sanitize_text(re.sub("^~|%u", lambda match: values[match[0]], config.job_directory)).rstrip("/")
+    directory = f"{base}/{job_directory_name(JOB_ID_PLACEHOLDER, secrets.token_hex(3))}"
+    digest, inner = requested
+    return (
+        spec.with_(code=CodeSnapshot(digest, config.job_directory_is_shared)),
+        script.with_(job_dir=directory, work_dir=f"{directory}/{inner}" if inner else directory),
+    )

@@ -1,0 +1,153 @@
+"""Taking a snapshot at submission, storing it on a majority of the controllers, and making a job refer to it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable, Mapping
+from itertools import pairwise
+from pathlib import Path
+
+import msgspec
+
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, describe_largest, scan
+from flurm.net.code_transfer import send_snapshot
+from flurm.net.gateway_client import GatewayClient, GatewayError
+from protocol import code_snapshots as wire
+from protocol.code_snapshots import format_size
+from protocol.errno import Errno
+from protocol.messages.job_submit import JobDescription
+
+MAX_ATTEMPTS = 5
+COMMIT_TIMEOUT_S = 600.0
+RETRY_DELAY_S = 0.5
+PROGRESS_INTERVAL_S = 5.0
+"""The interval between progress messages if stderr is not a terminal."""
+_STREAMS = {"input": "std_in", "output": "std_out", "error": "std_err"}
+_RETRYABLE_STATUSES = (404, 409, 429, 503)
+
+Log = Callable[[str], object]
+
+
+def attach_snapshot(
+    job: JobDescription, directory: str, options: Mapping[str, str | None], controller: ControllerClient,
+    log: Log, warn: Log,
+) -> None:  # fmt: skip
+    """Upload a snapshot of a directory, and make the job run in it. Raises CommandError or RpcError.
+
+    The job starts in the counterpart of --chdir or of the current directory. If the current directory lies outside, it
+    starts at the top.
+    """
+    root = Path(os.path.realpath(directory))
+    if not directory or not root.is_dir():
+        raise CommandError(f"--sync: {directory!r} is not a directory")
+    work_dir = Path(os.path.realpath(options.get("chdir") or "."))
+    if not work_dir.is_relative_to(root):
+        if options.get("chdir"):
+            raise CommandError(f"--chdir {work_dir} is outside {root}, which --sync sends; use --no-sync to run there")
+        work_dir = root
+    digest = _upload(root, controller.gateway(), log, warn)
+    job.spank_job_env.append(f"{wire.SPANK_PREFIX}{digest}/{'/'.join(work_dir.relative_to(root).parts)}")
+    for option, name in _STREAMS.items():
+        if (path := options.get(option)) and path.lower() != "none":
+            setattr(job, name, _relative_if_inside(path, root, work_dir))
+
+
+def _relative_if_inside(path: str, root: Path, work_dir: Path) -> str:
+    """Make a path such as $PWD/out refer to the job's directory."""
+    resolved = Path(os.path.realpath(path))
+    return os.path.relpath(resolved, work_dir) if path.startswith("/") and resolved.is_relative_to(root) else path
+
+
+def fetch_limits(gateway: GatewayClient) -> wire.Limits:
+    """Return the cluster's limits on snapshots. Raises GatewayError."""
+    return msgspec.json.decode(gateway.request("GET", wire.LIMITS_PATH), type=wire.Limits)
+
+
+def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log) -> str:
+    """Store a snapshot on a majority of the controllers, and return its digest. Raises CommandError or RpcError."""
+    snapshot, progress, attempt, sent = None, _Progress(log), 0, 0
+    while True:
+        attempt += 1
+        try:
+            snapshot = snapshot or Snapshot(scan(root, fetch_limits(gateway)))
+            sizes = snapshot.manifest.chunk_sizes()
+            sent += send_snapshot(
+                gateway, snapshot.digest, snapshot.packed_manifest, sizes, snapshot.read_chunks, progress=progress.show
+            )
+            _commit_upload(gateway, snapshot.digest)
+            break
+        except FileChangedError:
+            if attempt == MAX_ATTEMPTS:
+                raise
+            snapshot = None
+        except GatewayError as error:
+            if attempt == MAX_ATTEMPTS or error.status not in _RETRYABLE_STATUSES:
+                text = f"--sync: cannot store a snapshot of {root}: {error}"
+                if error.status == 503:
+                    raise RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, text) from None
+                largest = f"\n{describe_largest(snapshot.tree)}" if snapshot and error.status == 413 else ""
+                raise CommandError(text + largest) from None
+            time.sleep(RETRY_DELAY_S * attempt)
+        finally:
+            progress.clear()
+    if links := sorted(snapshot.tree.outside_links):
+        listed = ", ".join(links[:MAX_LISTED]) + ", ..." * (len(links) > MAX_LISTED)
+        warn(f"--sync leaves out symbolic links that lead out of {root}: {listed}")
+    count, size = len(snapshot.manifest.files), format_size(snapshot.manifest.size)
+    log(f"synced {root}: {count:,} file{'s' * (count != 1)}, {size}; uploaded {format_size(sent)}")
+    return snapshot.digest
+
+
+def _commit_upload(gateway: GatewayClient, digest: str) -> None:
+    """Commit on the gateway that has received a snapshot. If that fails, the next upload goes to another."""
+    endpoint = gateway.last_endpoint
+    try:
+        _commit(gateway.only(endpoint), digest)
+    except GatewayError:
+        gateway.last_endpoint = dict(pairwise([*gateway.endpoints, gateway.endpoints[0]])).get(endpoint, "")
+        raise
+
+
+def _commit(gateway: GatewayClient, digest: str) -> None:
+    gateway.request("POST", wire.COMMIT_PATH.format(digest=digest), timeout_s=COMMIT_TIMEOUT_S)
+
+
+def confirm_snapshot(job: JobDescription, controller: ControllerClient) -> None:
+    """Make sure that a majority still has the snapshot of a job that is submitted again. Raises CommandError."""
+    # Nobody else can use the owner's snapshots, so an administrator's retry finds out on the node.
+    if job.user_id != controller.uid or (requested := wire.requested_snapshot(job.spank_job_env)) is None:
+        return None
+    gateway, failure = controller.gateway(), None
+    for endpoint in sorted(gateway.endpoints, key=lambda endpoint: endpoint != gateway.last_endpoint):
+        try:
+            return _commit(gateway.only(endpoint), requested[0])
+        except GatewayError as error:
+            failure = error if failure is None or failure.status == 404 else failure
+    if failure is None or failure.status == 404:
+        raise CommandError("the job's code snapshot is no longer stored; submit the job again with --sync")
+    raise CommandError(f"cannot confirm that the job's code snapshot is stored: {failure}")
+
+
+class _Progress:
+    """A line that a terminal updates in place, or else an occasional message."""
+
+    def __init__(self, log: Log) -> None:
+        self._log, self._due_s, self._is_shown = log, time.monotonic() + PROGRESS_INTERVAL_S, False
+
+    def show(self, done: int, total: int) -> None:
+        text = f"uploading changed files: {format_size(done)} of {format_size(total)} ({100 * done // total}%)"
+        if sys.stderr is not None and sys.stderr.isatty():
+            print(f"\rflurm: {text}\x1b[K", end="", file=sys.stderr, flush=True)
+            self._is_shown = True
+        elif time.monotonic() >= self._due_s:
+            self._log(text)
+            self._due_s = time.monotonic() + PROGRESS_INTERVAL_S
+
+    def clear(self) -> None:
+        if self._is_shown:
+            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+            self._is_shown = False

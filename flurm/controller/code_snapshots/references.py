@@ -1,0 +1,47 @@
+"""What the gateway needs to know from the replicated state. These functions run on threads of the controller."""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING
+
+from flurm.bridge.jobs.code_snapshots import NEEDS_UPGRADE
+from flurm.config.addresses import is_loopback
+from flurm.controller.gateway.messages import HttpError
+from flurm.core.compat import capabilities
+from flurm.raft.records import Configuration
+from flurm.storage import code_backup
+from flurm.util.throttle import throttled
+
+if TYPE_CHECKING:
+    from flurm.controller.environment import ControllerSystem
+
+
+def check_supported(system: ControllerSystem) -> None:
+    """Raise HttpError if the cluster would reject a job with a snapshot."""
+    if not capabilities.supports_code_snapshots(system.env.published.cluster):
+        raise HttpError(503, NEEDS_UPGRADE)  # This controller may also be one that has not caught up.
+
+
+def check_usable(system: ControllerSystem) -> None:
+    """Raise HttpError if the cluster would reject a job with a snapshot, or a node could not download it."""
+    check_supported(system)
+    config = system.env.config
+    if not config.gateway_port:
+        own_names = {"localhost", config.slurmctld_host, socket.gethostname().partition(".")[0]}
+        for node in system.env.published.cluster.nodes.values():
+            if not (is_loopback(node.address or "") or own_names & {node.address, node.hostname, node.name}):
+                advice = "run `flurm config set gateway_port=6814` on a cluster made by `flurm init`"
+                raise HttpError(501, f"node {node.name} cannot reach the gateway, which has no port; {advice}")
+
+
+def needed_snapshots(system: ControllerSystem, uid: int | None) -> dict[int, set[str]]:
+    """Return the snapshots of unfinished jobs by owner. Raises HttpError if this controller has no state yet."""
+    check_supported(system)
+    with throttled():
+        return code_backup.needed_snapshots(system.env.published.cluster, uid)
+
+
+def membership(system: ControllerSystem) -> Configuration:
+    """Return the Raft membership."""
+    return system.env.published.members

@@ -1,0 +1,98 @@
+"""The directories of jobs with a code snapshot (`--sync`): filling, recording and removing them.
+
+Only the job's user touches a directory. The spool has a record of each one, by which flurmd removes it some time after
+the job has ended (`flurm.flurmd.job_directories`). Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from flurm.node import spool
+from flurm.util.interpreter import package_environment
+from protocol.job_directory import MARKER_NAME, marker_text
+
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import StepPlan
+
+__all__ = ["forget", "load_records", "record", "remove_tree", "save", "unpack_code"]
+
+RECORDS_DIR = "directories"
+_UNPACK_MODULE = "flurm.client.sync.unpack"
+
+
+def unpack_code(plan: StepPlan) -> str:
+    """Fill the directory of a step's job if it has a snapshot, as the user. Return an error message, or ""."""
+    if (code := plan.get("run", {}).get("code")) is None:
+        return ""
+    digest, directory, run = code["digest"], code["directory"], plan["run"]["number"]
+    with contextlib.suppress(OSError), open(f"{directory}/{MARKER_NAME}", "rb") as marker:
+        if marker.read(256) == marker_text(digest, run):
+            return ""
+    # The job's own variables, such as PYTHONPATH, must not affect the program. It finds the cluster as srun would.
+    if slurm_conf := plan["programs"].get("slurm_conf"):
+        cluster = {"SLURM_CONF": slurm_conf}
+    else:
+        cluster = {name: value for name, value in plan["environment"].items() if name == "FLURM_CONF"}
+    try:
+        result = subprocess.run(
+            [sys.executable, "-P", "-s", "-m", _UNPACK_MODULE, digest, directory, str(run)],
+            env=package_environment() | cluster | {"FLURM_CLUSTER": "local"},
+            cwd="/", stdin=subprocess.DEVNULL, capture_output=True, check=False,
+        )  # fmt: skip
+    except OSError as error:
+        reason = f"cannot run {sys.executable}: {error.strerror}"
+    else:
+        if not result.returncode:
+            return ""
+        lines = os.fsdecode(result.stderr).splitlines()
+        reason = lines[-1] if lines else f"the unpacker ended with status {result.returncode}; --mem may be too low"
+    return f"cannot unpack the code snapshot into {directory} on {plan['node']}: {reason}"
+
+
+def record(spool_dir: Path, plan: StepPlan) -> None:
+    """Record in the spool that a step's job uses its directory, if it has one. Raises OSError."""
+    if (code := plan.get("run", {}).get("code")) is not None:
+        (spool_dir / RECORDS_DIR).mkdir(0o700, exist_ok=True)
+        owner = {"uid": plan["uid"], "gid": plan["gid"], "gids": plan["gids"]}
+        save(spool_dir, owner | {"job_id": plan["job_id"], "path": code["directory"], "ended_s": None})
+
+
+def save(spool_dir: Path, entry: dict[str, Any]) -> None:
+    """Write the record of a job directory. Raises OSError."""
+    spool.write_record(spool_dir / RECORDS_DIR, Path(entry["path"]).name, entry)
+
+
+def forget(spool_dir: Path, entry: dict[str, Any]) -> None:
+    """Delete the record of a job directory. Raises OSError."""
+    (spool_dir / RECORDS_DIR / Path(entry["path"]).name).unlink(missing_ok=True)
+
+
+def load_records(spool_dir: Path) -> Iterator[dict[str, Any]]:
+    """Yield the records of this node's job directories. Those of an earlier owner of the spool are not trusted."""
+    directory = spool_dir / RECORDS_DIR
+    if directory.is_dir() and directory.lstat().st_uid == os.geteuid():
+        yield from filter(None, (spool.read_record(directory, path.name) for path in directory.glob("[!.]*")))
+
+
+def remove_tree(request: dict[str, Any], block_fd: int) -> None:
+    """Remove a job's directory, as its user. A link that has replaced it is left alone. Raises OSError."""
+    path = Path(request["path"])
+    if path.is_symlink() or not path.is_dir():
+        return
+    shutil.rmtree(path, ignore_errors=True)
+    if path.exists():  # Package managers make their directories read-only.
+        path.chmod(stat.S_IRWXU)
+        for parent, names, _ in os.walk(path):
+            for child in (Path(parent, name) for name in names):
+                if not child.is_symlink():
+                    child.chmod(stat.S_IRWXU)
+        shutil.rmtree(path)

@@ -1,0 +1,43 @@
+"""A lab with default settings whose hosts share no file system: three controllers and two nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.hosts.network import TIMEOUT_S, Host, Network
+from tests.support.waiting import wait_until
+
+
+class SeparateHomes:
+    """The controllers `ctl1` to `ctl3` and the nodes `node1` and `node2`, each with its own homes for alice and bob."""
+
+    def __init__(self, network: Network, controllers: int = 3, disk: Path | None = None) -> None:
+        """Start the cluster. `disk`, which the network must make visible, holds state and homes instead of memory."""
+        self.network, self._disk = network, disk
+        self.controllers = [self.add_host("ctl1")]
+        self.join = self.controllers[0].init()
+        for number in range(2, controllers + 1):
+            self.add_controller(f"ctl{number}")
+        self.nodes = [self.add_host("node1"), self.add_host("node2")]
+        for node in self.nodes:
+            node.check(self.join.node)
+
+    def add_host(self, name: str) -> Host:
+        """Boot a host with empty home directories."""
+        host = self.network.add(name)
+        base = self._disk / name if self._disk else "/var/lib/homes"
+        if self._disk:
+            host.check(f"mkdir -p {base}/lib; mount --bind {base}/lib /var/lib")
+        for user in ("alice", "bob"):
+            host.check(f"install -d -o {user} -g {user} {base}/{user}; mount --bind {base}/{user} /mnt/{user}")
+        return host
+
+    def add_controller(self, name: str) -> Host:
+        """Join another controller."""
+        self.controllers.append(host := self.add_host(name))
+        host.check(self.join.controller)
+        return host
+
+    def wait_for_output(self, host: Host, command: str, text: str, user: str = "alice") -> str:
+        """Repeat a command until its output contains a text, and return that output."""
+        return wait_until(lambda: text in (output := host.run(command, user).stdout) and output, TIMEOUT_S / 2)
