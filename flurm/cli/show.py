@@ -17,6 +17,7 @@ from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
 from flurm.client.purged_jobs import fetch_retained_records
 from flurm.client.scontrol.show_job import format_job
+from flurm.client.sync.expiry import describe_directories, directory_of
 from protocol.errno import Errno
 from protocol.messages import JobInfo
 
@@ -30,27 +31,32 @@ def command(config_path: Path | None, job: str) -> int:
     """Show the details of a job, in the format of `scontrol show job`.
 
     Unlike scontrol, this command still knows a job for seven days after its end on a new cluster (job_retention).
+    For a job with --sync, it adds the job's directory and the time at which the nodes delete it.
 
     \b
     Example:
       flurm show 12
     """
     # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
-    is_range, records = "[" in job, []
+    is_range, records, directories = "[" in job, [], {}
     if is_range or _SINGLE_ID.fullmatch(job):
         with job_commands.connect(config_path) as controller:
             records = _fetch_records(job, controller, is_range=is_range)
+            directories = describe_directories(records, controller)
     if not records:
         return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
     if not (records := [record for record in records if record.job_id != PLACEHOLDER_JOB_ID]):
         raise click.ClickException(f"job {job} was cancelled while pending, so no details were recorded")
     for record in sorted(records, key=array_task_ids):
-        click.echo(format_job(record, time.time(), one_line=False, details=False, threads={}), nl=False)
+        text = format_job(record, time.time(), one_line=False, details=False, threads={})
+        if line := directories.get(record.job_id):
+            text = text.replace("\n   WorkDir=", f"\n   {line}\n   WorkDir=", 1)
+        click.echo(text, nl=False)
     return 0
 
 
 def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo]:
-    """Fetch the records of a finished job or of a range of array tasks. Return [] for what is left to scontrol."""
+    """Fetch the records of a finished job, one with a directory, or a task range. Return [] to leave it to scontrol."""
     try:
         records = job_monitor.fetch_job_records(name, controller)
     except RpcError as error:
@@ -60,6 +66,8 @@ def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -
         records = filter_by_target(fetch_retained_records(target.job_id, controller), target)
         if is_range and not records:
             raise
+        return records
+    if any(map(directory_of, records)):
         return records
     # A finished job could be purged before scontrol asks again.
     return records if is_range or (len(records) == 1 and jobs.is_finished(records[0])) else []

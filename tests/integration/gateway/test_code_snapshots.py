@@ -1,5 +1,6 @@
 """`--sync` on a joined cluster with default settings whose hosts share no files."""
 
+import datetime
 import re
 import shlex
 import sys
@@ -86,6 +87,15 @@ def test_flurm_retry_runs_the_code_of_the_failed_job(project):
 def test_python_api_sends_a_directory(project):
     program = f"import flurm; job = flurm.submit('python train.py', sync='{project.path}'); job.wait(check=True)"
     project.host.check(f'python -c "{program}"', "alice")
+
+
+def test_show_gives_the_directory_and_its_last_day(project):
+    job = project.submit("--sync pwd")
+    directory = project.check(f"flurm logs --follow {job}").strip()
+    shown = project.check(f"flurm wait {job}; flurm show {job}")
+    ended = datetime.datetime.fromisoformat(re.search(r"EndTime=(\S+)", shown)[1])
+    assert f"JobDir={directory} JobDirExpires={(ended + datetime.timedelta(30)).isoformat()}\n" in shown
+    assert project.check(f"flurm sacct -XnP -j {job} -o WorkDir") == f"{directory}\n"
 
 
 def test_missing_working_directory_is_reported_with_advice(project):
