@@ -151,6 +151,11 @@ class Outbox:
                 if self._open.size >= BATCH_SIZE:
                     self._seal()
 
+    def advance_to(self, index: int) -> None:
+        """Make the queue cover all entries up to an applied `index`. The last ones may not have been commands."""
+        self.catch_up()  # Events that arrived later would be taken for repeats.
+        self.add(index, 0, ())
+
     def add_durably(self, cluster: str, time_s: int, events: Sequence[AccountingEvent]) -> None:
         """Queue accounting events that are in no Raft log, saving them first. Raises StorageError."""
         with self._file_lock:
@@ -188,8 +193,7 @@ class Outbox:
 
         Raises StorageError.
         """
-        self.catch_up()
-        self.add(index, 0, ())
+        self.advance_to(index)
         self._seal()
         with self._file_lock:
             for number, batch in self._closed.copy().items():

@@ -203,7 +203,7 @@ class HistoryRecovery:
     def _local_inventory(self, outbox: Outbox, after: int, upto: int) -> gaps.GapInventory:
         """Return which accounting events of the Raft entries `(after, upto]` are queued or delivered here."""
         applied = self._env.published.cluster_index
-        outbox.add(applied, 0, ())  # the last entries may not have been commands
+        outbox.advance_to(applied)
         # Records move from the queue to their destination, so reading in that order cannot miss any.
         queued = outbox.first_within(after, upto)
         if queued and queued.after <= after:

@@ -44,3 +44,10 @@ def test_backlog_counts_events_in_memory_and_on_disk_until_delivered(tmp_path, m
     assert restarted.backlog == BATCH_SIZE + 1
     restarted.mark_delivered(number)
     assert restarted.backlog == 1
+
+
+def test_advancing_the_queue_keeps_events_that_are_still_being_derived(tmp_path):
+    outbox = Outbox(tmp_path)
+    outbox.catch_up = lambda: outbox.add(1, 100, [(0, None)])
+    outbox.advance_to(2)
+    assert outbox.backlog == 1
