@@ -145,6 +145,14 @@ def test_purged_job_is_shown_and_retried(lab):
     assert alice(lab, f"flurm logs --follow {again}").stdout == "secret 2\n"
 
 
+def test_purged_job_with_a_snapshot_is_retried_with_the_same_code(lab):
+    alice(lab, "mkdir code; echo 'echo original; exit 1' > code/job.sh")
+    job_id = finish(lab, "--sync . sh job.sh", f"{PRIVATE}/code")
+    await_purge(lab, job_id)
+    again = alice(lab, f"echo 'echo edited' > code/job.sh; flurm retry --parsable {job_id}").stdout.strip()
+    assert alice(lab, f"flurm logs --follow {again}").stdout == "original\n"
+
+
 def test_purged_array_is_listed_shown_and_retried(lab):
     job_id = finish(lab, "--name sweep --gpus 1 --array 1-4 'exit $((SLURM_ARRAY_TASK_ID == 3))'")
     await_purge(lab, job_id)
