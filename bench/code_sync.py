@@ -1,8 +1,7 @@
 """Measure code snapshots (`--sync`) from a laptop. Run as root: python -m bench.code_sync [--files N] [--mib N]
 
 Three controllers, two nodes and the laptop have their own namespaces and share no files. All of them use this machine's
-CPUs, so the laptop's uploads run at the lowest priority while other jobs are timed. The exit status is 1 if a target is
-missed.
+CPUs, so the laptop's own work counts against other jobs too. The exit status is 1 if a target is missed.
 """
 
 from __future__ import annotations
@@ -63,14 +62,14 @@ def measure(directory: Path, files: int, mib: int, runs: int) -> bool:
         log_in(laptop := add_laptop(network), lab.controllers[0], "alice")
         first_s, first_bytes = time_submission(laptop, projects[0], ":")
         edits = [time_submission(laptop, projects[0], f"echo 'print({run})' >> train.py") for run in range(runs)]
+        edit_s, edit_bytes = statistics.median(s for s, _ in edits), max(size for _, size in edits)
+        print(f"{files} files, {mib} MiB, three controllers, {os.cpu_count()} CPUs")
+        print(f"first submission: {first_bytes / 2**20:.1f} MiB sent, started after {first_s:.2f} s")
+        print(f"after a one-line edit: {edit_bytes / 2**20:.2f} MiB sent (target: under 1)")
+        print(f"  started after {edit_s:.2f} s (target: {MAX_START_S:g}), the median of {runs}")
         idle_s = [time_start_s(lab.nodes[0], "bob") for _ in range(3 * runs)]
         busy_s = _time_starts_during_uploads(laptop, projects[1:], lab.nodes[0])
-    edit_s, edit_bytes = statistics.median(s for s, _ in edits), max(size for _, size in edits)
     idle, busy = statistics.median(idle_s), statistics.median(busy_s)
-    print(f"{files} files, {mib} MiB, three controllers, {os.cpu_count()} CPUs")
-    print(f"first submission: {first_bytes / 2**20:.1f} MiB sent, started after {first_s:.2f} s")
-    print(f"after a one-line edit: {edit_bytes / 2**20:.2f} MiB sent (target: under 1)")
-    print(f"  started after {edit_s:.2f} s (target: {MAX_START_S:g}); all: {', '.join(f'{s:.2f}' for s, _ in edits)}")
     print(f"start of another user's job: {idle:.2f} s idle, {busy:.2f} s during uploads ({len(busy_s)} jobs)")
     print(f"  {busy / idle:.2f} times as long (target: {MAX_SLOWDOWN:g})")
     return edit_bytes < MAX_UPLOAD_BYTES and edit_s <= MAX_START_S and busy <= MAX_SLOWDOWN * idle
@@ -80,7 +79,7 @@ def _time_starts_during_uploads(laptop: Host, projects: list[Path], host: Host) 
     """Time jobs on `host` for as long as the laptop uploads new projects, one after the other."""
     with ThreadPoolExecutor(1) as pool:
         before = int(laptop.check(_SENT_BYTES))
-        commands = (f"cd {project}; nice -n 19 flurm submit --hold true" for project in projects)
+        commands = (f"cd {project}; flurm submit --hold true" for project in projects)
         uploads = pool.submit(lambda: [laptop.check(command, LAPTOP_USER) for command in commands])
         wait_until(lambda: uploads.done() or int(laptop.check(_SENT_BYTES)) > before + 100_000, TIMEOUT_S)
         times_s = [time_start_s(host, "bob")]
