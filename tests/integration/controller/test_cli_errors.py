@@ -111,7 +111,7 @@ def test_start_fails_with_unusable_spool_directory(workdir):
     assert f"slurmd.spool_dir = '{workdir}/noise': the node daemon cannot use this spool directory" in result.stderr
 
 
-@pytest.mark.parametrize("command", ["client-config", "squeue --help", "squeue -V", "--help", "slurmctld -V"])
+@pytest.mark.parametrize("command", ["client-config", "squeue --help", "squeue -V", "stop --help", "slurmctld -V"])
 def test_full_stdout_is_reported(workdir, command, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     with Path("/dev/full").open("w") as full:

@@ -6,6 +6,7 @@ import errno
 import os
 import tempfile
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -132,7 +133,8 @@ def read_locally(monkeypatch, shared_dir):
         job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(shared_dir), std_out="out", user_id=uid(OWNER),
         group_id=uid(OWNER),
     )  # fmt: skip
-    return lambda: b"".join(job_output.OutputReader(None).read_new(job, "stdout", must_exist=True)).decode()
+    controller = SimpleNamespace(is_remote_login=False)
+    return lambda: b"".join(job_output.OutputReader(controller).read_new(job, "stdout", must_exist=True)).decode()
 
 
 def test_root_reads_local_output_with_the_permissions_of_the_jobs_owner(shared_dir, read_locally):

@@ -146,7 +146,7 @@ def test_login_environment_of_imported_job_has_original_bytes(cluster_and_job):
 
 
 def test_paths_of_purged_job_have_original_bytes():
-    job = purged_jobs._to_job_info(wire.DbJob(work_dir=ESCAPED, std_out=ESCAPED), SimpleNamespace(format_tres=str))
+    job = purged_jobs.to_job_info(wire.DbJob(work_dir=ESCAPED, std_out=ESCAPED), SimpleNamespace(format_tres=str))
     assert (job.work_dir, job.std_out) == (ORIGINAL, ORIGINAL)
 
 

@@ -46,6 +46,7 @@ def make_world(version=None):
 
 def start_task(world, kind, name, job_id=0):
     env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=SimpleNamespace(launch_signer=None))
+    env.published = SimpleNamespace(registered_s={})
     return TaskRun(AgentTask(kind, name, job_id), 0, world.cluster, env, (results := []).append), results
 
 

@@ -37,7 +37,9 @@ class Outage(World):
 
     def __init__(self, *, is_flurm=True, retries=3, minutes=60):
         super().__init__(nodes=1, max_time_min=6000)
-        self.facts = NodeFacts(cpus=2, real_memory_mib=1000, is_flurm=is_flurm, supervises_runs=is_flurm)
+        self.facts = NodeFacts(
+            cpus=2, real_memory_mib=1000, is_flurm=is_flurm, supervises_runs=is_flurm, unpacks_code=is_flurm
+        )
         self.do(c.RegisterNode("n1", self.facts, now_s=self.now_s))
         self.id = self.start(time_limit_min=minutes, fault_tolerance=FaultTolerance(retries=retries))
         self.now_s = self.takeover_s = self.now_s + OUTAGE_S
