@@ -39,9 +39,13 @@ class HandlerPool:
 
     def add_blocked(self, system: SystemPort[object]) -> None:
         """Count a blocked handler, and start a spare if at most one is left for new connections."""
-        if self.blocked + 2 >= self.min_size + len(self.spares) and self.reserve_spare(system):
-            self._start_spare(system)
-        self.blocked += 1
+        self.blocked += 1  # First, because other handlers may block while the thread for a spare starts.
+        try:
+            if self.blocked + 1 >= self.min_size + len(self.spares) and self.reserve_spare(system):
+                self._start_spare(system)
+        except BaseException:
+            self.blocked -= 1
+            raise
 
     def reserve_spare(self, system: SystemPort[object]) -> bool:
         """Reserve room for one more handler and return whether there was any. The caller then starts it."""
