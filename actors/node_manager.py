@@ -95,7 +95,7 @@ Message = (
 
 
 class State(msgspec.Struct):
-    """What this leader has observed of the nodes."""
+    """This leader's observations of the nodes."""
 
     timer: TimerRef
     heartbeats: int = 1

@@ -1,4 +1,4 @@
-"""What the gateway and its clients agree on, apart from the routes in `flurm.controller.gateway.routes`.
+"""The protocol between the gateway and its clients, apart from the routes in `flurm.controller.gateway.routes`.
 
 A host of the cluster proves its user with `Authorization: Slurm FRAME`. The frame is signed like any Slurm request, and
 its body names the HTTP method and path. No Slurm message has such a body, so neither kind of credential can be replayed

@@ -1,4 +1,4 @@
-"""What controllers, nodes and clients agree on about the directory of a job with a code snapshot.
+"""The conventions for the directory of a job with a code snapshot.
 
 Standard library only.
 """

@@ -39,5 +39,5 @@ class QuotaStatus(msgspec.Struct):
     """The limits that a user has from the per-user quota."""
     used: dict[str, int] = {}
     preemptible: dict[str, int] = {}
-    """What preemptible jobs hold in addition."""
+    """The additional resources that preemptible jobs hold."""
     applies_to_caller: bool = True

@@ -62,7 +62,7 @@ log = structlog.get_logger(__name__)
 
 
 class Feed(msgspec.Struct, eq=False):
-    """What one replica has been sent, beginning with the state at a log index."""
+    """The progress of one replica, which starts from the state at a log index."""
 
     index: int
     cluster: Cluster

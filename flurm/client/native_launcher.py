@@ -14,7 +14,7 @@ COMMANDS = ("sacct", "sbatch", "scontrol", "sinfo", "sprio", "squeue", "sshare")
 """The commands that a warm process runs. Each must call `flurm.client.caller` before it changes anything."""
 FLURM_COMMANDS = (*COMMANDS, "queue")
 FRESH_CODE = "import sys; from flurm.cli.main import main; del sys.argv[0]; sys.exit(main())"
-"""What the launcher falls back to. It works with every release, because a copy outlasts upgrades and rollbacks."""
+"""The launcher's fallback. It works with every release, because a copy outlasts upgrades and rollbacks."""
 _SETTINGS_NAME, _SETTINGS_BYTES = b"flurm.cli.warm\0\0", 2048
 _IDENTIFYING_BYTES = 4096
 

@@ -63,7 +63,7 @@ class EventLoop(Protocol):
 
 
 class _Wait(NamedTuple):
-    """What an RPC waits for until a monotonic deadline: events of a socket, or a DNS lookup."""
+    """An RPC's wait for socket events or a DNS lookup, until a monotonic deadline."""
 
     deadline_s: float
     connection: socket.socket | None = None

@@ -23,7 +23,7 @@ from protocol.code_snapshots import InvalidSnapshotError, Manifest, format_size
 
 DIRECTORY = "code"
 ROW_BYTES = 192
-"""What the quota charges for a chunk or a snapshot in addition to its size."""
+"""The quota's charge for a chunk or a snapshot in addition to its size."""
 GRACE_S = 600
 """A snapshot that was used this recently is not evicted, because its job may be about to be submitted."""
 RETENTION_S = 30 * 86400

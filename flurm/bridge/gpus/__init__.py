@@ -1,4 +1,4 @@
-"""What the leader knows about the use of GPUs. Start reading at `samples`.
+"""The leader's view of GPU use. Start reading at `samples`.
 
     flurmd --GpuReport--> samples --> listing --> `flurm gpus`, web UI, metrics
                                   \\-> decisions --> Raft log (`flurm.core.gpu_use`)

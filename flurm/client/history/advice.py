@@ -20,7 +20,7 @@ IDLE_GPU_PERCENT, MIN_GPU_TIME = 10, timedelta(minutes=2)
 _MISSING_PROGRAM = re.compile(
     r"can't open file .*No such file|cannot open .*No such file|\./\S+: (not found|No such file)"
 )
-"""What Python and the shells say about a script that is not there."""
+"""The error messages of Python and the shells for a missing script."""
 _BY_EXIT_CODE = {
     126: "Exit code 126 usually means that a command is not executable. Check its permissions and its #! line.",
     127: "Exit code 127 usually means that a command or shared library was not found. Check PATH and loaded modules.",

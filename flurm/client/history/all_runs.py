@@ -126,7 +126,7 @@ class AllRuns:
             later_starts = [later.start for later in output_files.later_parts(parts, part) if later.start is not None]
             end = min([size, *later_starts])  # A later run that truncated the file has the start 0.
             self._ends[stream, part.file] = max(start, end)
-            spans.append(_Span(stream, part, read, start, end, output_files.has_namesake(parts, part)))
+            spans.append(_Span(stream, part, read, start, end, output_files.shares_path(parts, part)))
         return spans
 
     def _hand_over(self, span: _Span, job: JobInfo) -> None:
@@ -146,7 +146,7 @@ class AllRuns:
 
 def _is_opening(job: JobInfo, parts: list[Part]) -> bool:
     """Return whether the latest run may have a file of its own, and its node has not reported on that yet."""
-    is_unconfirmed = parts[-1].start is None and output_files.has_namesake(parts, parts[-1])
+    is_unconfirmed = parts[-1].start is None and output_files.shares_path(parts, parts[-1])
     return is_unconfirmed and not jobs.is_finished(job) and time.time() < job.start_time + OPEN_TIMEOUT_S
 
 

@@ -47,7 +47,7 @@ def _read_stream(source: OutputSource, job: JobRuns, run: JobRun, stream: str) -
         return RunOutput(note="A later run has reused the output file.")
     if any(other.start == 0 for other in later):
         return RunOutput(note="The run wrote no output, or a later run has overwritten it.")
-    cause = f" from node {part.host}" if output_files.has_namesake(parts, part) else ""
+    cause = f" from node {part.host}" if output_files.shares_path(parts, part) else ""
     for read in output_files.list_readers(source, job, stream, parts, part):
         try:
             data = _read_tail(read, start, end)

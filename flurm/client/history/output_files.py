@@ -48,9 +48,9 @@ def find_parts(source: OutputSource, job: JobRuns, stream: str, hosts: Mapping[i
     parts: list[Part] = []
     for number, host in sorted(hosts.items()):
         part = Part(number, host, _path(job, stream, number, host), number, starts.get(number))
-        namesakes = [other for other in parts if other.path == part.path]
-        latest_by_file = {other.file: other for other in namesakes}.values()
-        earlier = next((other for other in namesakes if other.host == host), None) or next(
+        same_path = [other for other in parts if other.path == part.path]
+        latest_by_file = {other.file: other for other in same_path}.values()
+        earlier = next((other for other in same_path if other.host == host), None) or next(
             (other for other in latest_by_file if _is_same_file(source, job, stream, other, part)), None
         )
         parts.append(part._replace(file=earlier.file) if earlier else part)
@@ -62,7 +62,7 @@ def later_parts(parts: Sequence[Part], part: Part) -> list[Part]:
     return [other for other in parts if other.file == part.file and other.number > part.number]
 
 
-def has_namesake(parts: Sequence[Part], part: Part) -> bool:
+def shares_path(parts: Sequence[Part], part: Part) -> bool:
     """Return whether another node has a different file of the same name, so that a local one could be either."""
     return any(other.path == part.path and other.file != part.file for other in parts)
 
@@ -76,7 +76,7 @@ def list_readers(source: OutputSource, job: JobRuns, stream: str, parts: Sequenc
     # With a shared file system, the node of the last run can read what a failed node wrote.
     last = [part, *later_parts(parts, part)][-1]
     readers = [from_node(name) for name in dict.fromkeys((part.host, last.host))]
-    if not has_namesake(parts, part):
+    if not shares_path(parts, part):
         readers.append(lambda offset: source.read_locally(job, part.path, offset))
     return [*readers[1:], readers[0]] if _has_failed(job, part) else readers
 

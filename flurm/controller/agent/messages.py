@@ -14,7 +14,7 @@ class StartTasks(msgspec.Struct, frozen=True):
 
     tasks: Sequence[AgentTask]
     forwardable: Sequence[AgentTask] = ()
-    """Those of the tasks, all pings, that may go through the forwarding tree."""
+    """The pings that may go through the forwarding tree."""
 
 
 class PingOnce(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""What the gateway needs to know from the replicated state. These functions run on threads of the controller."""
+"""The gateway's queries of the replicated state. These functions run on threads of the controller."""
 
 from __future__ import annotations
 

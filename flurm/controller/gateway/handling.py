@@ -1,4 +1,4 @@
-"""What the gateway's handlers use to read a request, to reach the controller and to respond."""
+"""Functions for the gateway's handlers to read a request, to reach the controller and to respond."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ _CODE = "flurm.controller.code_snapshots.routes"
 
 
 class Access(Enum):
-    """Who may use a route."""
+    """The callers that may use a route."""
 
     ANYONE = "anyone, while remote access is on"
     """The handler gets no `Caller`."""

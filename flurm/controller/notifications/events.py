@@ -20,7 +20,7 @@ from flurm.core.records.jobs import Job
 
 
 class Kind(enum.StrEnum):
-    """What a notification reports. The values other than `array` and `test` are those of --notify-on."""
+    """The kind of a notification. The values other than `array` and `test` are those of --notify-on."""
 
     START = "start"
     RETRY = "retry"

@@ -88,7 +88,7 @@ def serve_from_replica(
 ) -> ManagerCoroutine[ReplyFrame | None]:
     """Return the replica's reply to an authorized listing request, or SENT, or None if the controller must answer."""
     frame, connection = request.frame, request.connection
-    # The controller tracks the changes, so that a client gets the same verdict whoever has served it before.
+    # The controller tracks the changes, so that a client gets the same answer from either process.
     if (get_tracker := LISTINGS[MessageType(frame.msg_type)]) is not None:
         changed_s = get_tracker(context.response_cache).changed_s(context.cluster, context.now_s)
         if is_unchanged(getattr(request.record, "last_update", 0), changed_s, context.now_s):

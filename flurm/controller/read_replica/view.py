@@ -1,4 +1,4 @@
-"""What a function sees when the read replica runs it.
+"""The environment of a function that the read replica runs.
 
 The view has the shape of the controller's `system`, so the same function also runs in the controller. It has only the
 attributes that are declared here.
@@ -51,7 +51,7 @@ class ReplicaView:
         self.response_cache = ResponseCache(lambda: self.cluster, tracks_changes=False)
         self.node_encoder = NodeEncoder()
         self.kept: dict[object, Any] = {}
-        """What reads keep for later reads, by a key of their choice."""
+        """Values that reads cache for later reads, by a key of their choice."""
 
     @property
     def env(self) -> ReplicaView:

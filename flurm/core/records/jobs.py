@@ -242,7 +242,7 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     segment_size: int = 0
     """The number of nodes in each segment under topology/block (--segment), or 0 for a job without segments."""
     notify: NotifyOptions | None = None
-    """What the job reports to its owner's destinations. None without --notify, and before machine version 7."""
+    """The job's notification options. None without --notify, and before machine version 7."""
     code: CodeSnapshot | None = None
     """The code that the job runs. None without --sync, and before machine version 7."""
 

@@ -59,7 +59,7 @@ _ELIGIBILITY_INPUTS = attrgetter(
 )  # fmt: skip
 """The parts of the state whose change can let any job start."""
 _RULES = attrgetter("partitions", "settings", "scheduling", "accounting", "registry", "reservations")
-"""Those of them with which an administrator holds jobs back."""
+"""The parts of the state with which an administrator holds jobs back."""
 _USAGE = attrgetter("usage", "qos_usage")
 
 

@@ -31,7 +31,7 @@ class CompletedJob(NamedTuple):
 
 
 class ReplayResult(NamedTuple):
-    """What became of the jobs of a trace, on a cluster with `cpus` and `gpus` in service."""
+    """The outcome of a trace's jobs, on a cluster with `cpus` and `gpus` in service."""
 
     done: list[CompletedJob]
     other_outcomes: Counter[str]
