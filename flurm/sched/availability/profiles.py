@@ -15,7 +15,7 @@ from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import chain, compress, count, islice
-from operator import is_not
+from operator import is_not, ne
 
 from flurm.core.policy.active_job_index import ActiveJobIndex
 from flurm.core.policy.quotas import PREEMPTIBLE_QOS
@@ -73,6 +73,31 @@ class _SlotIndex:
         return islice(self.slots, bisect_left(self.slots, (from_s,)), bisect_left(self.slots, (stop_s,)))
 
 
+class _ReservationsByNode:
+    """The parts of a list of backfill reservations, by node. Successive cycles have mostly the same list."""
+
+    def __init__(self) -> None:
+        self.parts: dict[int, list[NodeReservation]] = defaultdict(list)
+        self._listed: list[BackfillReservation] = []
+
+    def follow(self, reservations: list[BackfillReservation], *, is_extension: bool) -> None:
+        """Take over a list. `is_extension` promises that it begins with the previous one."""
+        listed, parts = self._listed, self.parts
+        if not is_extension:
+            common = next(compress(count(), map(ne, listed, reservations)), min(len(listed), len(reservations)))
+            if 2 * common < len(listed):
+                listed.clear()
+                parts.clear()
+            while len(listed) > common:
+                for node, _ in listed.pop().by_node:
+                    parts[node].pop()
+        added = reservations[len(listed) :]
+        for reservation in added:
+            for node, part in reservation.by_node:
+                parts[node].append(part)
+        listed += added
+
+
 class _ProfileCache:
     """Profiles and free slots, with the inputs from which they were derived."""
 
@@ -84,6 +109,7 @@ class _ProfileCache:
         self.unreserved: dict[Sharing, dict[int, NodeProfile]] = defaultdict(dict)
         self.reserved: dict[Sharing, dict[int, NodeProfile]] = defaultdict(dict)
         self.slot_indexes: dict[tuple[Need, Sharing], _SlotIndex] = {}
+        self.by_node = _ReservationsByNode()
         self.indexed: dict[int, BackfillReservation] = {}
         """The reservations that the slot indexes reflect, by `id`."""
 
@@ -125,8 +151,9 @@ class Profiles:
         """The backfill reservations in the order of their addition. The owner may append to the list."""
         self._cluster, self._soon_s, self._jobs = cluster, soon_s, jobs
         self._started: list[tuple[Allocation, int]] = []
-        self._by_node: dict[int, list[NodeReservation]] = defaultdict(list)
-        self._started_count = self._by_node_count = self._indexed_count = 0
+        self._is_by_node_current = False
+        """Whether reservations have only been appended since the cache's `by_node` last followed them."""
+        self._started_count = self._indexed_count = 0
         """How many of the starts and reservations have been processed."""
         self._token: tuple[Container[int]] | None = None
         """Identifies this object, and the ignored jobs, as the cache's user without a reference cycle."""
@@ -138,8 +165,7 @@ class Profiles:
 
     def replace_reservations(self, reservations: list[BackfillReservation]) -> None:
         """Replace all reservations."""
-        self.reservations, self._by_node_count, self._indexed_count = reservations, 0, 0
-        self._by_node.clear()
+        self.reservations, self._is_by_node_current, self._indexed_count = reservations, False, 0
 
     def prepare(self, ignored: Container[int] = ()) -> None:
         """Catch up with all changes. `ignored` contains the IDs of suspended jobs that need not be waited for."""
@@ -147,11 +173,8 @@ class Profiles:
             self._acquire_cache(ignored)
         elif self._started_count < len(self._started):
             self._cache.discard(self._add_started(self._cache.extra_releases))
-        by_node = self._by_node
-        for reservation in self.reservations[self._by_node_count :]:
-            for node, part in reservation.by_node:
-                by_node[node].append(part)
-        self._by_node_count = len(self.reservations)
+        self._cache.by_node.follow(self.reservations, is_extension=self._is_by_node_current)
+        self._is_by_node_current = True
 
     def _acquire_cache(self, ignored: Container[int]) -> None:
         nodes, cache = self.free.layout.nodes, self._jobs.node_cache
@@ -160,7 +183,7 @@ class Profiles:
         inputs = len(nodes), limited, yielding_qos
         if not isinstance(cache, _ProfileCache) or (len(cache.nodes), cache.limited, cache.yielding_qos) != inputs:
             cache = self._jobs.node_cache = _ProfileCache(nodes, limited, self._soon_s, yielding_qos)
-        self._cache, self._started_count, self._indexed_count = cache, 0, 0
+        self._cache, self._started_count, self._indexed_count, self._is_by_node_current = cache, 0, 0, False
         cache.user = self._token = (ignored,)
         releases = suspended_releases(self._cluster, self._jobs, self.now_s, self._soon_s, limited, ignored)
         self._add_started(releases)
@@ -187,7 +210,7 @@ class Profiles:
 
     def get(self, node: int, sharing: Sharing = None) -> NodeProfile:
         """Return a node's profile."""
-        if (wanted := self._by_node.get(node)) is None:
+        if not (wanted := self._cache.by_node.parts.get(node)):
             return self.unreserved(node, sharing)
         cached = self._cache.reserved[sharing]
         if (profile := cached.get(node)) is not None and profile.reservations == wanted:

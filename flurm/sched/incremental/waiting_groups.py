@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Hashable, Iterable, Iterator
+from functools import lru_cache
 from heapq import nsmallest
 from typing import Any
 
@@ -123,9 +124,12 @@ class FreedNodes:
     def next_plausible(self, requests: Iterator[NodeRequest]) -> NodeRequest | None:
         """Return the next request that is small enough for the nodes or may now be the first of its queue."""
         largest, are_blocked = self._largest, self._cycle.backfill.blocked.issuperset
+        blocked_queues: tuple[Queue, ...] = ()
         for request in requests:
             cpus, memory_mib = largest.get(request.min_duration_s) or self._measure(request.min_duration_s)
-            if (request.min_cpus <= cpus and request.min_memory_mib <= memory_mib) or not are_blocked(request.queues):
+            if request.min_cpus <= cpus and request.min_memory_mib <= memory_mib:
+                return request
+            if request.queues is not blocked_queues and not are_blocked(blocked_queues := request.queues):
                 return request
         return None
 
@@ -153,18 +157,24 @@ class FreedNodes:
         return result
 
 
+@lru_cache(maxsize=1024)
+def _intern(value: Any) -> Any:
+    """Return a shared copy of a value. A scan of thousands of requests is otherwise dominated by cache misses."""
+    return value
+
+
 def _node_request(group: JobGroup, entry: QueueEntry, cycle: SchedulingCycle) -> NodeRequest:
     """Summarize the shapes in which a cycle has just tried to start an entry."""
     shapes, spec, request = cycle.tried_shapes, entry.job.spec, NodeRequest(entry.key, group)
     if any(reason.blocks for reason in cycle.obstacles):
         named = (shape for shape in shapes if spec.reservation or not shape.reservation)
-        request.queues = tuple((shape.partition.name, shape.reservation) for shape in named)
+        request.queues = _intern(tuple((shape.partition.name, shape.reservation) for shape in named))
     demands = [shape.demand for shape in shapes]
     if demands and not any(demand.shared_in for demand in demands):
         request.min_cpus = min(demand.min_free_node_cpus for demand in demands)
         request.min_memory_mib = min(d.memory_per_node_mib or d.memory_per_cpu_mib * d.min_node_cpus for d in demands)
     if shapes and not (spec.prefer or spec.time_min_min):
-        request.min_duration_s = 1 << min(shape.blocking_s for shape in shapes).bit_length() >> 1
+        request.min_duration_s = _intern(1 << min(shape.blocking_s for shape in shapes).bit_length() >> 1)
         # Avoidance may have ended by the time of a scan.
         request.shapes = tuple((shape.demand, shape.eligible | shape.avoided, shape.blocking_s) for shape in shapes)
     return request
