@@ -50,6 +50,10 @@ Reservations for a stream of short jobs would be outdated at once. The quick pas
 but it waits too while no core is free.
 """
 STREAK_PAUSE_S, MAX_DEFERRAL_S = 0.05, 1.0
+MAX_EARLY_ENDS = 3
+"""Only this many cycles in a row end early for their starts, or a stream of starts would prevent all other work."""
+BUSY_S = 1.0
+"""For this long after a start, the sweep pauses longer, so that fewer events wait for one of its slices."""
 MAX_REPORTED_JOBS = 2000
 """The number of job records that one cycle compares with their pending reasons."""
 _NODE_NUMBERING = attrgetter("node_order", "shape_version")
@@ -104,7 +108,7 @@ class _PlannerState:
         self._begin_times = BeginTimes(map(cluster.jobs.__getitem__, cluster.pending), now_s)
         self._sweep, self._waiting, self._user_time = Sweep(), WaitingGroups(), UserTime()
         self._work: dict[tuple[str, ...], PartitionWork] = defaultdict(PartitionWork)
-        self._effort, self._has_ended_early = Effort.KEEP, False
+        self._effort, self._early_ends = Effort.KEEP, 0
         self._order, self._last_plan = order, Plan()
         self._revisit: Iterable[JobGroup] = ()
         self._wake_s: int | None = None
@@ -226,15 +230,14 @@ class _PlannerState:
             sweep.start(index.groups.values())
             index.table.backfilled_jobs = 0
         walk = QueueWalk(cycle, self._work, sweep if has_slice else None, self._waiting, self._effort, self._user_time)
-        # Never end early twice in a row, or a stream of starts would keep the cycles from all other work.
         walk.run(
             clock,
             cpu_clock,
             walk_budget_s,
-            may_end_early=not self._has_ended_early,
+            may_end_early=not is_short and self._early_ends < MAX_EARLY_ENDS,
             ends_when_full=is_streaming and not has_slice,
         )
-        self._revisit, self._has_ended_early = walk.revisit, walk.has_ended_early
+        self._revisit, self._early_ends = walk.revisit, self._early_ends + 1 if walk.has_ended_early else 0
         if walk.postponed:
             self._list((*walk.postponed, *(index.groups[e.group_key] for e in index.table.entries_in(UNPLANNED))))
             self._effort = Effort.COMPLETE
@@ -244,7 +247,8 @@ class _PlannerState:
         if not cycle.starts:
             cycle.timeline.prepare_next_cycle(self.cache.free)
         end_s, settings, reserved = clock(), cycle.cluster.scheduling.backfill, index.table.entries_in(RESERVED_JOBS)
-        report = sweep.end_slice(start_s, end_s, settings, len(reserved)) if has_slice else None
+        is_busy = self._start_streak > 0 and start_s < self._last_start_s + BUSY_S
+        report = sweep.end_slice(start_s, end_s, settings, len(reserved), is_busy=is_busy) if has_slice else None
         if self._last_plan.starts:
             self._start_streak = 1 + (self._start_streak if start_s < self._last_start_s + STREAK_PAUSE_S else 0)
             self._last_start_s = end_s

@@ -13,8 +13,8 @@ from flurm.sched.cache.queue_entries import JobGroup, QueueEntry
 from flurm.sched.incremental.worklist import Worklist
 from flurm.sched.results import SweepReport
 
-SLICE_PAUSE_FACTOR = 2.0
-"""The pause after a slice, as a multiple of its duration."""
+SLICE_PAUSE_FACTOR, BUSY_SLICE_PAUSE_FACTOR = 2.0, 4.0
+"""The pause after a slice, as a multiple of its duration: normally, and while jobs are starting."""
 MAX_SLICE_PAUSE_S = 1.0
 SWEEP_PAUSE_FACTOR = 49.0
 """The pause after a sweep, as a multiple of the time spent in its slices. It is at most bf_interval."""
@@ -62,10 +62,13 @@ class Sweep:
         self._evaluated += 1
         self.worklist.put(group, group.member_after(entry) if continues else None)
 
-    def end_slice(self, start_s: float, end_s: float, settings: BackfillSettings, reserved: int) -> SweepReport | None:
+    def end_slice(
+        self, start_s: float, end_s: float, settings: BackfillSettings, reserved: int, *, is_busy: bool = False
+    ) -> SweepReport | None:
         """Set the time of the next slice. Return a report if the sweep is complete or has reached bf_max_time."""
         self._spent_s += end_s - start_s
-        self._next_slice_s = end_s + min(SLICE_PAUSE_FACTOR * (end_s - start_s), MAX_SLICE_PAUSE_S)
+        factor = BUSY_SLICE_PAUSE_FACTOR if is_busy else SLICE_PAUSE_FACTOR
+        self._next_slice_s = end_s + min(factor * (end_s - start_s), MAX_SLICE_PAUSE_S)
         if self.worklist.next_entries and not 0 < settings.max_time_s <= self._spent_s:
             return None
         interval_s = settings.interval_s if settings.interval_s > 0 else DEFAULT_INTERVAL_S

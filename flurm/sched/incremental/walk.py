@@ -66,11 +66,12 @@ class QueueWalk:
     ) -> None:
         """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`.
 
-        With `may_end_early`, decided starts do not wait for evaluations that have stopped finding more. With
-        `ends_when_full`, the walk ends at the start that takes the cluster's last free core.
+        With `may_end_early`, decided starts wait only for the quick pass of their own partitions, and only while that
+        finds more. With `ends_when_full`, the walk ends at the start that takes the cluster's last free core.
         """
         cycle, spent_s, total_s = self._cycle, defaultdict[tuple[str, ...], float](float), 0.0
         start_count, last_start_s = 0, inf
+        visited: PartitionWork | None = None
         while total_s < MAX_BUDGETS_PER_CYCLE * budget_s:
             swept = self._sweep.worklist.first() if self._sweep and spent_s[_SWEEP] < budget_s else None
             is_quick = bool(self._heap) and (swept is None or self._heap[0][0] <= swept.key)
@@ -87,9 +88,12 @@ class QueueWalk:
                 if ends_when_full and not cycle.timeline.free.nodes_with_cores(1) & cycle.timeline.free.usable:
                     self.has_filled_cluster = True
                     break
-            if may_end_early and start_s - last_start_s > START_DELAY_SHARE * budget_s:
+            # On thousands of nodes, the search for one reservation can take several budgets.
+            is_other_work = start_count > 0 and (work is None or work is not visited)
+            if may_end_early and (is_other_work or start_s - last_start_s > START_DELAY_SHARE * budget_s):
                 self.has_ended_early = True
                 break
+            visited = work
             user_id, start_cpu_s = entry.job.spec.user_id, cpu_clock()
             if not entry.is_starting and self._user_time.defers(user_id, group, start_s):
                 self._defer(group, entry, work, sweep)

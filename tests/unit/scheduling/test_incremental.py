@@ -126,9 +126,18 @@ def test_decided_start_does_not_wait_for_the_rest_of_the_budget():
     for minutes in range(10, 110):
         site.submit(4, minutes)
     driver = IncrementalDriver(site, step_s=0.0003)
-    first, repeated = driver.plan(), driver.plan()
-    assert len(first.starts) == len(repeated.starts) == 1
-    assert first.considered < 5 and repeated.considered > 20
+    *early, complete = plans = [driver.plan() for _ in range(planner.MAX_EARLY_ENDS + 1)]
+    assert {len(plan.starts) for plan in plans} == {1}
+    assert max(plan.considered for plan in early) < 5 and complete.considered > 20
+
+
+def test_decided_start_waits_for_no_evaluation_in_other_partitions():
+    site = SchedulingSite(*OTHER_PARTITION)
+    driver = settled(site)
+    first = site.submit(partition="x")
+    site.submit(4, partition="n")
+    plan = driver.plan()
+    assert ([start.job_id for start in plan.starts], plan.considered) == ([first], 1)
 
 
 def test_new_jobs_are_protected_before_the_next_sweep():
