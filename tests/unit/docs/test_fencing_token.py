@@ -1,4 +1,4 @@
-"""The fencing token example of docs/user-guide/fencing.md."""
+"""The fencing token example of docs/user-guide/fault-tolerance.md."""
 
 import re
 
@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.api.doc_examples import DOCS
 
-(EXAMPLE,) = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "user-guide/fencing.md").read_text())
+(EXAMPLE,) = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "user-guide/fault-tolerance.md").read_text())
 
 
 @pytest.fixture
