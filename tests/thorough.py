@@ -70,7 +70,9 @@ PARTS = {
         "compat/slurm/test_node_scripts.py"
         " compat/slurm/test_sackd.py compat/slurm/test_dynamic_nodes.py integration/faults/test_dynamic_nodes.py",
     ),
-    "gateway": SuitePart("the gateway, personal credentials and work from a laptop", 2, "gateway"),
+    "gateway": SuitePart(
+        "the gateway, personal credentials and work from a laptop", 6, "gateway compat/slurm/test_tunnels.py"
+    ),
     "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 4, "hosts"),
     "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),

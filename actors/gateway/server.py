@@ -19,6 +19,7 @@ from flurm.config.records import Config
 from flurm.controller.gateway.messages import Serve
 from flurm.otp import GenServer, NoReply, Ok, Stop
 from protocol.gateway import SERVER_NAME
+from protocol.tunnels import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from flurm.net.server.http_servers import HttpServer
@@ -71,7 +72,7 @@ class Gateway(GenServer[Any]):
 
         certificate = WebCertificate(_with_cluster_certificate(config)) if config.gateway_port else None
         state.app = create_app(self.system, config)
-        state.http = start_http_server(state.app, listening, LimitedHttpConnection, certificate)
+        state.http = start_http_server(state.app, listening, LimitedHttpConnection, certificate, CHUNK_BYTES)
         gc.freeze()
 
     def handle_info(self, message: Literal["tick"], state: State) -> NoReply | Stop:

@@ -170,4 +170,5 @@ nav:
           - decisions/044-gateway.md
           - decisions/045-code-snapshots.md
           - decisions/046-retained-jobs.md
+          - decisions/047-tunnels.md
   - Changelog: changelog.md

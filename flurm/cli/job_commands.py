@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import shutil
+import signal
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -14,11 +15,11 @@ import click
 
 from flurm.cli import job_hints
 from flurm.cli.value_formats import add_format_hint, to_slurm_value
-from flurm.client import batch_submit
+from flurm.client import batch_submit, job_monitor
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.main import run
-from flurm.client.options import ParsedOptions, UsageError, flag, parse, recent, with_arg
+from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, recent, with_arg
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
 from flurm.client.version_negotiation import NegotiatingClient
@@ -30,7 +31,10 @@ __all__ = [
     "PASSTHROUGH_SETTINGS",
     "JobCommand",
     "build_job_description",
+    "build_script_job",
+    "cancel_job",
     "connect",
+    "parse_job_args",
     "print_notice",
     "resolve_config_option",
     "run_slurm_command",
@@ -114,13 +118,13 @@ def _as_click_errors() -> Iterator[None]:
         ) from error
 
 
-def resolve_config_option(args: Sequence[str], config_path: Path | None) -> Path | None:
+def resolve_config_option(args: Sequence[str], config_path: Path | None, extra: Sequence[Option] = ()) -> Path | None:
     """Return the --config value among the job options, or else `config_path`.
 
     If the options include --help, print the help and exit.
     """
     with _as_click_errors():
-        options = dict(_parse_job_args(args)[0])
+        options = dict(parse_job_args(args, extra)[0])
     if "help" in options:
         click.echo((context := click.get_current_context()).get_help())
         context.exit()
@@ -137,21 +141,17 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
 
     A command that consists of a single argument is run as a shell command line.
     """
-    options, command = _parse_job_args(args)
+    options, command = parse_job_args(args)
     # --wait is parsed only to be rejected. Otherwise it would abbreviate --wait-all-nodes and take the command as its
     # value.
     if "wait" in dict(options):
         raise click.UsageError(
             "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
         )
-    options = [(name, value and to_slurm_value(name, value)) for name, value in options if name != "config"]
-    variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
-    options = [option for option in options if option[0] != "env"]
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
     if ("notify", None) in options[-1:]:
         _refuse_destination_as_command(command[0], controller)
-    submit_line = f"{click.get_current_context().command_path} {shlex.join(args)}"
     # With --chdir, a relative path such as ./job.sh is a command in that directory, not the file here.
     is_elsewhere = "chdir" in dict(options) and "/" in command[0] and not command[0].startswith("/")
     is_script = not is_elsewhere and batch_submit.is_batch_script(command[0])
@@ -162,9 +162,7 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         if is_script
         else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
     )
-    job = batch_submit.build_submission(script, options, submit_line, controller, print_notice, print_notice)
-    inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
-    job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
+    job = build_script_job(script, options, args, controller)
     if job.array_inx and not allow_array:
         raise click.UsageError(
             "`flurm run` cannot stream the output of a job array: use `flurm submit`, then `flurm wait` and `flurm "
@@ -186,6 +184,20 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         print_notice(
             f"{command[0]!r} is treated as a single program name because arguments follow it; job options go before it"
         )
+    return job
+
+
+def build_script_job(
+    script: Script, options: ParsedOptions, args: Sequence[str], controller: ControllerClient
+) -> JobDescription:
+    """Build the description of a job that runs a script, with the options that were parsed from `args`."""
+    options = [(name, value and to_slurm_value(name, value)) for name, value in options if name != "config"]
+    variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
+    options = [option for option in options if option[0] != "env"]
+    submit_line = f"{click.get_current_context().command_path} {shlex.join(args)}"
+    job = batch_submit.build_submission(script, options, submit_line, controller, print_notice, print_notice)
+    inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
+    job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
     return job
 
 
@@ -256,16 +268,32 @@ def submit_job(job: JobDescription, controller: ControllerClient) -> int:
     return job_id
 
 
+def cancel_job(job_id: str, controller: ControllerClient) -> None:
+    """Cancel the job, ignoring SIGINT meanwhile.
+
+    Ctrl-C often arrives twice, because the user repeats it or a parent process forwards it.
+    """
+    previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        print_notice(f"cancelling job {job_id}")
+        job_monitor.kill_job(job_id, controller)
+    except RpcError as error:
+        if error.is_transient:  # Any other error means that the job has already ended.
+            print_notice(f"job {job_id} could not be cancelled and may still run; try `flurm cancel {job_id}`: {error}")
+    finally:
+        signal.signal(signal.SIGINT, previous_handler)
+
+
 def wants_parsable(args: Sequence[str]) -> bool:
     """Return whether the job options include --parsable."""
-    return "parsable" in dict(_parse_job_args(args)[0])
+    return "parsable" in dict(parse_job_args(args)[0])
 
 
-def _parse_job_args(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
-    """Split `args` into the parsed options and the job's command."""
-    options, command = _parse_options(args)
+def parse_job_args(args: Sequence[str], extra: Sequence[Option] = ()) -> tuple[ParsedOptions, list[str]]:
+    """Split `args` into the parsed options and the job's command. `extra` are the command's own options."""
+    options, command = _parse_options(args, extra)
     if options[-1:] == [("sync", None)] and command and args[-len(command) - 1] != "--" and _is_sync_directory(command):
-        later_options, rest = _parse_job_args(command[1:])
+        later_options, rest = parse_job_args(command[1:], extra)
         return [*options[:-1], ("sync", command[0]), *later_options], rest
     return options, command
 
@@ -280,11 +308,11 @@ def _is_sync_directory(words: list[str]) -> bool:
     return bool(words[1:] and (word.endswith("/") or (is_relative_path and not os.path.lexists(word))))
 
 
-def _parse_options(args: Sequence[str]) -> tuple[ParsedOptions, list[str]]:
+def _parse_options(args: Sequence[str], extra: Sequence[Option]) -> tuple[ParsedOptions, list[str]]:
     # Click stops parsing at the first unknown value, so the command's own options are accepted here too.
     extra_options = (flag("parsable"), flag("help"), with_arg("config"), recent(with_arg("env")), flag("wait", "W"))
     name_option = recent(with_arg("job_name", "", "name"))
-    return parse("flurm", (*batch_submit.OPTIONS, *extra_options, name_option), args, stop_at_operand=True)
+    return parse("flurm", (*batch_submit.OPTIONS, *extra_options, name_option, *extra), args, stop_at_operand=True)
 
 
 def _export_config_path(config_path: Path | None) -> None:

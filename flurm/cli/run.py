@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 from pathlib import Path
 
 import click
@@ -11,8 +10,6 @@ import click
 from flurm.cli import job_commands, job_hints
 from flurm.cli.group import config_option
 from flurm.client import job_monitor, job_output, jobs
-from flurm.client.connection import ControllerClient
-from flurm.client.errors import RpcError
 from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
 
@@ -46,7 +43,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             job_commands.print_notice(str(error))
             job = error.job
         except (KeyboardInterrupt, BrokenPipeError) as interruption:
-            _cancel_job(job_id, controller)
+            job_commands.cancel_job(job_id, controller)
             if isinstance(interruption, BrokenPipeError):
                 raise
             return INTERRUPTED
@@ -62,21 +59,3 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             f"job {job_id} reached its time limit of {job.time_limit} min; use --time to request more"
         )
     return job_monitor.job_exit_status(job)
-
-
-def _cancel_job(job_id: str, controller: ControllerClient) -> None:
-    """Cancel the job, ignoring SIGINT meanwhile.
-
-    Ctrl-C often arrives twice, because the user repeats it or a parent process forwards it.
-    """
-    previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
-    try:
-        job_commands.print_notice(f"cancelling job {job_id}")
-        job_monitor.kill_job(job_id, controller)
-    except RpcError as error:
-        if error.is_transient:  # Any other error means that the job has already ended.
-            job_commands.print_notice(
-                f"job {job_id} could not be cancelled and may still run; try `flurm cancel {job_id}`: {error}"
-            )
-    finally:
-        signal.signal(signal.SIGINT, previous_handler)

@@ -15,6 +15,7 @@ from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids
+from flurm.client.tunnels.targets import idle_reason
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, WillRunResponse
@@ -78,6 +79,8 @@ def _explain_job(job: JobInfo, controller: ControllerClient) -> str:
 
     Slurm's controller gives no explanation, and rejects the request for a job that is not pending.
     """
+    if reason := idle_reason(job):
+        return f"Job {jobs.format_job_id(job)} was ended by `flurm dev --idle`: {reason}."
     request = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
     try:
         if job.job_id != PLACEHOLDER_JOB_ID:  # With this ID, the request would test a new job.

@@ -42,6 +42,7 @@ __all__ = [
     "show_outputs",
     "single_batch_record",
     "wait_for_jobs",
+    "wait_for_start",
 ]
 
 INITIAL_POLL_DELAY_S, MAX_POLL_DELAY_S = 0.02, 1.0
@@ -101,6 +102,19 @@ def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[
                             f"out: {jobs.format_reason(job)}"
                         )
                     yield job
+
+
+def wait_for_start(name: str, controller: ControllerClient, log: Callable[[str], None]) -> wire.JobInfo:
+    """Wait until a job's script can run or the job has ended, log why it is pending, and return its record."""
+    last_reason, start_s = "None", time.monotonic()
+    for records_by_name in _poll_jobs([name], controller, log):
+        job = records_by_name[name][0]
+        if not (jobs.is_pending(job) or _is_preparing_nodes(job)):
+            break
+        reason = jobs.format_reason(job) if jobs.is_pending(job) else "its nodes are being prepared"
+        if reason not in (last_reason, "None") and time.monotonic() > start_s + PENDING_NOTICE_DELAY_S:
+            log(f"job {name} is pending: {(last_reason := reason)}")
+    return job
 
 
 def kill_job(name: str, controller: ControllerClient, signum: int = signal.SIGKILL, flags: int = 0) -> None:

@@ -31,6 +31,7 @@ from flurm.flurmd import (
     signal_requests,
     srun_launch,
     time_limits,
+    tunnels,
     usage,
 )
 from flurm.flurmd import messages as m
@@ -58,6 +59,7 @@ from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
 from protocol.node_health import HEALTH_ADDRESS, HealthChecks, from_request
 from protocol.run_messages import RUN_ADDRESS
+from protocol.tunnels import TUNNEL_PREFIX
 
 log = structlog.get_logger(__name__)
 
@@ -304,6 +306,8 @@ EXTENSIONS: dict[str | None, Extension] = {
     LEASE_ADDRESS: Extension(Route(_renew_leases, RpcAccess.DAEMON), "Make the node renew its leases now"),
     RUN_ADDRESS: Extension(Route(time_limits.serve_update, RpcAccess.CONTROLLER), "Update a run's time left"),
     OUTPUT_PREFIX: Extension(Route(_read_output, RpcAccess.OWNER), "Read a job's output or resource usage"),
+    # Checks the owner itself.
+    TUNNEL_PREFIX: Extension(Route(tunnels.open_tunnel, RpcAccess.ANYBODY), "Open a tunnel into the caller's job"),
 }
 ROUTES: dict[int, Route] = {
     MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),

@@ -36,7 +36,9 @@ __all__ = [
     "GatewayUnreachableError",
     "cluster_authorization",
     "cluster_gateway",
+    "describe_network_error",
     "gateway_endpoints",
+    "parse_failure",
     "split_certificates",
     "trust_only",
 ]
@@ -120,6 +122,15 @@ class GatewayClient:
         self._lock = threading.Lock()
         weakref.finalize(self, _close_all, self._idle)
 
+    @property
+    def context(self) -> ssl.SSLContext | None:
+        """The TLS context that trusts the gateways."""
+        return self._context
+
+    def credential_headers(self, method: str, path: str) -> dict[str, str]:
+        """Return the headers that authenticate one attempt of a request."""
+        return {"Authorization": self._authorization(method, path)} if self._authorization else {}
+
     def only(self, endpoint: str) -> GatewayClient:
         """Return a client for one gateway, without failover."""
         return GatewayClient([endpoint], self._context, self._authorization)
@@ -176,13 +187,13 @@ class GatewayClient:
             try:
                 connection = connection or _Connection(endpoint, self._context)
                 connection.sock.settimeout(timeout_s)
-                proof = {"Authorization": self._authorization(method, path)} if self._authorization else {}
+                proof = self.credential_headers(method, path)
                 connection.request(
                     method, path, body, {**(headers or {}), **proof, **({REPEATED_HEADER: "1"} if was_sent else {})}
                 )
                 response = connection.getresponse()
                 if response.status >= 400:
-                    raise _read_failure(response)
+                    raise parse_failure(response.status, response.read(MAX_FAILURE_BYTES))
                 data = _read_body(response, self._max_response_bytes) if reads else b""
             except GatewayError as error:
                 assert connection is not None
@@ -199,7 +210,7 @@ class GatewayClient:
                 if reused and not isinstance(error, TimeoutError):  # The server may just have closed it.
                     attempts.insert(0, endpoint)
                 else:
-                    problems.append(f"{endpoint}: {_describe(error)}")
+                    problems.append(f"{endpoint}: {describe_network_error(error)}")
             else:
                 self.note_response(endpoint, response)
                 return connection, response, data
@@ -243,15 +254,17 @@ def _read_body(response: http.client.HTTPResponse, max_bytes: int) -> bytes:
     return bytes(data)
 
 
-def _read_failure(response: http.client.HTTPResponse) -> GatewayError:
+def parse_failure(status: int, body: bytes) -> GatewayError:
+    """Return the error that a gateway's response describes."""
     try:
-        text = msgspec.json.decode(response.read(MAX_FAILURE_BYTES), type=Failure).error
+        text = msgspec.json.decode(body, type=Failure).error
     except (msgspec.DecodeError, UnicodeError):
-        text = f"the gateway answered with HTTP status {response.status}"
-    return GatewayError(response.status, "".join(char if char.isprintable() or char == "\n" else "?" for char in text))
+        text = f"the gateway answered with HTTP status {status}"
+    return GatewayError(status, "".join(char if char.isprintable() or char == "\n" else "?" for char in text))
 
 
-def _describe(error: Exception) -> str:
+def describe_network_error(error: Exception) -> str:
+    """Return the reason why a gateway could not be reached."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate is not valid for this cluster: {error.verify_message}"
     return getattr(error, "strerror", None) or str(error).strip() or type(error).__name__

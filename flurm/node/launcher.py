@@ -54,10 +54,12 @@ from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.run_program import retry_on_shortage
 from flurm.node.stepd.step_socket import remove_stale_socket
 from flurm.node.stepd_connection import StepdConnection, connect_to_stepd
+from flurm.node.tunnels.launch import prepare_added_step, prepare_dev_step
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
 from flurm.util.supervised_threads import LinkedThread, call_if_killed
 from flurm.util.threads import background_thread
+from protocol import tunnels
 from protocol.step_socket import format_socket_name
 
 log = structlog.get_logger(__name__)
@@ -168,6 +170,7 @@ class Launcher:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
         if not isinstance(spec, ExternSpec):
             propagation.apply_to(plan, spec.environment, os.getpriority(os.PRIO_PROCESS, 0))
+        self._add_tunnel_server(plan, spec)
         plan["environment"] |= programs.topology
         plan["socket"] = format_socket_name(self.node_name, key.job_id, key.step_id)
         with self._lock:
@@ -192,6 +195,13 @@ class Launcher:
             if key.is_batch:
                 output_records.record_paths(self.spool_dir, cast("BatchPlan", plan))
         return True
+
+    def _add_tunnel_server(self, plan: StepPlan, spec: LaunchSpec | SrunSpec) -> None:
+        """Make the tunnel server the step's task, if the step's script or command stands for it."""
+        if "srun" in plan and plan["argv"] == [tunnels.STEP_COMMAND] and len(plan["tasks"]) == 1:
+            prepare_added_step(plan, self.spool_dir / StepKey(spec.job_id, spec.restart_count).name)
+        elif "tasks" not in plan and (idle_s := tunnels.parse_dev_script(spec.script or b"")) is not None:
+            prepare_dev_step(plan, idle_s)
 
     def _place_in_cgroup(self, plan: StepPlan, key: StepKey) -> None:
         """Add the step's cgroup to its plan, or turn cgroups off for the step if its job cannot have one."""

@@ -8,6 +8,7 @@ from flurm.cli.doctor.clocks import MAX_SKEW_S, NTP_ADVICE
 from flurm.cli.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
 from flurm.cli.doctor.survey import Report, Survey
 from flurm.console.sanitize import sanitize_text
+from flurm.node.tunnels import sshd
 from protocol.hostlist import fold_sorted
 
 Reports = Mapping[str, Report]
@@ -34,6 +35,11 @@ def compare(survey: Survey, local: Report, reports: Reports, ttl_s: int) -> Iter
     for area, findings, agreement in areas:
         passed = [ok(f"{agreement} on {complete}")] if agreement and complete else []
         yield from ((area, finding) for finding in list(findings) or passed)
+    if lacking := fold_sorted([name for name, report in reports.items() if report.values.get("sshd") == ""]):
+        yield (
+            "nodes",
+            note(f"there is no sshd on {lacking}, which `flurm ssh` and `flurm dev` need", sshd.INSTALL_ADVICE),
+        )
 
 
 def group_nodes(values: Iterable[tuple[str, str]]) -> dict[str, str]:

@@ -19,6 +19,7 @@ from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
 from flurm.config import Config, ConfigError, Machine, detect_machine
 from flurm.config.discovery import CONTROL_SOCKET
 from flurm.node.daemon_startup import check_spool_allows_exec
+from flurm.node.tunnels import sshd
 from flurm.portable import IS_LINUX
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
 
@@ -60,6 +61,8 @@ def check(context: DoctorContext) -> Iterator[Finding]:
             yield _check_directory(key, Path(path))
     if config.embedded_node or context.is_node_only:
         yield from _check_spool_executable(config)
+        if sshd.find_program() is None:
+            yield note("this node has no sshd, which `flurm ssh` and `flurm dev` need", sshd.INSTALL_ADVICE)
 
 
 def check_install_permissions(*files: Path) -> Iterator[Finding]:

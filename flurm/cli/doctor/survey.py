@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.console.sanitize import sanitize_text
+from flurm.node.tunnels import sshd
 
 MAX_USERS, MAX_HOMES, MAX_VALUE_CHARS = 100, 5, 4096
 _FIRST_ORDINARY_ID, _NOBODY = 1000, 65534
@@ -36,6 +37,7 @@ case ${python##*/} in python*)
     report flurm "$("$python" -BP -c 'import flurm; print(flurm.__version__)' 2>/dev/null)"
     report python "$("$python" -c 'import sys; print(*sys.version_info[:2], sep=".")' 2>/dev/null)"
 esac
+report sshd "$(PATH=@SSHD_PATH@:$PATH; command -v sshd)"
 for user in $users; do report "user:$user" "$(LC_ALL=C id -- "$user" 2>/dev/null)"; done
 number=0
 for directory; do
@@ -48,7 +50,7 @@ for directory; do
     number=$((number + 1))
 done
 report done yes
-""".replace("@STEP_DAEMON_PROGRAM@", STEP_DAEMON_PROGRAM)
+""".replace("@STEP_DAEMON_PROGRAM@", STEP_DAEMON_PROGRAM).replace("@SSHD_PATH@", ":".join(sshd.SYSTEM_DIRECTORIES))
 
 
 class Survey(NamedTuple):

@@ -10,6 +10,8 @@ the controller to run a function.
     accounts    the routes that log in and that describe users
     relay       the routes that carry Slurm requests, of which `allowed` has the list
     on_behalf   makes those requests as the caller, in the controller
+    tunnels     the route that joins a WebSocket to a service in a job
+    job_access  finds that job and adds its step, in the controller
     messages    the values that pass between the two processes
 
 This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.

@@ -11,17 +11,18 @@ from weakref import WeakValueDictionary
 import anyio
 import structlog
 from starlette.applications import Starlette
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import ClientDisconnect, HTTPConnection, Request
 from starlette.responses import Response
-from starlette.routing import Route
+from starlette.routing import Route, WebSocketRoute
 from starlette.types import Receive, Scope, Send
+from starlette.websockets import WebSocket
 
 from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
 from flurm.config.records import Config
 from flurm.controller.gateway import callers
 from flurm.controller.gateway.handling import config_of, in_controller, json_response
 from flurm.controller.gateway.messages import Caller, HttpError
-from flurm.controller.gateway.routes import ROUTES, Access, GatewayRoute
+from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access, GatewayRoute
 from flurm.net.server.http_callers import ACCOUNT, caller_of
 from flurm.otp.specs import resolve_start
 from protocol.gateway import CLUSTER_SCHEME, PERSONAL_SCHEME, Failure
@@ -34,6 +35,7 @@ MAX_VERIFICATIONS = 8
 VERIFICATION_LIMITS, REFUSAL_DELAY_S = (2, 256), 0.02
 """One address's share of that. The delay keeps a stream of wrong credentials from occupying the controller."""
 MAX_HEADER_LENGTH = 16 << 10
+REVERIFICATION_INTERVAL_S, MAX_UNVERIFIED_S = 10.0, 120.0
 
 log = structlog.get_logger(__name__)
 
@@ -62,7 +64,12 @@ class Turns:
 
 def create_app(system: Any, config: Config) -> Starlette:
     """Return the application. Its owner replaces `app.state.config` when the configuration changes."""
-    routes = [Route(route.path, _Endpoint(route), methods=[route.method]) for route in ROUTES]
+    routes = [
+        WebSocketRoute(route.path, _WebSocketEndpoint(route))
+        if route.method == WEBSOCKET
+        else Route(route.path, _Endpoint(route), methods=[route.method])
+        for route in ROUTES
+    ]
     app = Starlette(routes=routes, exception_handlers={404: _unknown_route, 405: _unknown_route})
     app.router.redirect_slashes = False
     app.state.system, app.state.config, app.state.turns = system, config, Turns()
@@ -94,10 +101,10 @@ class _Endpoint:
                 response = json_response(Failure("the gateway failed; the controller's log has the reason"), 500)
             await response(scope, receive, send)
 
-    async def _admit(self, request: Request, turn: contextlib.AsyncExitStack) -> tuple[Caller, ...]:
+    async def _admit(self, request: HTTPConnection, turn: contextlib.AsyncExitStack) -> tuple[Caller, ...]:
         """Wait for the caller's turn, and return the handler's further arguments. Raises HttpError."""
         state = request.app.state
-        if state.requires_tls and request.scope["scheme"] != "https":
+        if state.requires_tls and request.scope["scheme"] not in ("https", "wss"):
             raise HttpError(400, "this port requires HTTPS")
         if self._access is Access.ANYONE:
             _require_remote_access(request)
@@ -112,12 +119,47 @@ class _Endpoint:
         return (caller,)
 
 
-def _require_remote_access(request: Request) -> None:
+class _WebSocketEndpoint(_Endpoint):
+    """The ASGI application of a WebSocket route. The caller's turn lasts only until the handshake."""
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        websocket = WebSocket(scope, receive, send)
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                async with contextlib.AsyncExitStack() as turn:
+                    (caller,) = await self._admit(websocket, turn)
+                    tunnel = await stack.enter_async_context(self._handler(websocket, caller))
+            except HttpError as error:
+                with contextlib.suppress(OSError):
+                    await websocket.send_denial_response(json_response(Failure(str(error)), error.status))
+                return
+            async with anyio.create_task_group() as group:
+                if caller.is_remote:
+                    group.start_soon(_cancel_when_revoked, websocket, group.cancel_scope)
+                await tunnel.relay(websocket)
+                group.cancel_scope.cancel()
+
+
+async def _cancel_when_revoked(websocket: WebSocket, scope: anyio.CancelScope) -> None:
+    """Verify a personal credential repeatedly. An election is tolerated, but not a controller that stays cut off."""
+    verified_s = time.monotonic()
+    while time.monotonic() < verified_s + MAX_UNVERIFIED_S:
+        await anyio.sleep(REVERIFICATION_INTERVAL_S)
+        try:
+            await _authenticate(websocket)
+            verified_s = time.monotonic()
+        except HttpError as error:
+            if error.status in (401, 403):
+                break
+    scope.cancel()
+
+
+def _require_remote_access(request: HTTPConnection) -> None:
     if not config_of(request).remote_access:
         raise HttpError(403, REMOTE_ACCESS_OFF)
 
 
-async def _authenticate(request: Request) -> Caller:
+async def _authenticate(request: HTTPConnection) -> Caller:
     """Return the sender of a request. Raises HttpError."""
     scheme, _, proof = request.headers.get("authorization", "")[:MAX_HEADER_LENGTH].partition(" ")
     if scheme not in (CLUSTER_SCHEME, PERSONAL_SCHEME):
@@ -131,7 +173,7 @@ async def _authenticate(request: Request) -> Caller:
                 if scheme == PERSONAL_SCHEME:
                     return await in_controller(request, callers.verify_personal_credential, digest_of(proof))
                 return await in_controller(
-                    request, callers.verify_cluster_credential, proof, request.method, target, peer
+                    request, callers.verify_cluster_credential, proof, request.scope.get("method", "GET"), target, peer
                 )
         except HttpError:
             with anyio.CancelScope(shield=True):  # Hanging up must not shorten the delay.

@@ -43,6 +43,8 @@ BACKLOG = 128
 GRACE_S = 1
 """How long in-flight requests get when a server stops."""
 STOP_TIMEOUT_S = 3.0
+PING_TIMEOUT_S = 120.0
+"""How long a WebSocket's peer may be silent. Its answer can be queued behind data that is read slowly."""
 ROOT_UID = 0
 PEER = "peer"
 """The request state key for the peer credentials of a request on the users' socket."""
@@ -68,9 +70,10 @@ class LimitedHttpConnection(H11Protocol):
         self._is_lost = False
         self.app_state = {**self.app_state, TRANSPORT: transport, ACCOUNT: self.account}
         self.app = partial(self._serve, self.app)
-        if len(self.connections) >= MAX_CONNECTIONS:
-            connections: set[Any] = self.connections
-            candidates = heaviest({connection: connection.account.caller for connection in connections})
+        connections: set[Any] = self.connections
+        # A connection that has become a WebSocket counts against the application's own limits.
+        if len(connections) >= MAX_CONNECTIONS and len(plain := [*filter(_is_http, connections)]) >= MAX_CONNECTIONS:
+            candidates = heaviest({connection: connection.account.caller for connection in plain})
             evicted = min(candidates, key=lambda connection: connection.used_s)
             connections.discard(evicted)
             evicted.transport.abort()
@@ -96,6 +99,10 @@ class LimitedHttpConnection(H11Protocol):
                 await application(scope, receive, send)
             finally:
                 self._requests.discard(request)
+
+
+def _is_http(connection: object) -> bool:
+    return isinstance(connection, LimitedHttpConnection)
 
 
 class UserSocketConnection(LimitedHttpConnection):
@@ -133,14 +140,21 @@ def start_http_server(
     listening: socket.socket,
     connection: type[LimitedHttpConnection],
     certificate: CertificateSource | None = None,
+    max_websocket_message_bytes: int = 0,
 ) -> HttpServer:
-    """Serve an application on an already bound socket, in a new thread. A `certificate` enables HTTPS."""
+    """Serve an application on an already bound socket, in a new thread.
+
+    A `certificate` enables HTTPS, and `max_websocket_message_bytes` enables WebSockets.
+    """
     protocol: Any = TlsAcceptor(connection, certificate) if certificate else connection
     config = uvicorn.Config(
         application,
         http=protocol,
         loop="asyncio",
-        ws="none",
+        ws="auto" if max_websocket_message_bytes else "none",
+        ws_max_size=max_websocket_message_bytes,
+        ws_per_message_deflate=False,
+        ws_ping_timeout=PING_TIMEOUT_S,
         lifespan="off",
         log_config=None,
         access_log=False,

@@ -247,7 +247,9 @@ class CommonPlan(UserIdentity):
     spank: NotRequired[SpankSection]
     run: NotRequired[RunOptions]
     scratch: NotRequired[str | None]
-    """The step's temporary directory. It is set if the step uses a container, PMIx or X11."""
+    """The step's temporary directory. It is set if the step uses a container, PMIx, X11 or tunnels."""
+    tunnel_server: NotRequired[list[str]]
+    """The command of the tunnel server, if that is the step's task. The launcher adds it."""
     socket: NotRequired[str]
     """The name of the step socket in the spool. The launcher adds it."""
     private: NotRequired[dict[str, str]]

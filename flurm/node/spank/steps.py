@@ -102,6 +102,7 @@ class SpankStepd(Stepd):
 
     def _spawn(self, child: TaskProcess, streams: task.StdioFds = task.NO_STREAMS) -> None:
         """Have the SPANK plugins' process fork a task, starting that process for the first task."""
+        streams = self._with_tunnel_socket(streams)
         open_streams = [number for number, fd in enumerate(streams) if fd >= 0]
         fds = [*(streams[number] for number in open_streams), *([child.plan["pmi"]] if "pmi" in child.plan else [])]
         ok = self._start_host() if child is self.tasks[0] else "fails" not in self._host_status

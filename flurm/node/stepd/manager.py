@@ -41,6 +41,7 @@ from flurm.node.stepd.slurmd_takeover import slurmd_request_handlers
 from flurm.node.stepd.step_socket import StepSocket
 from flurm.node.stepd.task_process import TaskProcess
 from flurm.node.stepd.termination import StepTerminator
+from flurm.node.tunnels import launch as tunnel_launch
 from flurm.node.usage_history import UsageHistory
 from flurm.portable.processes import orphans_of
 
@@ -212,6 +213,7 @@ class Stepd:
                 os.close(fd)
             return
         try:
+            streams = self._with_tunnel_socket(streams)
             started = self.use_starter and starter.spawn(self.plan, child.plan, self.cgroup)
             child.attach(*(started or task.spawn(self.plan, child.plan, self.cgroup, streams)))
         except OSError as error:
@@ -219,6 +221,14 @@ class Stepd:
         else:
             assert child.channel is not None
             self.loop.watch(child.channel.fileno(), select.POLLIN, partial(self._read_task_messages, child))
+
+    def _with_tunnel_socket(self, streams: task.StdioFds) -> task.StdioFds:
+        """Return a task's descriptors, in which a tunnel server has its socket as stdin. Raises OSError."""
+        if "tunnel_server" not in self.plan:
+            return streams
+        if streams[0] >= 0:
+            os.close(streams[0])
+        return tunnel_launch.listen(), streams[1], streams[2]
 
     def _read_task_messages(self, child: TaskProcess, events: int = 0) -> None:
         """Process a task's setup messages. EOF means that it has executed its program or exited."""

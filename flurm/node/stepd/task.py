@@ -46,6 +46,7 @@ from flurm.node.stepd import task_prolog
 from flurm.node.stepd.labels import start_labeller
 from flurm.node.stepd.task_files import SetupError, make_tmpdir, open_files, write_task_error
 from flurm.node.stepd.terminal import set_controlling_terminal
+from flurm.node.tunnels import terminals
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.sockets import message_pair, receive_message, send_message
 from protocol.job_directory import UNPACK_FAILED
@@ -83,7 +84,7 @@ def task_plans(plan: StepPlan, script: Path) -> list[TaskPlan]:
     """
     if "tasks" in plan:
         return plan["tasks"]
-    task_plan: TaskPlan = {"argv": [str(script), *plan.get("arguments", ())]}
+    task_plan: TaskPlan = {"argv": plan.get("tunnel_server") or [str(script), *plan.get("arguments", ())]}
     for stream in ("stdin", "stdout", "stderr"):
         if stream in plan:
             task_plan[stream] = plan[stream]
@@ -165,6 +166,8 @@ class _TaskSetup:
     def _enter_job(self, cgroup: Cgroup | None) -> None:
         """Apply the job's confinement and the task's CPU binding, then become the user."""
         enter_job(self.plan, cgroup)
+        if "tunnel_server" in self.plan:
+            terminals.mount_if_needed()
         bind_cpus(self.task_plan.get("cpu_ids", []))
         self.stage = "identity"
         become_user(self.plan, permanently=self.plugins is None)

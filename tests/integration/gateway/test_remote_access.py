@@ -14,7 +14,8 @@ from flurm.client import users
 from flurm.client.connection import client_for_login
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.remote import codes, log_in, store
-from flurm.controller.gateway.routes import ROUTES, Access
+from flurm.client.tunnels import websocket
+from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
 from flurm.net import rpc
 from flurm.net.gateway_client import GatewayClient, GatewayError, trust_only
 from protocol import messages as wire
@@ -74,6 +75,10 @@ def gateway_with(login, secret):
 
 
 def status_of(gateway, route):
+    if route.method == WEBSOCKET:
+        with pytest.raises(CommandError) as failure:
+            websocket.probe(gateway, 1, "1")
+        return failure.value.__cause__.status
     with pytest.raises(GatewayError) as refusal:
         gateway.request(route.method, re.sub(r"\{.*?\}", "1", route.path))
     return refusal.value.status

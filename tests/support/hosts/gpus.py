@@ -12,6 +12,7 @@ _PRIVATE_DRIVER_FILES = """
 mount -t tmpfs -o mode=755 tmpfs /proc/driver
 mkdir /run/dev; mount -t tmpfs -o mode=755 tmpfs /run/dev; mkdir -m 1777 /run/dev/shm /run/dev/pts
 cp -a /dev/{null,zero,random,urandom,fd,stdin,stdout,stderr} /run/dev
+mknod -m 666 /run/dev/ptmx c 5 2; mknod -m 666 /run/dev/tty c 5 0; mount -t devpts -o gid=5,mode=620 devpts /run/dev/pts
 mount --rbind /run/dev /dev
 """
 

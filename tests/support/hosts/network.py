@@ -116,9 +116,9 @@ class Host:
         assert result.exit == 0, f"{self.name}: {command[:100]}: exit {result.exit}\n{result.stdout}{result.stderr}"
         return result.stdout
 
-    def spawn(self, command: str, log: str) -> subprocess.Popen[bytes]:
-        """Start a command as root, with its output in the host's file `log`."""
-        return self._sandbox.spawn(self._argv(f"exec >{log} 2>&1; {command}", "root"), f"{self._disk}.log")
+    def spawn(self, command: str, log: str, user: str = "root") -> subprocess.Popen[bytes]:
+        """Start a command, with its output in the host's file `log`."""
+        return self._sandbox.spawn(self._argv(f"exec >{log} 2>&1; {command}", user), f"{self._disk}.log")
 
     def init(self, options: str = "") -> JoinCommands:
         """Run `flurm init` and return the commands that it prints."""

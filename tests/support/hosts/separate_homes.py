@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
 from tests.support.waiting import wait_until
 
@@ -11,7 +12,7 @@ from tests.support.waiting import wait_until
 class SeparateHomes:
     """The controllers `ctl1` to `ctl3` and the nodes `node1` and `node2`, each with its own homes for alice and bob."""
 
-    def __init__(self, network: Network, controllers: int = 3, disk: Path | None = None) -> None:
+    def __init__(self, network: Network, controllers: int = 3, disk: Path | None = None, gpus: int = 0) -> None:
         """Start the cluster. `disk`, which the network must make visible, holds state and homes instead of memory."""
         self.network, self._disk = network, disk
         self.controllers = [self.add_host("ctl1")]
@@ -19,8 +20,10 @@ class SeparateHomes:
         for number in range(2, controllers + 1):
             self.add_controller(f"ctl{number}")
         self.nodes = [self.add_host("node1"), self.add_host("node2")]
+        self.nvidia = {node.name: install_gpus(node, *range(gpus)) for node in self.nodes if gpus}
+        """The simulated driver of each node with GPUs."""
         for node in self.nodes:
-            node.check(self.join.node)
+            node.check(f"{WITH_LIBRARIES if gpus else ''} {self.join.node}")
 
     def add_host(self, name: str) -> Host:
         """Boot a host with empty home directories."""

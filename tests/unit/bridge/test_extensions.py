@@ -20,6 +20,7 @@ from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import ForwardData
+from protocol.tunnels import TUNNEL_PREFIX
 from protocol.versions import NEWEST
 
 ALICE, SLURM = 1001, 64030
@@ -67,7 +68,15 @@ def test_logout_concerns_only_the_caller():
     assert send("/dev/null/flurm-logout/1/2000", ALICE).command.user_id == ALICE
 
 
-@pytest.mark.parametrize("name", node_requests.EXTENSIONS)
+@pytest.mark.parametrize("uid", [0, ALICE])
+def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
+    system = SimpleNamespace(call=lambda *_: ALICE + 1)
+    exchange = SimpleNamespace(record=ForwardData(f"{TUNNEL_PREFIX}1", 2, b"{}"), identity=SimpleNamespace(uid=uid))
+    response = node_requests.EXTENSIONS[TUNNEL_PREFIX].route.serve(exchange, system)
+    assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
+
+
+@pytest.mark.parametrize("name", [name for name in node_requests.EXTENSIONS if name != TUNNEL_PREFIX])
 def test_flurmd_refuses_other_users(name, monkeypatch):
     monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, system: ALICE + 1)
     system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(trusted_uids={0})))

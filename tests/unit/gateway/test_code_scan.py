@@ -8,7 +8,7 @@ import zlib
 
 import pytest
 
-from flurm.cli.job_commands import _parse_job_args
+from flurm.cli.job_commands import parse_job_args
 from flurm.client.errors import CommandError
 from flurm.client.sync.scan import FileChangedError, scan
 from protocol import code_snapshots as wire
@@ -160,5 +160,5 @@ def test_chunk_that_is_cut_off_too_large_or_padded_is_refused(packed):
 )
 def test_directory_after_sync_is_told_from_the_command(tmp_path, monkeypatch, line, directory, command):
     monkeypatch.chdir(write_tree(tmp_path, {"src/a.py": "", "sh/a.sh": "", "run.sh": ""}))
-    options, words = _parse_job_args(line.split())
+    options, words = parse_job_args(line.split())
     assert (dict(options)["sync"], words) == (directory, command.split())

@@ -1,0 +1,144 @@
+"""`flurm dev`: start a job that only waits for SSH sessions and Jupyter."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+import click
+
+from flurm.cli import forward, job_commands, job_hints
+from flurm.cli.group import config_option
+from flurm.client import job_monitor, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError
+from flurm.client.formatting import format_duration
+from flurm.client.job_output import OutputReader
+from flurm.client.options import flag, recent, with_arg
+from flurm.client.sbatch.request import Script
+from flurm.client.tunnels import openssh, targets, websocket
+from flurm.console.sanitize import sanitize_text
+from flurm.util.output_errors import INTERRUPTED
+from protocol import fault_tolerance, tunnels
+from protocol.constants import NO_VAL
+from protocol.messages import JobDescription, JobInfo
+
+DEFAULT_IDLE = "1h"
+_OWN_OPTIONS = (recent(with_arg("idle")), recent(flag("jupyter")), recent(with_arg("port")))
+"""Click sees these only before the first job option that has a value."""
+_REFUSED_OPTIONS = ("array", "input", "container", "stall_timeout", "heartbeat_file")
+
+
+@click.command("dev", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
+@config_option
+@click.option(
+    "--idle",
+    default=DEFAULT_IDLE,
+    show_default=True,
+    metavar="TIME",
+    help="End the job after this time without a connection and without CPU or GPU activity. 0 means never.",
+)
+@click.option("--jupyter", is_flag=True, help="Start Jupyter in the job, print its URL and forward it until Ctrl-C.")
+@forward.port_option
+@click.argument("words", metavar="", nargs=-1, type=click.UNPROCESSED)
+def command(config_path: Path | None, idle: str, jupyter: bool, local_port: int | None, words: tuple[str, ...]) -> int:
+    """Start a job to work in with SSH, VS Code or Jupyter.
+
+    The command waits until the job runs, and prints how to connect. The job does not depend on this computer. It ends
+    when it has been idle, reaches its time limit or is cancelled.
+
+    \b
+    Examples:
+      flurm dev --gpus 1
+      flurm dev --gpus 1 --time 8h --idle 30m --jupyter
+    """
+    config_path = job_commands.resolve_config_option(words, config_path, _OWN_OPTIONS)
+    with job_commands.connect(config_path) as controller, contextlib.ExitStack() as stack:
+        parsed, operands = job_commands.parse_job_args(words, _OWN_OPTIONS)
+        given = dict(parsed)
+        _check_arguments(given, operands)
+        idle_s = _parse_idle(given.get("idle", idle))
+        if "port" in given:
+            local_port = forward.LOCAL_PORT(given["port"])
+        if jupyter or "jupyter" in given:
+            listener = stack.enter_context(forward.listen(tunnels.JUPYTER, local_port))
+        elif local_port is None:
+            listener, key = None, openssh.load_public_key()
+        else:
+            raise click.UsageError("--port needs --jupyter")
+        options = [option for option in parsed if option[0] not in ("idle", "jupyter", "port")]
+        script = Script(tunnels.dev_script(idle_s), targets.DEV_NAME, [])
+        request = job_commands.build_script_job(script, options, words, controller)
+        _check_request(request, idle_s)
+        gateway, job_id = controller.gateway(), job_commands.submit_job(request, controller)
+        try:
+            job = _wait_for_start(job_id, request, controller)
+            if listener is None:
+                websocket.probe(gateway, job_id, tunnels.SSH, key)
+            url = forward.describe_url(listener, controller, job_id, tunnels.JUPYTER) if listener else None
+        except KeyboardInterrupt:
+            job_commands.cancel_job(str(job_id), controller)
+            return INTERRUPTED
+        except CommandError as error:
+            raise _abandon(job_id, error, controller) from error
+        _print_instructions(job, idle_s, url)
+        if listener is not None:
+            forward.serve(listener, controller, job_id, tunnels.JUPYTER)
+    return 0
+
+
+def _check_arguments(options: dict[str, str | None], operands: list[str]) -> None:
+    if operands:
+        raise click.UsageError(f"`flurm dev` takes no command, but got {operands[0]!r}; use `flurm run` or `flurm ssh`")
+    if name := next((name for name in (*_REFUSED_OPTIONS, "wait", "parsable") if name in options), None):
+        raise click.UsageError(f"`flurm dev` does not take --{name.replace('_', '-')}")
+
+
+def _parse_idle(text: str | None) -> int:
+    try:
+        return fault_tolerance.parse_minutes_s(text)
+    except ValueError as error:
+        raise click.UsageError(f"invalid value {text!r} for --idle: {error}") from None
+
+
+def _check_request(request: JobDescription, idle_s: int) -> None:
+    if request.array_inx:
+        raise click.UsageError("`flurm dev` cannot start a job array; unset SBATCH_ARRAY_INX")
+    if idle_s and request.min_nodes not in (0, 1, NO_VAL):
+        raise click.UsageError("--idle measures only one node; add --idle 0 for a job with several")
+
+
+def _wait_for_start(job_id: int, request: JobDescription, controller: ControllerClient) -> JobInfo:
+    for hint in job_hints.after_submission(job_id, request, controller):
+        job_commands.print_notice(hint)
+    return job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice)
+
+
+def _abandon(job_id: int, error: CommandError, controller: ControllerClient) -> CommandError:
+    """Cancel a job that cannot be reached. Return the error to report."""
+    job = job_monitor.fetch_with_history(str(job_id), controller)[0]
+    if jobs.is_finished(job):
+        with contextlib.suppress(CommandError):  # Its output may give the reason, as on a node with slurmd.
+            if last_line := _last_output_line(job, controller):
+                return CommandError(f"{targets.describe_state(job)}; its output ends with: {last_line}")
+        return CommandError(targets.describe_state(job))
+    job_commands.cancel_job(str(job_id), controller)
+    return error
+
+
+def _last_output_line(job: JobInfo, controller: ControllerClient) -> str:
+    output = b"".join(OutputReader(controller).read_new(job, "stdout", must_exist=False))
+    return sanitize_text(output.decode(errors="replace").strip().rpartition("\n")[2][-500:])
+
+
+def _print_instructions(job: JobInfo, idle_s: int, url: str | None) -> None:
+    ending = f", and ends after {format_duration(idle_s)} without activity" if idle_s else ""
+    click.echo(f"Job {job.job_id} is running on {job.batch_host}{ending}.")
+    rows = {
+        "Shell": f"flurm ssh {job.job_id}",
+        "VS Code, rsync": f"host {job.job_id}.{openssh.DOMAIN}, after `flurm ssh-config >> ~/.ssh/config`",
+        "Jupyter": url or f"flurm forward {job.job_id} {tunnels.JUPYTER}",
+        "End it": f"flurm cancel {job.job_id}",
+    }
+    for label, text in rows.items():
+        click.echo(f"  {label + ':':16}{text}")

@@ -1,0 +1,8 @@
+"""The client's side of tunnels into jobs (`protocol.tunnels`), for `flurm ssh`, `flurm forward` and `flurm dev`.
+
+targets      finds the job that the user means, and says why it cannot be reached
+websocket    opens a tunnel through any gateway, and copies a stream through it
+openssh      the user's key, the jobs' host keys and the settings for ssh
+forwarding   the local port of `flurm forward`
+idle_check   the helper that confirms and records the end of an idle `flurm dev` job
+"""
