@@ -37,7 +37,6 @@ COMMAND_GROUPS = {
         "notify": "Manage where your jobs send notifications.",
         "login": "Log in to the web UI, or to a cluster from a laptop.",
         "logout": "End this computer's login to a cluster.",
-        "remote": "Manage access from computers outside the cluster.",
     },
     "Cluster": {
         "start": "Start the controller in the background.",
@@ -56,6 +55,7 @@ COMMAND_GROUPS = {
         "cluster": "Manage the controllers and their Raft leadership.",
         "drain": "Stop accepting new jobs on the whole cluster.",
         "resume": "Accept new jobs again, or return nodes to service.",
+        "remote": "Manage access from computers outside the cluster.",
         "backup": "Create, verify and restore backups.",
         "cert": "Manage the controllers' TLS certificates.",
         "audit": "Show the audit log of job and cluster changes.",
@@ -89,6 +89,8 @@ COMMAND_GROUPS = {
     },
 }
 """The summary of each command, under its heading in `flurm --help`."""
+FOLDED_GROUP = "Debugging"
+"""`flurm --help` gives only the names of these commands."""
 COMMANDS = {name: summary for commands in COMMAND_GROUPS.values() for name, summary in commands.items()}
 
 
@@ -127,7 +129,10 @@ class LazyGroup(click.Group):
         width = max(map(len, self.summaries))
         for heading, commands in groups.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), summary) for name, summary in commands.items()])
+                if heading == FOLDED_GROUP:
+                    formatter.write_text(", ".join(commands))
+                else:
+                    formatter.write_dl([(name.ljust(width), summary) for name, summary in commands.items()])
 
 
 def _expand_short_help(command: click.Command) -> click.Command:

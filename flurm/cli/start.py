@@ -276,7 +276,7 @@ def _suggested_commands(config_path: Path | None) -> list[str]:
     exports = []
     if config_path is not None and os.environ.get("FLURM_CONF") != str(config_path):
         exports = [f"export FLURM_CONF={shlex.quote(str(config_path.absolute()))}"]
-    return [*exports, f'{flurm} sbatch --wrap "echo Hello FLURM"', f"{flurm} squeue"]
+    return [*exports, f"{flurm} run echo Hello FLURM"]
 
 
 def _is_serving(status: dict[str, Any]) -> bool:

@@ -138,9 +138,8 @@ def test_next_steps_printed_by_start_work(tmp_path):
         result = subprocess.run(
             ["sh", "-c", commands], cwd=tmp_path, env={"PATH": path}, capture_output=True, text=True, check=False
         )
-        assert (result.returncode, result.stderr) == (0, "")
-        assert result.stdout.startswith("Submitted batch job 1\n")
-        assert "JOBID" in result.stdout
+        assert result.returncode == 0, result.stderr
+        assert result.stdout.startswith("Hello FLURM\n")
     finally:
         flurm("stop", config=config)
 

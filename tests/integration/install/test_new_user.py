@@ -12,6 +12,7 @@ import click
 import pytest
 
 from flurm.cli import job_hints, main
+from flurm.cli.group import COMMAND_GROUPS
 from flurm.cli.value_formats import slurm_duration
 from protocol.messages import NodeInfo
 from tests.support.install.controller_process import controller_process
@@ -124,6 +125,12 @@ def test_daemons_accept_the_long_help_option(flurm, daemon):
 def test_help_lists_the_job_commands_first(flurm):
     help_text = flurm("--help").out
     assert help_text.index("\nJobs:\n  run ") < help_text.index("\nCluster:\n") < help_text.index("\nDebugging:\n")
+
+
+def test_help_gives_only_the_names_of_the_debugging_commands(flurm):
+    names = flurm("--help").out.partition("\nDebugging:\n")[2].partition("\n\n")[0].replace(",", " ").split()
+    assert names == list(COMMAND_GROUPS["Debugging"])
+    assert {flurm(name, "--help").status for name in names} == {0}
 
 
 @pytest.mark.parametrize("command", ["run", "submit"])
