@@ -183,6 +183,14 @@ def limit_reason_name(registry: Registry, limit: Limit, tres: int) -> str:
     )
 
 
+def reason_names(limit: Limit) -> dict[str, str]:
+    """Return all pending reasons that a limit can cause, by the type of TRES, or under "" if it restricts none."""
+    if "{" not in limit.reason:
+        return {"": limit.reason} if limit.reason else {}
+    names = {kind: limit.reason.format(name) for kind, name in (_TRES_REASON_NAMES | {"unknown": "Unknown"}).items()}
+    return names | dict(zip(("cpu", "mem", "node"), limit.irregular_reasons.split(), strict=False))
+
+
 def tres_name_of(registry: Registry, tres: int) -> str:
     """Return the name of a TRES ID, such as `cpu`, or "" for the pseudo-TRES of wall-clock time."""
     return next((row.name for row in registry.tres.values() if row.id == tres), "")

@@ -61,7 +61,7 @@ _NAME_MATCHERS: dict[str, Callable[[Job, str], bool]] = {
 
 
 class JobSelection(NamedTuple):
-    """One page of rows, its offset, the total number of rows and the job count for each state filter."""
+    """One page of rows, its offset, the number of rows, and the jobs in each state, counting every array task."""
 
     rows: list[rows.JobRow]
     offset: int
@@ -77,7 +77,7 @@ def select_jobs(groups: list[JobGroup], page: PageRequest) -> JobSelection:
         groups = [group.with_jobs(folder.select(group.jobs)) for group in groups]
     counts, by_state, groups = Counter(dict.fromkeys(STATE_FILTERS, 0)), _by_partition_and_state(groups), []
     for alike in by_state:
-        size = sum(len(group.jobs) for group in alike)
+        size = sum(group.total for group in alike)
         counts.update({name: size for name, matches in STATE_FILTERS.items() if matches(alike[0].first)})
         groups += alike if is_in_state(alike[0].first) else ()
     if context.cluster.arrays:

@@ -18,6 +18,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.select.gres_request import valid_gres_requests_of
 from flurm.core.select.memory import has_proportional_memory
 from flurm.core.select.node_names import compress
+from flurm.sched.diagnostics.reason_codes import describe_reason
 
 __all__ = [
     "JobRow",
@@ -72,6 +73,11 @@ class JobRow:
             if array and array_task_mask(self.job)
             else str(self.job.id)
         )
+
+    @property
+    def reason_phrase(self) -> str:
+        """The job's reason, in plain words if it is pending."""
+        return describe_reason(self.reason) if self.job.is_pending else self.reason
 
     @property
     def memory_mib(self) -> int:

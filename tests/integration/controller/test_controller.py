@@ -161,7 +161,7 @@ def test_web_ui_shows_tree_nodes_and_jobs(tmp_path):
     with running_controller(tmp_path) as application:
         status, page = http_get(application, "/")
         assert status == 200
-        assert all(text in page for text in ('href="/tree"', "Nodes", "Jobs", "test"))
+        assert all(text in page for text in ("Nodes", "Jobs", "test"))
         assert "flurm_state_manager" in http_get(application, "/tree")[1]
 
 

@@ -21,7 +21,9 @@ from flurm.client.squeue.fields import FormatContext
 from flurm.client.squeue.sorting import sort_jobs, sort_latest_first
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
+from flurm.core.records.enums import Reason
 from flurm.core.records.reservations import ReservationRequest
+from flurm.core.records.tables import put_job
 from flurm.web.pages import filters, forecast, queue
 from flurm.web.pages.job_groups import JobGroupCache
 from flurm.web.routes import PAGES
@@ -201,6 +203,25 @@ def test_each_task_counts_as_pending_and_a_suspended_job_holds_no_cpus(web_ui):
     web_ui.show(site)
     assert "0 running , 50 pending" in WebClient(web_ui.port).get("/partitions").text
     assert "ml 0 50 0 " in WebClient(web_ui.port).get("/usage").text
+    assert "Running 0 Pending 50 " in WebClient(web_ui.port).get("/").text
+
+
+def test_job_list_explains_pending_reasons(web_ui):
+    site = make_site()
+    job_id = site.submit()
+    job = site.cluster.jobs[job_id].with_(reason=Reason.LIMIT, reason_text="QOSMaxGRESPerUser")
+    site.cluster = put_job(site.cluster, job)
+    web_ui.show(site)
+    page = WebClient(web_ui.port).get("/")
+    assert "GPU or GRES limit of its user reached" in page.text and 'title="QOSMaxGRESPerUser: ' in page.html
+
+
+def test_only_operators_get_the_tab_for_controllers_and_processes(anonymous, web_ui):
+    def links_to_them(client):
+        return any(f'href="{path}"' in client.get("/").html.partition("<nav")[2] for path in ("/controllers", "/tree"))
+
+    user, root = (WebClient(web_ui.port, token_of(web_ui.env, name)) for name in ("nobody", "root"))
+    assert [links_to_them(client) for client in (anonymous, user, root)] == [False, False, True]
 
 
 def test_cancelled_pending_task_is_not_reported_as_missing(web_ui):

@@ -1,0 +1,70 @@
+"""Short phrases for the pending reasons that squeue prints, for lists that have no room for `explain_pending`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, Limit, Measure, reason_names
+from flurm.core.records.enums import Reason
+
+__all__ = ["describe_reason"]
+
+_RESOURCES = {"cpu": "CPU", "mem": "memory", "gres": "GPU or GRES", "bb": "burst buffer", "unknown": "resource"}
+_TEMPLATES = {
+    Measure.SUBMITTED: "submission limit of {owner} reached",
+    Measure.HELD: "{resource} limit of {owner} reached",
+    Measure.MINUTES_LEFT: "limit of {owner} on running {resource} minutes reached",
+    Measure.MINUTES_SPENT: "{resource} minutes of {owner} used up",
+    Measure.SIZE: "exceeds the {resource} limit per job",
+    Measure.SIZE_PER_NODE: "exceeds the {resource} limit per node",
+    Measure.MIN_SIZE: "is below the {resource} minimum of its QOS",
+    Measure.MINUTES: "exceeds the limit of {resource} minutes per job",
+}
+
+
+def _limit_phrases(limits: tuple[Limit, ...], group: str) -> Iterator[tuple[str, str]]:
+    """Yield (reason, phrase) for limits that apply to `group`, unless they are per user or per account."""
+    for limit in limits:
+        owner = {"_pu": "its user", "_pa": "its account"}.get(limit.name[-3:], group)
+        for tres, reason in reason_names(limit).items():
+            resource = _RESOURCES.get(tres, tres) or ("job" if "jobs" in limit.name else "run time")
+            yield reason, _TEMPLATES[limit.measure].format(owner=owner, resource=resource)
+
+
+_PHRASES: dict[str, str] = {
+    Reason.PRIORITY: "behind other jobs",
+    Reason.RESOURCES: "waits for free resources",
+    Reason.DEPENDENCY: "waits for another job",
+    Reason.DEPENDENCY_NEVER_SATISFIED: "its dependency can never be met",
+    Reason.BEGIN_TIME: "waits for its start time",
+    Reason.HELD_USER: "held by its user",
+    Reason.HELD_ADMIN: "held by an administrator",
+    Reason.REQUEUED_HELD: "held after too many requeues",
+    Reason.JOB_ARRAY_TASK_LIMIT: "the array is at its limit of running tasks",
+    Reason.NODE_NOT_AVAIL: "needs a node that is not available",
+    Reason.BAD_CONSTRAINTS: "no node meets its constraints",
+    Reason.CONSTRAINTS: "waits for nodes that meet its constraints",
+    Reason.CLEANING: "its previous run is being cleaned up",
+    Reason.LICENSES: "waits for licenses",
+    Reason.RESERVATION: "waits for its reservation",
+    Reason.RESERVATION_DELETED: "its reservation was deleted",
+    Reason.PARTITION_DOWN: "its partition is down",
+    Reason.PARTITION_INACTIVE: "its partition is inactive",
+    Reason.PARTITION_CONFIG: "its partition cannot run it",
+    Reason.PARTITION_NODE_LIMIT: "its partition does not allow its node count",
+    Reason.PARTITION_TIME_LIMIT: "exceeds its partition's time limit",
+    Reason.TOO_MUCH_MEMORY: "exceeds its partition's memory limit",
+    Reason.ACCOUNT_NOT_ALLOWED: "its partition does not allow its account",
+    Reason.QOS_NOT_ALLOWED: "its partition does not allow its QOS",
+    Reason.INVALID_ACCOUNT: "its user is not in its account",
+    Reason.INVALID_QOS: "its user may not use its QOS",
+    Reason.USAGE_THRESHOLD: "its user's fair share is too low for its QOS",
+    Reason.MAX_POWERED_NODES: "no more nodes may be powered up",
+    **dict(_limit_phrases(QOS_LIMITS, "its QOS")),
+    **dict(_limit_phrases(ASSOCIATION_LIMITS, "its user or account")),
+}
+
+
+def describe_reason(reason: str) -> str:
+    """Return a pending reason such as `QOSMaxGRESPerUser` in plain words. Any other text is returned unchanged."""
+    return _PHRASES.get(reason, reason)

@@ -1,0 +1,17 @@
+"""Plain phrases for pending reasons."""
+
+from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, limit_reason_name
+from flurm.sched.diagnostics.reason_codes import describe_reason
+from tests.support.scheduling.site import SchedulingSite
+
+
+def test_every_reason_of_a_limit_has_a_phrase():
+    registry = SchedulingSite().cluster.registry
+    ids = [*(row.id for row in registry.tres.values()), 9999]
+    reasons = {limit_reason_name(registry, limit, tres) for limit in (*QOS_LIMITS, *ASSOCIATION_LIMITS) for tres in ids}
+    assert len(reasons) > 50
+    assert [reason for reason in reasons if describe_reason(reason) == reason] == [""]
+
+
+def test_free_text_is_not_changed():
+    assert describe_reason("launch failed requeued held") == "launch failed requeued held"
