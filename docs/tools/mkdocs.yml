@@ -103,6 +103,7 @@ nav:
   - Reference:
       - reference/cli.md
       - reference/python-api.md
+      - reference/rest-endpoints.md
       - reference/flurm-toml.md
       - reference/slurm-conf.md
       - reference/metrics.md

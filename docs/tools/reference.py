@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from docs.tools import cli_page, metrics_page, python_api_page, rpcs_page
+from docs.tools import cli_page, metrics_page, python_api_page, rest_endpoints_page, rpcs_page
 from flurm.config.reference import flurm_toml, slurm_conf
 
 DIRECTORY = Path(__file__).parents[1] / "reference"
-GENERATORS = (cli_page, python_api_page, flurm_toml, slurm_conf, metrics_page, rpcs_page)
+GENERATORS = (cli_page, python_api_page, rest_endpoints_page, flurm_toml, slurm_conf, metrics_page, rpcs_page)
 """Modules that each have a file name, `PAGE`, and a function `render` that returns its Markdown."""
 
 

@@ -21,7 +21,7 @@ from tests.support.waiting import wait_until
 
 SUBMIT = f"{SLURM}/job/submit"
 YAML = {"Content-Type": "application/yaml"}
-DOCS = (Path(__file__).parents[3] / "docs/user-guide/rest-api.md").read_text()
+DOCS = (Path(__file__).parents[3] / "docs/reference/rest-endpoints.md").read_text()
 
 
 def status_and_error(response) -> tuple[int, str]:

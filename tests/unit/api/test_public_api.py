@@ -31,6 +31,8 @@ from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState
 from tests.support.api import doc_examples
 from tests.support.ports import free_ports
+from tests.support.transcripts import read_section
+from tests.support.upgrade.public_names import public_modules
 from tests.thorough import thorough_only
 
 
@@ -50,6 +52,12 @@ def test_every_public_name_is_exported_and_documented():
     ] == []
     with pytest.raises(AttributeError, match="no attribute 'sumbit'"):
         flurm.sumbit  # noqa: B018
+
+
+def test_imports_that_the_guide_calls_public_are_checked_across_releases():
+    section = read_section("docs/user-guide/python.md", "The public API")
+    listed = set(re.findall(r"`(flurm[\w.]*)`", section))
+    assert "flurm" in listed and listed <= set(public_modules())
 
 
 def test_aio_mirrors_sync_names_and_signatures():
