@@ -21,6 +21,7 @@ COMMAND_GROUPS = {
         "queue": "List pending and running jobs.",
         "history": "List your recent jobs and their results.",
         "logs": "Print the output of a batch job.",
+        "cp": "Copy files to or from a job's directory.",
         "show": "Show the details of a job.",
         "why": "Explain why a job is pending or has failed.",
         "wait": "Wait for jobs to finish.",

@@ -23,6 +23,7 @@ from flurm.flurmd import (
     batch_launch,
     bcast,
     feature_helpers,
+    job_files,
     job_output,
     mpi,
     pid_to_job,
@@ -49,6 +50,7 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.extensions import extension_name
+from protocol.job_files import FILES_PREFIX
 from protocol.job_output import OUTPUT_PREFIX, JobOutputRequest
 from protocol.leases import LEASE_ADDRESS
 from protocol.messages import Allocation, AllocationInfoRequest
@@ -105,6 +107,8 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
     if isinstance(record, ForwardData):
         if output_request := JobOutputRequest.from_address(record.address):
             return job_output.output_owner(output_request, system)
+        if extension_name(record.address) == FILES_PREFIX:
+            return job_files.directory_owner(record.address, system)
         step = mpi.target_step(exchange, system)
     else:
         step = record if isinstance(record, StepId) else record.step_id
@@ -308,6 +312,7 @@ EXTENSIONS: dict[str | None, Extension] = {
     OUTPUT_PREFIX: Extension(Route(_read_output, RpcAccess.OWNER), "Read a job's output or resource usage"),
     # Checks the owner itself.
     TUNNEL_PREFIX: Extension(Route(tunnels.open_tunnel, RpcAccess.ANYBODY), "Open a tunnel into the caller's job"),
+    FILES_PREFIX: Extension(Route(job_files.serve, RpcAccess.OWNER), "Copy files to or from a job's directory"),
 }
 ROUTES: dict[int, Route] = {
     MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),

@@ -73,6 +73,7 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     kill_wait_s: int = 30
     job_directory_s: int = 0
     """How long a job's directory outlasts the job, or 0 to keep it."""
+    has_slurm_conf: bool = False
     heartbeat_s: float = 30.0
     message_timeout_s: float = 10.0
     max_tasks: int = 512
@@ -152,6 +153,7 @@ def build_flurmd_settings(
         trusted_uids=frozenset({0, own_uid, *_lookup_uid(config.slurm_user)}),
         kill_wait_s=config.kill_wait,
         job_directory_s=config.job_directory_days * 86400,
+        has_slurm_conf=config.slurm_conf is not None,
         heartbeat_s=slurmd.heartbeat_interval / 1000,
         message_timeout_s=float(config.message_timeout),
         max_tasks=config.max_tasks_per_node,

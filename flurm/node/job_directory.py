@@ -1,4 +1,4 @@
-"""The directories of jobs with a code snapshot (`--sync`): filling, recording and removing them.
+"""The directories of jobs with a code snapshot (`--sync`): filling, recording, copying and removing them.
 
 Only the job's user touches a directory. The spool has a record of each one, by which flurmd removes it some time after
 the job has ended (`flurm.flurmd.job_directories`). Standard library only.
@@ -7,6 +7,7 @@ the job has ended (`flurm.flurmd.job_directories`). Standard library only.
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
 import stat
@@ -17,13 +18,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
+from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
 from protocol.job_directory import MARKER_NAME, marker_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["forget", "load_records", "record", "remove_tree", "save", "unpack_code"]
+__all__ = ["copy_files", "forget", "load_record", "load_records", "record", "remove_tree", "save", "unpack_code"]
 
 RECORDS_DIR = "directories"
 _UNPACK_MODULE = "flurm.client.sync.unpack"
@@ -76,11 +78,26 @@ def forget(spool_dir: Path, entry: dict[str, Any]) -> None:
     (spool_dir / RECORDS_DIR / Path(entry["path"]).name).unlink(missing_ok=True)
 
 
-def load_records(spool_dir: Path) -> Iterator[dict[str, Any]]:
-    """Yield the records of this node's job directories. Those of an earlier owner of the spool are not trusted."""
+def load_record(spool_dir: Path, name: str) -> dict[str, Any] | None:
+    """Return the record of the job directory with this name. One of an earlier owner of the spool is not trusted."""
     directory = spool_dir / RECORDS_DIR
-    if directory.is_dir() and directory.lstat().st_uid == os.geteuid():
-        yield from filter(None, (spool.read_record(directory, path.name) for path in directory.glob("[!.]*")))
+    is_trusted = directory.is_dir() and directory.lstat().st_uid == os.geteuid()
+    return spool.read_record(directory, name) if is_trusted else None
+
+
+def load_records(spool_dir: Path) -> Iterator[dict[str, Any]]:
+    """Yield the records of this node's job directories."""
+    return filter(None, (load_record(spool_dir, path.name) for path in (spool_dir / RECORDS_DIR).glob("[!.]*")))
+
+
+def copy_files(request: dict[str, Any], block_fd: int) -> None:
+    """Execute the operation of `flurm cp` in `block_fd`, as the job's user, and append its reply. Raises OSError."""
+    operation, data = operations.decode(os.pread(block_fd, os.fstat(block_fd).st_size, 0))
+    if request.get("is_read_only") and operation.get("do") not in operations.READ_ONLY:
+        raise OSError(errno.EROFS, "the directory may only be read")
+    (root := Path(request["path"])).stat()
+    with open(block_fd, "ab", closefd=False) as block:
+        block.write(operations.encode(*operations.execute(root, operation, data, (MARKER_NAME,))))
 
 
 def remove_tree(request: dict[str, Any], block_fd: int) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
-from flurm.node.job_directory import remove_tree
+from flurm.node.job_directory import copy_files, remove_tree
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.portable.sockets import NO_SIGNAL
@@ -26,14 +26,20 @@ __all__ = ["TIMEOUT_S", "run_file_op"]
 
 TIMEOUT_S = 60
 """How long the file system may take for one block."""
-_OPERATIONS = {"write": write_block, "read": read_output_chunk, "complain": append_error, "remove": remove_tree}
+_OPERATIONS = {
+    "write": write_block,
+    "read": read_output_chunk,
+    "complain": append_error,
+    "remove": remove_tree,
+    "copy": copy_files,
+}
 
 
 def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.socket) -> None:
     """Become the user, perform a file operation and reply with its errno, or 0 on success.
 
     The operation writes an sbcast block from `block_fd`, reads job output into `block_fd`, appends an error to a job's
-    output, or removes a job's directory. Call this in a dedicated process.
+    output, or copies from, to or removes a job's directory. Call this in a dedicated process.
     """
     error_number = errno.EIO
     try:

@@ -11,7 +11,7 @@ from functools import lru_cache
 from protocol.chunked_body import Body, ChunkedBody, iter_blocks
 from protocol.native import core
 
-__all__ = ["DIGEST_SIZE", "body_digest", "clear_digest_cache"]
+__all__ = ["DIGEST_SIZE", "body_digest", "body_with_digest", "clear_digest_cache"]
 
 DIGEST_SIZE = 32
 
@@ -28,6 +28,13 @@ def body_digest(msg_type: int, body: Body) -> bytes:
     if cached is None or cached[0] is not body:
         cached = _large_body_cache[msg_type] = (body, _compute_digest(msg_type, body))
     return cached[1]
+
+
+def body_with_digest(msg_type: int, digest: bytes) -> Body:
+    """Return a stand-in with which to sign a body that another process has hashed."""
+    body = ChunkedBody((), (_MIN_LARGE_BYTES,))
+    body.digests[msg_type] = digest
+    return body
 
 
 def clear_digest_cache() -> None:

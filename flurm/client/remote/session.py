@@ -73,9 +73,9 @@ class Session:
         headers = {REQUEST_ID_HEADER: secrets.token_urlsafe(18)}
         return self._exchange("/v1/controller", msg_type, record, version, headers)
 
-    def ask_node(self, name: str, msg_type: int, record: Record) -> rpc.RpcResponse:
-        """Send a request to a node. Raises RpcError if that does not respond."""
-        return self._exchange(f"/v1/nodes/{quote(name, safe='')}", msg_type, record, NEWEST)
+    def ask_node(self, name: str, msg_type: int, record: Record, work_s: float = 0) -> rpc.RpcResponse:
+        """Send a request to a node, which may need `work_s` for it. Raises RpcError if that does not respond."""
+        return self._exchange(f"/v1/nodes/{quote(name, safe='')}", msg_type, record, NEWEST, None, TIMEOUT_S + work_s)
 
     def ask_accounting(self, msg_type: int, record: Record | None, version: int) -> Record | None:
         """Send a query to accounting."""

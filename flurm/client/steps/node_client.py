@@ -87,7 +87,7 @@ class NodeClient:
         """Send a request to one node, retrying while it is busy. Errors are returned, not raised."""
         controller = self._controller
         if controller.session is not None:
-            return _request_through_gateway(controller.session, name, msg_type, record)
+            return _request_through_gateway(controller.session, name, msg_type, record, timeout_s)
         connect_s = self._timeout_s or controller.timeout_s
         connect_deadline_s = time.monotonic() + connect_s
         deadline_s = time.monotonic() + (timeout_s := timeout_s or connect_s)
@@ -119,11 +119,17 @@ class NodeClient:
             return dict(zip(self.names, responses, strict=True))
 
 
-def _request_through_gateway(session: Session, name: str, msg_type: int, record: Record) -> Record | RpcError:
-    """Have a gateway send a request to a node. Only its refusal of the user or of the request is raised."""
+def _request_through_gateway(
+    session: Session, name: str, msg_type: int, record: Record, timeout_s: float
+) -> Record | RpcError:
+    """Have a gateway send a request to a node. Only its refusal of the user or of the request is raised.
+
+    A connection error has a message if the fault is not the node's.
+    """
     try:
-        body = session.ask_node(name, msg_type, record).body
-    except RpcError:
-        return RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+        body = session.ask_node(name, msg_type, record, timeout_s).body
+    except RpcError as error:
+        is_node = error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
+        return RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR, None if is_node else error.message or str(error))
     code = Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0)
     return RpcError(code, getattr(body, "err_msg", None)) if code or body is None else body

@@ -7,7 +7,7 @@ administers the cluster.
 from __future__ import annotations
 
 from flurm.bridge import run_records
-from protocol import gpu_samples, job_output, notifications, personal_credentials, quotas, retained_jobs
+from protocol import gpu_samples, job_files, job_output, notifications, personal_credentials, quotas, retained_jobs
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
 from protocol.extensions import extension_name
@@ -29,7 +29,7 @@ CONTROLLER_EXTENSIONS = frozenset({
     gpu_samples.LISTING_ADDRESS, run_records.ADDRESS_PREFIX, quotas.SHOW_ADDRESS, notifications.NOTIFY_ADDRESS,
     personal_credentials.MANAGE_ADDRESS, retained_jobs.RETAINED_PREFIX,
 })  # fmt: skip
-NODE_EXTENSIONS = frozenset({job_output.OUTPUT_PREFIX})
+NODE_EXTENSIONS = frozenset({job_output.OUTPUT_PREFIX, job_files.FILES_PREFIX})
 ACCOUNTING_QUERIES = frozenset({Dbd.DBD_GET_JOBS_COND, Dbd.DBD_GET_TRES, Dbd.DBD_GET_QOS, Dbd.DBD_GET_FEDERATIONS})
 
 

@@ -15,13 +15,13 @@ from flurm.net.gateway_client import gateway_endpoints
 from flurm.net.persistent import PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
 from protocol.auth.identity import FrameSigner
+from protocol.auth.k12 import body_digest, body_with_digest
 from protocol.auth.munge import ANY
 from protocol.codec import decode_body, encode_body
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError
-from protocol.exchange import make_request
-from protocol.frame import decode_frame_head
+from protocol.frame import Frame, decode_frame_head, encode_frame
 from protocol.gateway import unsigned_frame
 from protocol.messages import ForwardData
 from protocol.personal_credentials import REDEEM_ADDRESS, RedeemRequest
@@ -103,16 +103,25 @@ def sign_for_node(
     system: ControllerSystem, caller: Caller, name: str, record: Record | None
 ) -> tuple[tuple[str, int], bytes]:
     """Return a node's address, and a REQUEST_FORWARD_DATA with the caller's credential. Raises HttpError."""
-    env = system.env
+    body = encode_body(MessageType.REQUEST_FORWARD_DATA, record, NEWEST)
+    address, frame = sign_digest_for_node(system, caller, name, body_digest(MessageType.REQUEST_FORWARD_DATA, body))
+    return address, encode_frame(msgspec.structs.replace(frame, body=body))
+
+
+def sign_digest_for_node(
+    system: ControllerSystem, caller: Caller, name: str, digest: bytes
+) -> tuple[tuple[str, int], Frame]:
+    """Like `sign_for_node`, but return a frame that lacks its body, which thus need not enter the controller."""
+    env, msg_type = system.env, MessageType.REQUEST_FORWARD_DATA
     if (cluster := env.published.known_cluster) is None:
         raise HttpError(503, "the controller is starting")
     if (node := cluster.nodes.get(name)) is None or node.facts is None:  # It has never registered.
         raise unreachable_node(name)
-    signed = make_request(
-        MessageType.REQUEST_FORWARD_DATA, record, node.facts.protocol_version or OLDEST, _signer_of(system, caller),
-        env.clock.time(), restrict_uid=env.node_uids.get(name, ANY),
-    )  # fmt: skip
-    return (node.address or node.hostname or name, node.port), signed
+    version = node.facts.protocol_version or OLDEST
+    auth = _signer_of(system, caller).auth_section(
+        msg_type, body_with_digest(msg_type, digest), env.clock.time(), env.node_uids.get(name, ANY), version
+    )
+    return (node.address or node.hostname or name, node.port), Frame(msg_type, version, auth=auth)
 
 
 def ask_accounting(

@@ -7,6 +7,7 @@ forwarding list are dropped, and no credential of the cluster reaches the client
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from starlette.requests import Request
 from starlette.responses import Response
@@ -14,10 +15,12 @@ from starlette.responses import Response
 from flurm.controller.gateway import allowed, on_behalf
 from flurm.controller.gateway.handling import Caller, HttpError, in_controller, in_thread, read_body
 from flurm.net import rpc
+from protocol import job_files
+from protocol.auth.k12 import body_digest
 from protocol.codec import decode_body, message_name
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
-from protocol.frame import Frame, decode_frame
+from protocol.frame import Frame, decode_frame, encode_frame
 from protocol.gateway import CONTROLLERS_HEADER, REPEATED_HEADER, REQUEST_ID_HEADER, unsigned_frame
 from protocol.schema import Record
 from protocol.versions import is_supported
@@ -46,16 +49,19 @@ async def to_controller(request: Request, caller: Caller) -> Response:
 
 
 async def to_node(request: Request, caller: Caller) -> Response:
-    """Send a request to a node as the caller. The node's response does not pass through the controller."""
-    frame = await _read_frame(request, MAX_QUERY_BYTES)
-    if not _is_extension(frame, allowed.NODE_EXTENSIONS):
+    """Send a request to a node as the caller. Neither it nor the response passes through the controller."""
+    frame, name = await _read_frame(request, MAX_REQUEST_BYTES), request.path_params["name"]
+    record = _decode(frame, MAX_REQUEST_BYTES) if frame.msg_type == MessageType.REQUEST_FORWARD_DATA else None
+    if not allowed.is_extension(record, allowed.NODE_EXTENSIONS):
         raise _not_relayed(frame)
-    name = request.path_params["name"]
-    address, signed = await in_controller(request, on_behalf.sign_for_node, caller, name, _decode(frame))
+    is_copy = allowed.is_extension(record, frozenset({job_files.FILES_PREFIX}))
+    digest = await in_thread(body_digest, frame.msg_type, frame.body)
+    address, signed = await in_controller(request, on_behalf.sign_digest_for_node, caller, name, digest)
+    signed.body = frame.body
+    send = partial(rpc.send, connect_s=NODE_TIMEOUT_S, limit=MAX_NODE_RESPONSE_BYTES)
+    timeout_s = job_files.TIMEOUT_S if is_copy else NODE_TIMEOUT_S
     try:
-        reply = await in_thread(
-            lambda: rpc.send(address, signed, timeout_s=NODE_TIMEOUT_S, limit=MAX_NODE_RESPONSE_BYTES).frame
-        )
+        reply = await in_thread(lambda: send(address, encode_frame(signed), timeout_s=timeout_s).frame)
     except (rpc.UnreachableError, ProtocolError):
         raise on_behalf.unreachable_node(name) from None
     return Response(unsigned_frame(reply.msg_type, reply.version, reply.body))
@@ -85,9 +91,9 @@ async def _read_frame(request: Request, max_bytes: int) -> Frame:
     return frame
 
 
-def _decode(frame: Frame) -> Record | None:
-    if len(frame.body) > MAX_QUERY_BYTES:
-        raise HttpError(413, f"the request is larger than {MAX_QUERY_BYTES} bytes")
+def _decode(frame: Frame, max_bytes: int = MAX_QUERY_BYTES) -> Record | None:
+    if len(frame.body) > max_bytes:
+        raise HttpError(413, f"the request is larger than {max_bytes} bytes")
     try:
         return decode_body(frame.msg_type, frame.body, frame.version)
     except ProtocolError as error:

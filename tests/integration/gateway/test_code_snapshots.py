@@ -4,12 +4,12 @@ import datetime
 import re
 import shlex
 import sys
-import textwrap
 
 import pytest
 
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts.project import Project
 from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
@@ -26,27 +26,6 @@ def lab():
 @pytest.fixture
 def project(lab, request):
     return Project(lab.controllers[0], request.node.name[5:35])
-
-
-class Project:
-    """A user's directory on one host."""
-
-    def __init__(self, host, name, user="alice"):
-        self.host, self.user, self.path = host, user, f"/mnt/{user}/{name}"
-        host.check(f"mkdir {self.path}", user)
-        self.write("train.py", "print('version 1')")
-
-    def write(self, name, text):
-        self.check(f"mkdir -p $(dirname {name}); cat > {name} <<'END'\n{textwrap.dedent(text).strip()}\nEND")
-
-    def run(self, command):
-        return self.host.run(f"cd {self.path}; {command}", self.user)
-
-    def check(self, command):
-        return self.host.check(f"cd {self.path}; {command}", self.user)
-
-    def submit(self, arguments):
-        return self.check(f"flurm submit --parsable {arguments}").strip()
 
 
 def test_job_runs_as_the_user_in_a_copy_without_ignored_files(project):

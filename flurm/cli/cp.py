@@ -1,0 +1,75 @@
+"""`flurm cp`: copy files to and from a job's directory."""
+
+from __future__ import annotations
+
+import re
+import sys
+from pathlib import Path
+
+import click
+
+from flurm.cli import job_commands
+from flurm.cli.group import config_option
+from flurm.client import jobs
+from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
+from flurm.client.cp.transfer import Copier, Totals
+from flurm.client.errors import CommandError
+from protocol.code_snapshots import format_size
+
+_JOB_PATH = re.compile(r"([0-9]+(?:[_+][^:/]+)?):(.*)", re.DOTALL)
+
+
+@click.command("cp")
+@config_option
+@click.option("--node", metavar="NAME", help="Use the job's directory on this node.")
+@click.option("-r", "-R", "--recursive", is_flag=True, expose_value=False, hidden=True)
+@click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
+@click.argument("destination")
+def command(config_path: Path | None, node: str | None, sources: tuple[str, ...], destination: str) -> int:
+    """Copy files and directories to or from a job, during or after its run.
+
+    Either the sources or the destination have the form JOB:PATH, where PATH is relative to the job's working directory.
+    The last component of a source may be a shell pattern. Each task of an array is copied into a directory of its own.
+
+    \b
+    Examples:
+      flurm cp 12:results .
+      flurm cp '12:checkpoints/*.pt' models/
+      flurm cp 13:metrics.json sweep
+      flurm cp config.yaml 12:
+    """
+    target, origins = _JOB_PATH.fullmatch(destination), [_JOB_PATH.fullmatch(source) for source in sources]
+    if any(bool(origin) == bool(target) for origin in origins) or not destination:
+        raise click.UsageError("either all sources or the destination must be JOB:PATH, as in `flurm cp 12:results .`")
+    copier, is_directory = Copier(_print_notice, _show_progress), len(sources) > 1 or destination.endswith("/")
+    with job_commands.connect(config_path) as controller:
+        for source, origin in zip(sources, origins, strict=True):
+            remote = origin or target
+            assert remote is not None
+            records, is_array = fetch_jobs(remote[1], controller)
+            for job in records:
+                try:
+                    directory = JobDirectory(job, controller, node)
+                    if target:
+                        directory.upload(source, remote[2], copier, is_directory=is_directory)
+                    else:
+                        local = f"{destination}/{jobs.format_job_id(job)}" if is_array else destination
+                        directory.download(remote[2], local, copier, is_directory=is_directory or is_array)
+                except CommandError as error:
+                    copier.fail(str(error))
+    if (totals := copier.totals).files or not totals.failures:
+        _print_notice(_describe(totals))
+    return int(bool(totals.failures))
+
+
+def _describe(totals: Totals) -> str:
+    return f"copied {totals.files:,} file{'s' * (totals.files != 1)}, {format_size(totals.size)}"
+
+
+def _show_progress(totals: Totals) -> None:
+    if sys.stderr.isatty():
+        click.echo(f"flurm: {_describe(totals)}\x1b[K\r", nl=False, err=True)
+
+
+def _print_notice(text: str) -> None:
+    job_commands.print_notice(text + "\x1b[K" * sys.stderr.isatty())

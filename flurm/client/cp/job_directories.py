@@ -1,0 +1,232 @@
+"""Copies to and from the directory of a job, of which each of its nodes may have its own.
+
+Files come from the first node that has them, starting with the latest run. They go to all nodes of the latest run.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import posixpath
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from flurm.client import job_monitor, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.cp.transfer import Copier, LocalEnd, Reply, Source, call
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.history.query import fetch_runs
+from flurm.client.history.source import ClientSource
+from flurm.client.job_output import describe_unreachable
+from flurm.client.job_targets import array_task_ids, is_task_range, parse_job_target
+from flurm.client.steps.node_client import NodeClient
+from flurm.client.sync.expiry import directory_of
+from flurm.console.sanitize import sanitize_text
+from flurm.util.file_copy import operations
+from flurm.util.file_copy.operations import Fields, Message
+from flurm.util.threads import create_thread_pool
+from protocol import hostlist, job_files
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.messages import ForwardData, JobInfo
+
+RETRY_S, RETRY_DELAY_S = 60.0, 0.2
+"""How long a request is repeated while the gateways, or a node that has answered before, are busy or restarting."""
+MAX_CONCURRENT_NODES = 8
+_NODE_ERRORS: dict[int, str] = {
+    Errno.ESLURM_USER_ID_MISSING: "the job belongs to another user",
+    errno.ENOTDIR: "it runs Slurm's slurmd, which cannot copy files",
+    errno.EROFS: "under a slurm.conf, files can be copied only to a job with --sync",
+}
+
+
+class NodeOffError(CommandError):
+    """A node does not answer."""
+
+
+class NoDirectoryError(CommandError):
+    """A node does not have the job's directory."""
+
+
+class NodeEnd:
+    """A job's directory on one node."""
+
+    def __init__(self, controller: ControllerClient, node: str, address: str) -> None:
+        """Prepare to send requests with this address of `protocol.job_files`."""
+        self.node, self._controller, self._address = node, controller, address
+        self._client = NodeClient(controller, [node], timeout_s=job_files.TIMEOUT_S / 6)
+        self._has_answered = False
+
+    def execute(self, request: Fields, data: bytes) -> Message:
+        """Have the node perform an operation. Raises CommandError."""
+        message = operations.encode(request, data)
+        # An interrupted command must not wait long for its cleanup.
+        deadline_s = time.monotonic() + (0 if request["do"] == "finish" else RETRY_S)
+        while True:
+            response = self._client.request(
+                self.node,
+                MessageType.REQUEST_FORWARD_DATA,
+                ForwardData(self._address, len(message), message),
+                job_files.TIMEOUT_S,
+            )
+            if not (isinstance(response, RpcError) and self._may_recover(response) and time.monotonic() < deadline_s):
+                break
+            time.sleep(RETRY_DELAY_S)
+        if not isinstance(response, ForwardData):
+            raise self._explain(
+                response if isinstance(response, RpcError) else RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+            )
+        self._has_answered = True
+        try:
+            fields, data = operations.decode(response.data)
+        except ValueError as error:
+            raise CommandError(f"node {self.node} sent invalid data: {error}") from None
+        return ({"error": f"{self.node}: {fields['error']}"} if "error" in fields else fields), data
+
+    def _may_recover(self, error: RpcError) -> bool:
+        if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
+            return self._has_answered or bool(error.message)
+        return error.number in (Errno.ESLURMD_TOO_MANY_RPCS, errno.EAGAIN)
+
+    def _explain(self, error: RpcError) -> CommandError:
+        if error.message:  # No gateway has reached the node.
+            return CommandError(sanitize_text(error.message))
+        if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
+            return NodeOffError(describe_unreachable(self._controller, self.node))
+        if error.number in (Errno.ESLURM_INVALID_JOB_ID, errno.ENOENT):
+            return NoDirectoryError(f"node {self.node} no longer has the job's directory")
+        return CommandError(f"node {self.node}: {_NODE_ERRORS.get(error.number, error)}")
+
+
+class JobDirectory:
+    """The directory of one batch job or array task."""
+
+    def __init__(self, job: JobInfo, controller: ControllerClient, node: str | None) -> None:
+        """Find the nodes that the job has run on, or use only `node`. Raises CommandError or RpcError."""
+        self._name, self._work_dir = jobs.format_job_id(job), job.work_dir or "/"
+        if job.user_id != controller.uid and controller.uid != 0:
+            raise CommandError(f"job {self._name} belongs to another user")
+        if not job.batch_flag:
+            raise CommandError(f"job {self._name} is not a batch job, so it has no directory")
+        own = directory_of(job)
+        self._root, self._has_snapshot = posixpath.normpath(own or self._work_dir), bool(own)
+        # Only its first node has a record of a job without a snapshot.
+        runs = [nodes if own else nodes[:1] for nodes in _nodes_of_runs(job, controller)]
+        if not runs:
+            raise CommandError(f"job {self._name} has not started, so it has no directory")
+        names = list(dict.fromkeys(name for nodes in runs for name in nodes))
+        if node is not None and node not in names:
+            raise CommandError(f"job {self._name} has a directory on {hostlist.fold_sorted(names)}, not on {node}")
+        address = job_files.format_address(job.job_id, posixpath.basename(own or ""))
+        self._ends = [NodeEnd(controller, name, address) for name in ([node] if node else names)]
+        self._latest = self._ends[: 1 if node else len(runs[0])]
+
+    def download(self, text: str, destination: str, copier: Copier, *, is_directory: bool) -> None:
+        """Copy a path of the job to this host. Raises CommandError."""
+        path = self._resolve(text)
+        if path == ".":
+            source = Source(*posixpath.split(self._root), _names_contents(text))
+        else:
+            source = Source(*posixpath.split(path), _names_contents(text))
+        found = _find(self._ends, source)
+        holders = {end: reply for end, reply in found.items() if isinstance(reply, Reply) and reply.identity}
+        failures = {end: error for end, error in found.items() if isinstance(error, CommandError)}
+        first = next((end for end in self._ends if end in holders or end in failures), None)
+        if first is None:
+            if not found:
+                raise self._missing(self._ends)
+            nodes = hostlist.fold_sorted(end.node for end in found)
+            raise CommandError(f"job {self._name} has no {text} in {self._work_dir} on {nodes}")
+        if first in failures:  # Another node's files may be older, so only the user can choose them.
+            advice = "".join(f"; {end.node} has {text or 'one'} too: use --node {end.node}" for end in [*holders][:1])
+            raise CommandError(self._describe(failures[first]) + advice)
+        for error in failures.values():
+            copier.log(self._describe(error, "may have more files"))
+        if others := [end.node for end, reply in holders.items() if reply.identity != holders[first].identity]:
+            copier.log(
+                f"copying from {first.node}; use --node for the separate files on {hostlist.fold_sorted(others)}"
+            )
+        try:
+            copier.copy(
+                first, source, LocalEnd(), destination, is_directory=is_directory or not holders[first].is_literal
+            )
+        except NodeOffError as error:
+            raise CommandError(self._describe(error)) from None
+
+    def upload(self, text: str, destination: str, copier: Copier, *, is_directory: bool) -> None:
+        """Copy a local path to the job. Raises CommandError."""
+        path, local = self._resolve(destination), Path(os.path.realpath(text) if _names_contents(text) else text)
+        source = Source(str(local.parent), local.name, _names_contents(text))
+        if not (local.name and os.path.lexists(text)):
+            raise CommandError(f"cannot copy {text}: {os.strerror(errno.ENOENT if local.name else errno.EINVAL)}")
+        found, seen = _find(self._latest, Source(*posixpath.split(self._root))), set()
+        if not found:
+            raise self._missing(self._latest)
+        for end in self._latest:
+            try:
+                if isinstance(reply := found.get(end), CommandError):
+                    raise reply
+                if reply is None:
+                    copier.log(f"left out {end.node}, where job {self._name} has no directory")
+                elif reply.identity not in seen:
+                    seen.add(reply.identity)
+                    copier.copy(LocalEnd(), source, end, path, is_directory=is_directory)
+            except CommandError as error:
+                copier.fail(self._describe(error))
+
+    def _resolve(self, text: str) -> str:
+        """Convert a path that is absolute or relative to the working directory to one in the job's directory."""
+        path = posixpath.relpath(posixpath.join(self._work_dir, text), self._root)
+        if path.partition("/")[0] == "..":
+            raise CommandError(f"{text} is outside the directory of job {self._name}, {self._root}")
+        return path
+
+    def _missing(self, ends: Sequence[NodeEnd]) -> CommandError:
+        place = hostlist.fold_sorted(end.node for end in ends)
+        cause = "it has expired, was removed or is not unpacked yet"
+        if not self._has_snapshot:
+            cause = "it was removed, or flurmd is older than 0.3 or has forgotten the job"
+        return CommandError(f"cannot find {self._root}, the directory of job {self._name}, on {place}: {cause}")
+
+    def _describe(self, error: CommandError, relation: str = "has its directory") -> str:
+        return f"job {self._name} {relation} on {error}" if isinstance(error, NodeOffError) else str(error)
+
+
+def fetch_jobs(name: str, controller: ControllerClient) -> tuple[list[JobInfo], bool]:
+    """Return a job or the tasks of an array, and whether the name stands for several. Raises RpcError."""
+    records, target = job_monitor.fetch_with_history(name, controller), parse_job_target(name)
+    if records[0].het_job_id:
+        records = [min(records, key=lambda job: job.het_job_offset)]
+    is_array = any(map(array_task_ids, records)) and records[0].array_job_id == target.job_id
+    return sorted(records, key=array_task_ids), is_array and (target.tasks is None or is_task_range(target))
+
+
+def _nodes_of_runs(job: JobInfo, controller: ControllerClient) -> list[list[str]]:
+    """Return the nodes of each run, with the latest run and the node of its script first."""
+    runs = []
+    if job.restart_cnt:
+        task_id = job.array_task_id if job.job_id == job.array_job_id else None
+        if known := fetch_runs(ClientSource(controller), job.job_id, task_id).get(job.job_id):
+            runs = [list(run.nodes) for run in reversed(known.runs) if run.nodes]
+    if job.batch_host and not jobs.is_pending(job):
+        runs.insert(0, list(dict.fromkeys([job.batch_host, *hostlist.expand(job.nodes or "")])))
+    return runs
+
+
+def _find(ends: Sequence[NodeEnd], source: Source) -> dict[NodeEnd, Reply | CommandError]:
+    """Look for a source on several nodes. Those without the job's directory are left out."""
+
+    def find(end: NodeEnd) -> Reply | CommandError:
+        try:
+            return call(end, "find", source.directory, pattern=source.pattern)[0]
+        except CommandError as error:
+            return error
+
+    with create_thread_pool("looks for a job's files", MAX_CONCURRENT_NODES) as pool:
+        results = zip(ends, pool.map(find, ends), strict=True)
+        return {end: result for end, result in results if not isinstance(result, NoDirectoryError)}
+
+
+def _names_contents(text: str) -> bool:
+    return text.rstrip("/").rpartition("/")[2] in (".", "..")

@@ -1,0 +1,123 @@
+"""One copy, from a source on one end to a destination on another (`flurm.util.file_copy`)."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+import msgspec
+
+from flurm.client.errors import CommandError
+from flurm.console.sanitize import sanitize_text
+from flurm.util.file_copy import operations, pages
+from flurm.util.file_copy.operations import Fields, Message
+from flurm.util.file_copy.pages import Entry
+from protocol.job_directory import MARKER_NAME
+
+
+class End(Protocol):
+    """A directory on some host."""
+
+    def execute(self, request: Fields, data: bytes) -> Message:
+        """Perform an operation and return its reply. Raises CommandError."""
+
+
+class LocalEnd:
+    """The current directory."""
+
+    def execute(self, request: Fields, data: bytes) -> Message:
+        """Perform an operation in this process."""
+        return operations.execute(Path(), request, data, (MARKER_NAME,))
+
+
+class Source(NamedTuple):
+    """A name or shell pattern in a directory, and whether only its contents are wanted, as in `results/.`."""
+
+    directory: str
+    pattern: str
+    is_contents: bool = False
+
+
+class Reply(msgspec.Struct):
+    """The fields of all replies."""
+
+    error: str = ""
+    identity: str = ""
+    is_literal: bool = True
+    directory: str = ""
+    name: str = ""
+    entries: list[Entry] = []
+    cursor: list[str | int] | None = None
+
+
+@dataclass
+class Totals:
+    """What a command has copied so far, and how many things it could not."""
+
+    files: int = 0
+    size: int = 0
+    failures: int = 0
+
+
+def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> tuple[Reply, bytes]:
+    """Have an end perform an operation. Raises CommandError."""
+    fields, data = end.execute({"do": do, "path": path, **arguments}, data)
+    try:
+        reply = msgspec.convert(fields, Reply)
+    except (msgspec.ValidationError, UnicodeError) as error:
+        raise CommandError(f"the node sent invalid data: {sanitize_text(str(error))}") from None
+    if reply.error:
+        raise CommandError(sanitize_text(reply.error[:5000]))
+    return reply, data
+
+
+class Copier:
+    """Makes copies, counts them, and reports what they leave out."""
+
+    def __init__(self, log: Callable[[str], None], show_progress: Callable[[Totals], None]) -> None:
+        """Prepare to report to these functions."""
+        self.totals, self.log, self._show_progress = Totals(), log, show_progress
+
+    def fail(self, text: str) -> None:
+        """Report something that was not copied."""
+        self.totals.failures += 1
+        self.log(text)
+
+    def copy(self, sender: End, source: Source, receiver: End, path: str, *, is_directory: bool) -> None:
+        """Copy a source to `path`, or into it if it is, or must be, a directory. Raises CommandError."""
+        marker, is_directory = pages.TEMP_PREFIX + secrets.token_hex(6), is_directory or source.is_contents
+        prepared = call(receiver, "prepare", path, marker=marker, is_directory=is_directory)[0]
+        directory, name = prepared.directory, pages.CONTENTS if source.is_contents else prepared.name
+        copy: Fields = {"marker": marker, "pattern": source.pattern, "name": name}
+        cursor: list[str | int] | None = []
+        unfinished: list[str] = []
+        try:
+            while cursor is not None:
+                page, data = call(sender, "read", source.directory, cursor=cursor, **copy)
+                if page.cursor == cursor:
+                    raise CommandError("the node sent the same page twice")
+                unfinished = unfinished[-1:] + [entry.path for entry in page.entries[-1:] if _is_unfinished(entry)]
+                left_out = call(receiver, "write", directory, data, entries=page.entries, **copy)[0].entries
+                self._count(page.entries, left_out)
+                cursor = page.cursor
+        finally:
+            with contextlib.suppress(CommandError):
+                call(receiver, "finish", directory, paths=unfinished, **copy)
+
+    def _count(self, entries: list[Entry], left_out: list[Entry]) -> None:
+        for entry in left_out:
+            if entry.kind == pages.FAILED:
+                self.fail(sanitize_text(f"cannot copy {entry.path}: {entry.text}"))
+            else:
+                self.log(sanitize_text(f"left out {entry.path}: {entry.text}"))
+        self.totals.files += sum(entry.kind == pages.FILE and not _is_unfinished(entry) for entry in entries)
+        self.totals.size += sum(entry.length for entry in entries)
+        self._show_progress(self.totals)
+
+
+def _is_unfinished(entry: Entry) -> bool:
+    return entry.offset + entry.length < entry.size

@@ -1,0 +1,56 @@
+"""The handler for the requests of `flurm cp` (`protocol.job_files`).
+
+The job's owner may make them while the spool has a record of the job's directory or of its output. That record, and
+not the request, determines the directory and the user as whom the files are read and written.
+"""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+from typing import Any
+
+from flurm.flurmd.environment import NodeSystem
+from flurm.flurmd.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
+from flurm.flurmd.user_file_ops import request_file_op
+from flurm.node import job_directory, output_records
+from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.job_files import parse_address
+from protocol.messages.launch import ForwardData
+
+__all__ = ["directory_owner", "serve"]
+
+
+def directory_owner(address: str | None, system: NodeSystem) -> int | None:
+    """Return the UID of the job whose directory an address names, or None if this node has no record of it."""
+    directory = _find_directory(address, system)
+    return None if directory is None else int(directory["uid"])
+
+
+def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """Perform one operation of a copy in the background, as the job's owner."""
+    if (directory := _find_directory(exchange.record.address, system)) is None:
+        return rc_response(Errno.ESLURM_INVALID_JOB_ID)
+    if len(exchange.record.data) > MAX_MESSAGE_BYTES:
+        return rc_response(errno.EMSGSIZE)
+
+    def copy_as_owner() -> Response:
+        error_number, data = request_file_op(directory | {"do": "copy"}, system, exchange.record.data)
+        if error_number:
+            return rc_response(error_number)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
+
+    return DeferredResponse(copy_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
+
+
+def _find_directory(address: str | None, system: NodeSystem) -> dict[str, Any] | None:
+    if (arguments := parse_address(address)) is None:
+        return None
+    (job_id, name), settings = arguments, system.env.settings
+    if name:
+        return job_directory.load_record(Path(settings.spool_dir), name)
+    paths = output_records.load_paths(Path(settings.spool_dir), job_id)
+    # A site's users cannot write to a node outside their jobs, and the working directory could be any directory.
+    return paths and paths | {"path": paths["work_dir"], "is_read_only": settings.has_slurm_conf}

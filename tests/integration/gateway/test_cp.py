@@ -1,0 +1,140 @@
+"""`flurm cp` on a joined cluster with default settings whose hosts share no files."""
+
+import re
+
+import pytest
+
+from flurm.util.file_copy.pages import PAGE_BYTES
+from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
+from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts.project import Project
+from tests.support.hosts.separate_homes import SeparateHomes
+from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
+
+pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
+
+ASK_NODE = """
+import sys
+from flurm.client import job_monitor
+from flurm.client.connection import client_from_config
+from flurm.client.cp.job_directories import NodeEnd
+from flurm.client.cp.transfer import call
+from protocol.job_files import format_address
+controller = client_from_config()
+(job,) = job_monitor.fetch_with_history(sys.argv[1], controller)
+node = NodeEnd(controller, job.batch_host, format_address(job.job_id, job.work_dir.rpartition("/")[2]))
+print(call(node, "find", "", pattern="train.py")[0].identity)
+"""
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with Network(has_slurm=False) as network:
+        lab = SeparateHomes(network, controllers=1)
+        lab.controllers[0].check("flurm remote enable")
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def laptop(lab):
+    log_in(laptop := add_laptop(lab.network), lab.controllers[0], "alice")
+    return laptop
+
+
+@pytest.fixture
+def project(laptop, request):
+    return Project(laptop, re.sub(r"\W", "", request.node.name)[5:45], USER)
+
+
+def finish(project, arguments):
+    job = project.submit(arguments)
+    project.run(f"flurm wait {job}")
+    return job
+
+
+@pytest.mark.parametrize("is_laptop", [True, False])
+def test_large_file_goes_to_a_running_job_and_comes_back(lab, laptop, is_laptop):
+    project = Project(laptop, "large", USER) if is_laptop else Project(lab.controllers[0], "large")
+    script = "echo up; until [ -e in/data ]; do sleep 0.1; done; mv in results; stat -c %U results/data > results/owner"
+    job = project.submit(f"--sync '{script}'")
+    lab.wait_for_output(project.host, f"flurm logs {job}", "up", project.user)
+    project.check(f"head -c {5 * PAGE_BYTES // 2} /dev/urandom > data; flurm cp data {job}:in/; flurm wait {job}")
+    assert project.run(f"flurm cp {job}:results .").stderr == "flurm: copied 2 files, 10 MiB\n"
+    assert project.check("cmp data results/data; cat results/owner") == "alice\n"
+
+
+def test_whole_directory_does_not_overwrite_the_code(project):
+    job = finish(project, "true")
+    project.write("train.py", "edited")
+    assert project.check(f"flurm cp {job}: .; cat train.py job-{job}-*/train.py") == "edited\nprint('version 1')\n"
+    assert project.check(f"ls -A job-{job}-*") == f"slurm-{job}.out\ntrain.py\n"
+
+
+def test_job_without_a_snapshot_has_its_working_directory(project):
+    job = finish(project, "--no-sync 'echo home > plain'")
+    assert project.check(f"flurm cp {job}:plain .; cat plain") == "home\n"
+
+
+def test_each_array_task_gets_a_directory(project):
+    job = finish(project, "--array 1-2 'echo $SLURM_ARRAY_TASK_ID > n.txt'")
+    project.check(f"flurm cp '{job}:*.txt' all; flurm cp {job}_2:n.txt one")
+    assert project.check(f"cat all/{job}_1/n.txt all/{job}_2/n.txt one") == "1\n2\n2\n"
+
+
+def test_job_on_two_nodes_has_two_directories(project):
+    job = finish(project, "-N2 \"srun sh -c 'hostname > name; touch only-\\$(hostname)'\"")
+    result = project.run(f"flurm cp {job}:name .; cat name")
+    assert result.stdout == "node1\n" and "use --node for the separate files on node2" in result.stderr
+    project.check(f"flurm cp {job}:only-node2 .; echo new > name; flurm cp name {job}:")
+    assert project.check(f"flurm cp --node node2 {job}:name second; cat second") == "new\n"
+
+
+def test_mistakes_are_explained(project):
+    job, held = finish(project, "true"), project.submit("--hold true")
+    for arguments, text in {
+        f"{job}:nothing .": f"job {job} has no nothing in /mnt/alice/flurm-jobs/",
+        f"{job}:../.. .": "is outside the directory of job",
+        f"{job}:train.py no/such": "no: No such file or directory",
+        f"nothing {job}:": "cannot copy nothing: No such file",
+        f"--node ctl1 {job}:train.py .": "not on ctl1",
+        f"{held}:train.py .": "has not started",
+        "999:train.py .": "does not exist",
+        "train.py other": "must be JOB:PATH",
+    }.items():
+        result = project.run(f"flurm cp {arguments}")
+        assert result.exit and text in result.stderr, result
+
+
+def test_node_uses_only_the_owners_permissions(lab, project):
+    lab.nodes[0].check("echo secret > /run/secret; chmod 600 /run/secret")
+    job = finish(project, "-w node1 'ln -s /run/secret secret; ln -s /etc etc'")
+    for arguments in (f"{job}:secret .", f"train.py {job}:etc/"):
+        assert "Permission denied" in project.run(f"flurm cp {arguments}").stderr
+        assert "Permission denied" in lab.nodes[1].run(f"cd /run; touch train.py; flurm cp {arguments}").stderr
+
+
+def test_node_refuses_another_user(lab, laptop, project):
+    bobs = Project(lab.controllers[0], "private", "bob")
+    job = finish(bobs, "--sync true")
+    assert "belongs to another user" in project.run(f"flurm cp {job}:train.py .").stderr
+    command = f"python - {job} <<'END'{ASK_NODE}END"
+    assert bobs.check(command).strip()
+    for result in (project.run(command), lab.controllers[0].run(command, "alice")):
+        assert result.exit and "the job belongs to another user" in result.stderr
+
+
+def test_purged_job_with_two_runs_names_the_node_that_is_off(lab, project):
+    """This comes last, because a node does not return."""
+    lab.controllers[0].check("flurm config set min_job_age=2")
+    script = 'hostname > name; [ -n "$SLURM_RESTART_COUNT" ] || { touch first; exit 125; }'
+    job = finish(project, f"--retries 1 --retry-delay 0 '{script}'")
+    wait_until(lambda: project.run(f"flurm scontrol show job {job}").exit, TIMEOUT_S)
+    latest = project.check(f"flurm cp {job}:name {job}:first .; cat name first").strip()
+    assert f"BatchHost={latest}" in project.check(f"flurm show {job}")
+    earlier, off = lab.nodes if latest == "node2" else lab.nodes[::-1]
+    off.power_off()
+    result = project.run(f"flurm cp {job}:name .")
+    assert result.exit == 1 and f"on node {latest}, which is off or unreachable" in result.stderr
+    assert f"use --node {earlier.name}" in result.stderr
+    assert project.check(f"flurm cp --node {earlier.name} {job}:name .; cat name") == f"{earlier.name}\n"
