@@ -194,7 +194,7 @@ class Job:
             return history_of_records(records, self._controller)
 
     def output(self, stream: Stream = "stdout") -> str:
-        """Read the output that the job has written so far.
+        """Read the output that the job has written so far, in all of its runs.
 
         FLURM fetches the output from the job's node. If that node runs Slurm's `slurmd`, or the job belongs to another
         user, the output file must be readable on this host. The `slurmdbd` of Slurm 22.05 does not record output paths,
@@ -204,7 +204,8 @@ class Job:
             stream: `"stdout"` or `"stderr"`. Standard error is part of `"stdout"` unless the job has an `error` file.
 
         Returns:
-            The output decoded as UTF-8, with invalid bytes replaced. A pending job has no output, even after a requeue.
+            The output decoded as UTF-8, with invalid bytes replaced. An earlier run whose node is off is left out,
+            with a warning to the logger `flurm`.
 
         Raises:
             Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
@@ -223,9 +224,7 @@ class Job:
         Raises:
             Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
         """
-        return b"".join(
-            self._read_new_output(job_output.OutputReader(self._controller), stream, self._fetch_batch_record())
-        )
+        return b"".join(self._read_new_output(self._open_output(stream), self._fetch_batch_record()))
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
         """Stream the job's output until the job ends, through all of its retries.
@@ -355,14 +354,16 @@ class Job:
         with translate_errors(self._controller, self):
             return job_monitor.single_batch_record(str(self), records)
 
-    def _read_new_output(
-        self, output: job_output.OutputReader, stream: Stream, record: wire.JobInfo
-    ) -> Iterator[bytes]:
-        """Yield the chunks of a stream that `output` has not read yet."""
+    def _open_output(self, stream: Stream) -> job_monitor.JobOutput:
+        """Return a reader of one stream of all runs."""
         if stream not in job_output.STREAMS:
             raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(job_output.STREAMS)}")
+        return job_monitor.JobOutput(self._controller, log.warning, log.info, (stream,))
+
+    def _read_new_output(self, output: job_monitor.JobOutput, record: wire.JobInfo) -> Iterator[bytes]:
+        """Yield the chunks that `output` has not read yet."""
         with translate_errors(self._controller, self):
-            yield from output.read_new(record, stream, must_exist=jobs.is_finished(record))
+            yield from (chunk for _, chunk in output.read_new(record, is_last=jobs.is_finished(record)))
 
 
 class JobWaiter:
@@ -404,7 +405,7 @@ class OutputFollower:
     def __init__(self, job: Job, stream: Stream) -> None:
         """Prepare to read a job's stdout or stderr line by line from its start, without fetching anything."""
         self.is_finished = False
-        self._job, self._stream, self._output = job, stream, job_output.OutputReader(job._controller)
+        self._job, self._output = job, job._open_output(stream)
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         self._partial_line: list[str] = []
         """The chunks of an unfinished line, which may be very long."""
@@ -413,14 +414,14 @@ class OutputFollower:
         """Yield the lines completed since the last call, and any unterminated last line once the job ends."""
         try:
             record = self._job._fetch_batch_record()
+            for chunk in self._job._read_new_output(self._output, record):
+                *ends, rest = self._decoder.decode(chunk).split("\n")
+                for end in ends:
+                    prefix, self._partial_line = self._partial_line, []
+                    yield "".join([*prefix, end, "\n"])
+                self._partial_line += [rest] if rest else []
         except Unreachable:
             return
-        for chunk in self._job._read_new_output(self._output, self._stream, record):
-            *ends, rest = self._decoder.decode(chunk).split("\n")
-            for end in ends:
-                prefix, self._partial_line = self._partial_line, []
-                yield "".join([*prefix, end, "\n"])
-            self._partial_line += [rest] if rest else []
         self.is_finished = jobs.is_finished(record)
         if self.is_finished and (rest := "".join([*self._partial_line, self._decoder.decode(b"", final=True)])):
             yield rest
@@ -450,7 +451,7 @@ def format_output_tail(job: Job) -> str:
         if reason := job_output.open_failure_message(record):
             return f"; {reason}"
         stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
-        for chunk in job._read_new_output(job_output.OutputReader(job._controller), stream, record):
+        for chunk in job._read_new_output(job._open_output(stream), record):
             tail = (tail + chunk)[-TAIL_BYTES:]
     except Error:
         return ""

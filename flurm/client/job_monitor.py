@@ -10,7 +10,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from flurm.client.history.all_runs import AllRuns
 
 __all__ = [
+    "JobOutput",
     "fetch_all_jobs",
     "fetch_job_records",
     "fetch_with_history",
@@ -146,7 +147,7 @@ def show_output(
 
     With `tail`, only that many lines of the existing output are printed. Raises RpcError or CommandError.
     """
-    printer = _OutputPrinter(controller, output or OutputReader(controller), log, tail)
+    reader = JobOutput(controller, log, log, output=output, tail=tail)
     last_reason, start_s = "", time.monotonic()
     for records_by_name in (
         _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
@@ -162,7 +163,10 @@ def show_output(
                 status_text = "will not start without intervention" if is_stuck else "is pending"
                 log(f"job {name} {status_text}" + f": {(last_reason := reason)}" * has_reason)
         try:
-            printer.print_new(job, is_last=is_last)
+            for stream, chunk in reader.read_new(job, is_last=is_last):
+                sink: BinaryIO = getattr(sys, stream).buffer
+                sink.write(chunk)
+                sink.flush()
         except RpcError as error:
             if not (follow and error.is_transient):
                 raise
@@ -172,13 +176,16 @@ def show_output(
     return job
 
 
-class _OutputPrinter:
-    """Copies the unread stdout and stderr of all of a job's runs to the same streams of this process."""
+class JobOutput:
+    """An incremental reader of the output of all of a job's runs."""
 
     def __init__(
-        self, controller: ControllerClient, output: OutputReader, log: Callable[[str], None], tail: int | None
-    ) -> None:
-        self._controller, self._output, self._log, self._tail = controller, output, log, tail
+        self, controller: ControllerClient, log: Callable[[str], None], announce: Callable[[str], None],
+        streams: Sequence[str] = STREAMS, output: OutputReader | None = None, tail: int | None = None,
+    ) -> None:  # fmt: skip
+        """Prepare to read `streams`. `log` reports missing output, and `announce` introduces runs on separate disks."""
+        self._controller, self._log, self._announce = controller, log, announce
+        self._streams, self._output, self._tail = streams, output or OutputReader(controller), tail
         self._requeues_seen = 0
         self._reported_node: str | None = None
 
@@ -186,39 +193,36 @@ class _OutputPrinter:
     def _all_runs(self) -> AllRuns:
         from flurm.client.history.all_runs import AllRuns  # Slow to import, and most jobs run once.
 
-        return AllRuns(self._controller, self._output, self._log, self._tail)
+        return AllRuns(self._controller, self._output, self._streams, self._tail, self._log, self._announce)
 
-    def print_new(self, job: wire.JobInfo, *, is_last: bool) -> None:
-        """Print what is new. `is_last` means that no further call follows. Raises RpcError or CommandError."""
+    def read_new(self, job: wire.JobInfo, *, is_last: bool) -> Iterator[tuple[str, bytes]]:
+        """Yield each new chunk with its stream. After `is_last`, no call follows. Raises RpcError or CommandError."""
         is_preparing = _is_preparing_nodes(job)
         if job.restart_cnt or self._tail is not None:
             has_started = bool(job.batch_host) and not (jobs.is_pending(job) or is_preparing)
-            if not (has_started and self._all_runs.catch_up(job)):
-                self._print_previous_run(job, is_last=is_last)
+            if not (has_started and (yield from self._all_runs.catch_up(job))):
+                yield from self._read_previous_run(job, is_last=is_last)
                 self._all_runs.keep_all_lines()
                 return
-        self._print_run(job, must_exist=is_last and not is_preparing)
+        yield from self._read_run(job, must_exist=is_last and not is_preparing)
 
-    def _print_previous_run(self, job: wire.JobInfo, *, is_last: bool) -> None:
-        """Print the output so far of a requeued job whose next run has not begun, once for each requeue."""
+    def _read_previous_run(self, job: wire.JobInfo, *, is_last: bool) -> Iterator[tuple[str, bytes]]:
+        """Yield the output so far of a requeued job whose next run has not begun, once for each requeue."""
         if job.restart_cnt == self._requeues_seen:
             return
         if (previous := self._all_runs.last_ended_run(job)) is not None:
-            self._all_runs.catch_up(previous)
+            yield from self._all_runs.catch_up(previous)
             try:
-                self._print_run(previous, must_exist=True)
+                yield from self._read_run(previous, must_exist=True)
             except CommandError as error:
                 self._log(str(error))
         elif is_last and os.access(path := stream_path(job, "stdout"), os.F_OK):  # Slurm may not know the run's node.
             self._log(f"the job was requeued; the output of its previous run is in {path}")
         self._requeues_seen = job.restart_cnt
 
-    def _print_run(self, job: wire.JobInfo, *, must_exist: bool) -> None:
-        for stream in STREAMS:
-            sink: BinaryIO = getattr(sys, stream).buffer
-            for chunk in self._output.read_new(job, stream, must_exist=must_exist):
-                sink.write(chunk)
-                sink.flush()
+    def _read_run(self, job: wire.JobInfo, *, must_exist: bool) -> Iterator[tuple[str, bytes]]:
+        for stream in self._streams:
+            yield from ((stream, chunk) for chunk in self._output.read_new(job, stream, must_exist=must_exist))
         # A site has a shared file system, and may well keep its login hosts from reaching the nodes.
         node = self._output.unreachable_node if self._controller.config.slurm_conf is None else None
         if node is not None and node != self._reported_node:

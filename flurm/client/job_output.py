@@ -173,6 +173,9 @@ class OutputReader:
         request = wire.ForwardData(JobOutputRequest(job.job_id, stream, offset).address)
         response = self._nodes.request(node, MessageType.REQUEST_FORWARD_DATA, request)
         code = response.number if isinstance(response, RpcError) else 0
+        if code == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR and isinstance(response, RpcError) and response.message:
+            # No gateway has asked the node, so this is a controller's outage.
+            raise RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, response.message)
         self.unreachable_node = node if code == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR else None
         if isinstance(response, wire.ForwardData):
             self._node_serves_output = True

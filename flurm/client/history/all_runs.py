@@ -1,14 +1,13 @@
-"""The output of all runs of a job in order, and its last lines, for `flurm logs` and `flurm run`.
+"""The output of all runs of a job in order, and its last lines, for `flurm logs`, `flurm run` and the Python API.
 
 An `OutputReader` follows the file of one run. If all runs share that file, nothing else is needed. Otherwise `AllRuns`
-prints the parts that earlier runs left in other files, and tells the reader where the latest run begins.
+yields the parts that earlier runs left in other files, and tells the reader where the latest run begins.
 """
 
 from __future__ import annotations
 
-import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -33,7 +32,7 @@ OPEN_TIMEOUT_S = 30
 
 @dataclass
 class _Span:
-    """The bytes of a run's output that are to be printed. `read` is None if its file cannot be read."""
+    """The bytes of a run's output that are still to be read. `read` is None if its file cannot be read."""
 
     stream: str
     part: Part
@@ -44,12 +43,14 @@ class _Span:
 
 
 class AllRuns:
-    """Prints the output that precedes a job's latest run, or skips to the last `tail` lines."""
+    """Reads the output that precedes a job's latest run, or skips to the last `tail` lines."""
 
     def __init__(
-        self, controller: ControllerClient, output: OutputReader, log: Callable[[str], None], tail: int | None
-    ) -> None:
-        """Prepare to position `output`, which the caller uses to read the latest run."""
+        self, controller: ControllerClient, output: OutputReader, streams: Sequence[str], tail: int | None,
+        log: Callable[[str], None], announce: Callable[[str], None],
+    ) -> None:  # fmt: skip
+        """Prepare to position `output`, which the caller uses to read the latest run. `announce` introduces runs."""
+        self._streams, self._announce = streams, announce
         self._controller, self._output, self._log, self._tail = controller, output, log, tail
         self._ends: dict[tuple[str, int], int] = {}
         """The offset up to which each file has been dealt with, by stream and `Part.file`."""
@@ -70,18 +71,19 @@ class AllRuns:
             return None
         return replace(job, job_state=JobState.FAILED, exit_code=0, restart_cnt=number, batch_host=hosts[number])
 
-    def catch_up(self, job: JobInfo) -> bool:
-        """Print what is left of the runs before that of `job`. Raises RpcError.
+    def catch_up(self, job: JobInfo) -> Generator[tuple[str, bytes], None, bool]:
+        """Yield the stream and the chunks of what is left of the runs before that of `job`. Raises RpcError.
 
-        Return False without printing if the run has not opened its files yet, so that it is unknown which they are.
+        Return False at once if the run has not opened its files yet, so that it is unknown which they are.
         """
-        if self._output.run == job.restart_cnt:
+        streams = [stream for stream in job_streams(job) if stream in self._streams]
+        if self._output.run == job.restart_cnt or not streams:
             return True
         source = ClientSource(self._controller)
         runs = self._fetch_runs(source, job)
         hosts = {number: host for number, host in output_files.batch_hosts(runs).items() if number < job.restart_cnt}
         hosts[job.restart_cnt] = job.batch_host or ""
-        by_stream = {stream: output_files.find_parts(source, runs, stream, hosts) for stream in job_streams(job)}
+        by_stream = {stream: output_files.find_parts(source, runs, stream, hosts) for stream in streams}
         if any(_is_opening(job, parts) for parts in by_stream.values()):
             return False
         is_split = any(part.file != parts[0].file for parts in by_stream.values() for part in parts)
@@ -92,10 +94,10 @@ class AllRuns:
         self._tail, announced = None, self._output.run
         for span in sorted(spans, key=lambda span: span.part.number):
             if is_split and span.part.number != announced:
-                self._log(f"run {(announced := span.part.number) + 1} on {span.part.host}:")
+                self._announce(f"run {(announced := span.part.number) + 1} on {span.part.host}:")
             if span.part.number == job.restart_cnt:
                 self._hand_over(span, job)
-            elif not _print_span(span):
+            elif not (yield from _read_span(span)):
                 self._report_unreadable(span.part, source)
         return True
 
@@ -116,7 +118,7 @@ class AllRuns:
         )  # fmt: skip
 
     def _find_spans(self, source: ClientSource, runs: JobRuns, stream: str, parts: list[Part]) -> list[_Span]:
-        """Return the unprinted bytes of each run from the one that the reader is at."""
+        """Return the unread bytes of each run from the one that the reader is at."""
         spans = []
         for part in (part for part in parts if part.number >= (self._output.run or 0)):
             start = self._ends.get((stream, part.file), 0) if part.start is None else part.start
@@ -197,15 +199,14 @@ def find_last_lines(read: Read, start: int, end: int, count: int) -> tuple[int, 
     return start, count - 1
 
 
-def _print_span(span: _Span) -> bool:
-    """Copy a span to the same stream of this process, and return whether all of it could be read."""
+def _read_span(span: _Span) -> Generator[tuple[str, bytes], None, bool]:
+    """Yield a span's stream with each of its chunks, and return whether all of it could be read."""
     if span.read is None:
         return False
-    sink, offset = getattr(sys, span.stream).buffer, span.start
+    offset = span.start
     while offset < span.end:
         if not (data := span.read(offset)):
             return False
-        sink.write(data[: span.end - offset])
-        sink.flush()
+        yield span.stream, data[: span.end - offset]
         offset += len(data)
     return True

@@ -61,6 +61,15 @@ def test_logs_retries_unreachable_controller_only_when_following(scripted_contro
         job_monitor.show_output("7", scripted_controller(UNREACHABLE, COMPLETED), print, follow=False)
 
 
+def test_follow_outlasts_an_outage_of_the_gateways_after_the_job_has_ended(scripted_controller, monkeypatch, capsys):
+    outage = RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR, "no gateway is available")
+    responses, messages = iter([outage, *[wire.ForwardData(data=b"last line")] * 2]), []
+    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: next(responses))
+    ended = replace(RUNNING, job_state=JobState.COMPLETE)
+    job_monitor.show_output("7", scripted_controller(ended, ended), messages.append, follow=True)
+    assert (capsys.readouterr().out, messages) == ("last line", [])
+
+
 def test_pending_reason_none_is_not_printed(scripted_controller):
     messages = []
     job_monitor.show_output(
