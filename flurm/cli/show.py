@@ -15,7 +15,7 @@ from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
-from flurm.client.purged_jobs import fetch_retained_records
+from flurm.client.purged_jobs import fetch_finished_history, fetch_retained_records
 from flurm.client.scontrol.show_job import format_job
 from flurm.client.sync.expiry import describe_directories, directory_of
 from protocol.errno import Errno
@@ -64,6 +64,10 @@ def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -
             raise
         target = parse_job_target(name)
         records = filter_by_target(fetch_retained_records(target.job_id, controller), target)
+        if not records:
+            _mention_directories(
+                filter_by_target(fetch_finished_history(target.job_id, controller), target), controller
+            )
         if is_range and not records:
             raise
         return records
@@ -71,3 +75,9 @@ def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -
         return records
     # A finished job could be purged before scontrol asks again.
     return records if is_range or (len(records) == 1 and jobs.is_finished(records[0])) else []
+
+
+def _mention_directories(records: list[JobInfo], controller: ControllerClient) -> None:
+    """Describe the directories of jobs that only accounting still knows. They outlast `job_retention`."""
+    for line in describe_directories(records, controller).values():
+        job_commands.print_notice(f"the job's details are no longer stored; {line}")

@@ -7,6 +7,7 @@ only. Tasks launched by srun need no check, because they cannot start without th
 
 from __future__ import annotations
 
+import enum
 import time
 
 import msgspec
@@ -31,9 +32,10 @@ from protocol.messages.common import StepId
 __all__ = [
     "MAX_LAUNCH_AGE_S",
     "NO_LOCAL_COMPONENT",
-    "has_job_ended",
+    "JobPhase",
     "is_allocated_here",
     "launch_if_allocated",
+    "query_job_phase",
     "query_local_component",
 ]
 
@@ -117,13 +119,28 @@ def is_allocated_here(job_id: int, system: NodeSystem) -> bool | None:
     return False if return_code(response) in _NOT_RUNNING_CODES else None
 
 
-def has_job_ended(job_id: int, system: NodeSystem) -> bool | None:
+class JobPhase(enum.Enum):
+    """How far a job is. A finished one can be requeued until it is purged."""
+
+    ACTIVE = enum.auto()
+    FINISHED = enum.auto()
+    PURGED = enum.auto()
+
+
+_PHASES: dict[int | None, JobPhase] = {
+    Errno.ESLURM_JOB_PENDING: JobPhase.ACTIVE,
+    Errno.ESLURM_ALREADY_DONE: JobPhase.FINISHED,
+    Errno.ESLURM_INVALID_JOB_ID: JobPhase.PURGED,
+}
+
+
+def query_job_phase(job_id: int, system: NodeSystem) -> JobPhase | None:
     """Ask the active controller whether a job has finished or been purged. Return None without an answer."""
     try:
         response = _query_allocation(MessageType.REQUEST_JOB_ALLOCATION_INFO, job_id, system)
     except (rpc.UnreachableError, ProtocolError):
         return None
-    return return_code(response) in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_ALREADY_DONE)
+    return JobPhase.ACTIVE if isinstance(response.body, Allocation) else _PHASES.get(return_code(response))
 
 
 def query_local_component(job_id: int, system: NodeSystem) -> int | None:

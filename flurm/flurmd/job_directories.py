@@ -1,7 +1,8 @@
 """The removal of job directories (`flurm.node.job_directory`) once `job_directory_days` have passed.
 
 The period starts when a controller says that the job has ended, and not when its run on this node did: the job may be
-waiting for a retry, or be running elsewhere in the same directory on shared storage.
+waiting for a retry, or be running elsewhere in the same directory on shared storage. A requeue restarts it, so the node
+keeps asking until the job has been purged.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Any
 
 import structlog
 
-from flurm.flurmd.allocation_check import has_job_ended
+from flurm.flurmd.allocation_check import JobPhase, query_job_phase
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import job_directory
@@ -44,8 +45,8 @@ def start_sweep(system: NodeSystem, active_ids: Container[int]) -> None:
         if not _sweeping.acquire(blocking=False):
             return
         try:
-            has_ended = partial(has_job_ended, system=system)
-            sweep(spool_dir, settings.job_directory_s, time.time(), active_ids, has_ended, remove)
+            query_phase = partial(query_job_phase, system=system)
+            sweep(spool_dir, settings.job_directory_s, time.time(), active_ids, query_phase, remove)
         except (OSError, OtpError) as error:
             log.error("cannot remove expired job directories", reason=str(error))
         finally:
@@ -57,25 +58,32 @@ def start_sweep(system: NodeSystem, active_ids: Container[int]) -> None:
 
 def sweep(
     spool_dir: Path, keep_s: int, now_s: float, active_ids: Container[int],
-    has_ended: Callable[[int], bool | None], remove: Callable[[dict[str, Any]], int],
+    query_phase: Callable[[int], JobPhase | None], remove: Callable[[dict[str, Any]], int],
 ) -> None:  # fmt: skip
     """Note which jobs have ended, and remove the directories of those that ended `keep_s` ago, unless that is 0.
 
-    `has_ended` returns None if no controller answers. `remove` returns an errno, or 0.
+    `query_phase` returns None if no controller answers. `remove` returns an errno, or 0.
     """
+
+    def has_expired(entry: dict[str, Any]) -> bool:
+        return entry["ended_s"] is not None and 0 < keep_s <= now_s - entry["ended_s"]
+
     due = [
         entry
         for entry in job_directory.load_records(spool_dir)
-        if entry["job_id"] not in active_ids and (entry["ended_s"] is None or 0 < keep_s <= now_s - entry["ended_s"])
+        if entry["job_id"] not in active_ids and (not entry.get("is_purged") or has_expired(entry))
     ]
     failing_users = set()
     for entry in random.sample(due, min(len(due), MAX_QUERIES)):
-        if entry["uid"] in failing_users and entry["ended_s"] is not None:
+        if entry["uid"] in failing_users and has_expired(entry):
             continue
-        if (is_over := has_ended(entry["job_id"])) is None:
+        if (phase := query_phase(entry["job_id"])) is None:
             return
-        if not is_over or entry["ended_s"] is None:
-            job_directory.save(spool_dir, entry | {"ended_s": now_s if is_over else None})
+        if phase is JobPhase.ACTIVE or not has_expired(entry):
+            ended_s = None if phase is JobPhase.ACTIVE else now_s if entry["ended_s"] is None else entry["ended_s"]
+            updated = entry | {"ended_s": ended_s, "is_purged": phase is JobPhase.PURGED}
+            if updated != entry:
+                job_directory.save(spool_dir, updated)
         elif error_number := remove(entry):
             log.warning("cannot remove an expired job directory", path=entry["path"], reason=os.strerror(error_number))
             if error_number == errno.ETIMEDOUT:  # One user's file server must not hold up the others.

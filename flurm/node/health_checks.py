@@ -7,14 +7,13 @@ still stuck from an earlier round is not started again.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
-from pathlib import Path
 
 from flurm.node.gres.device import GresDevice
 from flurm.node.gres.health import GpuChecker
+from flurm.portable.files import list_mount_points
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import run_in_thread
 from protocol.node_health import GPU_CHECK, HealthChecks
@@ -60,14 +59,7 @@ def _problem_of(future: Future[str | None]) -> str | None:
 def _check_mount(path: str) -> str | None:
     os.statvfs(path)  # Unlike stat, this triggers the automounter and always asks the file server.
     path = os.path.realpath(path)
-    return None if os.path.ismount(path) or os.fsencode(path) in _mount_points() else "not mounted"
-
-
-def _mount_points() -> set[bytes]:
-    """Return Linux's mount points, which include the bind mounts that `os.path.ismount` misses."""
-    table = Path("/proc/self/mounts")
-    lines = table.read_bytes().splitlines() if table.exists() else []
-    return {re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), line.split(b" ")[1]) for line in lines}
+    return None if os.path.ismount(path) or os.fsencode(path) in list_mount_points() else "not mounted"
 
 
 def _check_disk(path: str, min_free_mib: int) -> str | None:

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
+from flurm.portable.files import list_mount_points
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
 from protocol.job_directory import MARKER_NAME, marker_text
@@ -105,6 +106,9 @@ def remove_tree(request: dict[str, Any], block_fd: int) -> None:
     path = Path(request["path"])
     if path.is_symlink() or not path.is_dir():
         return
+    prefix = os.fsencode(os.path.realpath(path)) + b"/"
+    if any((point + b"/").startswith(prefix) for point in list_mount_points()):
+        raise OSError(errno.EBUSY, "a file system is mounted in it")  # Such as a data set, with sshfs.
     shutil.rmtree(path, ignore_errors=True)
     if path.exists():  # Package managers make their directories read-only.
         path.chmod(stat.S_IRWXU)

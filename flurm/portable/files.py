@@ -6,6 +6,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import re
 import stat
 from pathlib import Path
 from typing import BinaryIO
@@ -18,6 +19,7 @@ __all__ = [
     "chmod_socket",
     "chown",
     "drop_page_cache",
+    "list_mount_points",
     "list_open_fds",
     "open_anonymous_file",
     "read_small_file",
@@ -82,6 +84,13 @@ def read_small_file(path: str) -> bytes:
     finally:
         os.close(fd)
     return data
+
+
+def list_mount_points() -> set[bytes]:
+    """Return Linux's mount points, which include the bind mounts that `os.path.ismount` misses."""
+    table = Path("/proc/self/mounts")
+    lines = table.read_bytes().splitlines() if table.exists() else []
+    return {re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), line.split(b" ")[1]) for line in lines}
 
 
 def list_open_fds() -> list[int]:

@@ -16,10 +16,11 @@ from typing import NamedTuple
 from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern
 
 from flurm.client.errors import CommandError
+from flurm.util.file_copy.pages import TEMP_PREFIX
 
 GIT_FILE, FLURM_FILE = ".gitignore", ".flurmignore"
 MAX_FILE_BYTES = 1 << 20
-_DEFAULT_PATTERNS = (".git", ".hg", ".svn")
+_DEFAULT_PATTERNS = (".git", ".hg", ".svn", f"{TEMP_PREFIX}*")
 _GROUP_NAME = re.compile(r"(?<=\()\?P<\w+>")
 
 

@@ -34,6 +34,7 @@ from protocol.job_directory import MARKER_NAME, marker_text
 UNAVAILABLE_TIMEOUT_S = 600.0
 """How long one request is repeated while the controllers that may have the snapshot are down or busy."""
 MAX_RETRY_DELAY_S = 5.0
+_INCOMPLETE = b"unpacking\n"
 
 _T = TypeVar("_T")
 
@@ -101,7 +102,10 @@ def unpack(source: Source, digest: str, directory: Path, run: int) -> None:
             fcntl.flock(marker, fcntl.LOCK_EX)
         previous, wanted = os.read(marker, 256), marker_text(digest, run)
         if previous != wanted:
-            _write_tree(source, os.fsencode(directory), is_rerun=bool(previous))
+            # The job itself may have removed the marker, and its changes to other files must stay.
+            if not previous and [path.name for path in directory.iterdir()] == [MARKER_NAME]:
+                os.write(marker, previous := _INCOMPLETE)
+            _write_tree(source, os.fsencode(directory), is_rerun=previous != _INCOMPLETE)
             os.pwrite(marker, wanted, 0)
             os.ftruncate(marker, len(wanted))
     finally:

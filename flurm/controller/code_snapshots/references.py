@@ -36,8 +36,15 @@ def check_usable(system: ControllerSystem) -> None:
 
 
 def needed_snapshots(system: ControllerSystem, uid: int | None) -> dict[int, set[str]]:
-    """Return the snapshots of unfinished jobs by owner. Raises HttpError if this controller has no state yet."""
+    """Return the snapshots of unfinished jobs by owner. Raises HttpError if this controller may lack some jobs."""
     check_supported(system)
+    published = system.env.published
+    # After a long outage, the jobs that are still to be applied are all that keeps their snapshots from expiring.
+    is_behind = published.consensus is not None and (
+        published.leader is None or published.applied.term != published.consensus.term
+    )
+    if is_behind or published.is_diverged or system.env.clock.monotonic() >= published.recent_until_s:
+        raise HttpError(503, "the controller has not caught up with a leader")
     with throttled():
         return code_backup.needed_snapshots(system.env.published.cluster, uid)
 

@@ -4,6 +4,7 @@ import getpass
 import os
 import random
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -16,7 +17,7 @@ from flurm.client.sync.unpack import Source, unpack
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from protocol import code_snapshots as wire
-from tests.support.code_snapshots import read_tree, snapshot_of, upload, write_tree
+from tests.support.code_snapshots import read_tree, snapshot_of, store_snapshot, upload, write_tree
 from tests.support.controller.gateway import controller_with_gateway, gateway_of
 from tests.thorough import thorough_only
 
@@ -93,6 +94,24 @@ def test_later_run_keeps_what_the_job_wrote_and_gets_back_lost_files(tmp_path, g
     write_tree(job, written | {"train.py": ""})
     assert unpack_into(job, gateway, stored)["train.py"] == b""
     assert unpack_into(job, gateway, stored, run=1) == FILES | written
+
+
+def test_job_that_removes_the_marker_keeps_its_changes(tmp_path, gateway, stored):
+    unpack_into(directory := tmp_path / "job", gateway, stored)
+    (directory / ".flurm-snapshot").unlink()
+    (directory / "train.py").write_text("changed")
+    assert unpack_into(directory, gateway, stored)["train.py"] == b"changed"
+
+
+def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, application, monkeypatch):
+    state_dir, controller = Path(application.system.env.config.state_dir), gateway_of(application, os.geteuid())
+    store_snapshot(state_dir, OTHER + 1, old := snapshot_of(tmp_path, {"a": "of a job that waited for a month"}))
+    with monkeypatch.context() as patched:
+        patched.setattr(type(application.system.env.published), "is_diverged", True)
+        assert status_of(controller, "POST", wire.MAINTENANCE_PATH) == 503
+    assert unpack_into(tmp_path / "job", gateway_of(application, OTHER + 1), old)
+    controller.request("POST", wire.MAINTENANCE_PATH)
+    assert status_of(gateway_of(application, OTHER + 1), "GET", wire.SNAPSHOT_PATH.format(digest=old.digest)) == 404
 
 
 def test_later_run_writes_nothing_through_a_link_that_the_job_made(tmp_path, gateway, stored):

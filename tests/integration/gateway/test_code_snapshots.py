@@ -96,13 +96,21 @@ def test_node_that_cannot_unpack_says_so_and_the_retry_moves(lab, project):
 def test_node_removes_the_directory_when_it_has_expired(lab, project):
     node = lab.nodes[1]
     directory = project.check("flurm run --sync -w node2 pwd").strip()
-    clock = "import flurm.flurmd.job_directories as d, itertools, types; days = itertools.count(0, 86400)"
-    clock += "; d.time = types.SimpleNamespace(time=days.__next__)"
+    clock = "import flurm.flurmd.job_directories as d, itertools, types; days = itertools.count()"
+    clock += "; d.time = types.SimpleNamespace(time=lambda: print('day', day := next(days), flush=True) or day * 86400)"
     patch = f"{clock}; import actors.flurmd.steps as s; s.SWEEP_INTERVAL_S = 0.1"
+    mounted = project.check("flurm run --sync -w node2 'mkdir data; pwd'").strip()
+    node.check(f"mkdir /run/data; touch /run/data/set; chown -R alice /run/data; mount --bind /run/data {mounted}/data")
     held = project.submit("--sync -w node2 --retries 1 --retry-delay 1h 'pwd; false'")
     lab.wait_for_output(project.host, f"flurm scontrol show job {held}", "Restarts=1")
     program = f"{patch}; from flurm.cli.flurmd import main; main()"
+    project.host.check("flurm config set job_directory_days=0")
     node.spawn(f"python -c {shlex.quote(program)} --foreground --replace", "/run/flurmd.log")
+    lab.wait_for_output(node, "cat /run/flurmd.log", "day 40\n", "root")
+    assert node.path(directory).exists()
+    project.host.check("flurm config set job_directory_days=30")
+    lab.wait_for_output(node, "cat /run/flurmd.log /var/log/flurm/*", "Device or resource busy", "root")
+    assert node.path("/run/data/set").exists()
     wait_until(lambda: not node.path(directory).exists(), TIMEOUT_S / 2)
     assert node.check(f"cat flurm-jobs/job-{held}-*/train.py", "alice") == "print('version 1')\n"
 
@@ -128,12 +136,18 @@ def test_laptops_job_runs_with_its_code_after_the_first_controller_is_destroyed(
     project = Project(laptop, "project", USER)
     assert project.check("flurm run --no-sync pwd") == "/mnt/alice\n"
     assert project.check("flurm run --chdir new pwd").endswith("/mnt/alice/new\n")
-    # The hold keeps the nodes from downloading the snapshot while the first controller lives.
-    job = project.submit(f"--hold -o out.txt {sys.executable} train.py")
+    # bob's job keeps the nodes from downloading the snapshot while the first controller lives.
+    blocker = three.nodes[0].check("flurm submit --parsable -N2 --exclusive sleep 999", "bob").strip()
+    three.wait_for_output(three.nodes[0], "flurm queue", " R ")
+    job = project.submit(f"-o out.txt {sys.executable} train.py")
+    project.check(f"(flurm logs --follow {job} && echo done) >~/follow.out 2>~/follow.err </dev/null &")
+    three.wait_for_output(laptop, "cat follow.err", "is pending", USER)
     three.controllers[0].power_off()
     project.write("train.py", "print('version 2')")
-    three.nodes[0].check(f"flurm scontrol release {job}", "alice")
-    assert project.check(f"flurm logs --follow {job}") == "version 1\n"
+    three.nodes[0].check(f"flurm cancel {blocker}", "bob")
+    assert three.wait_for_output(laptop, "cat follow.out", "done", USER) == "version 1\ndone\n"
+    assert "off or unreachable" not in laptop.check("cat follow.err", USER)
+    assert project.check(f"flurm cp {job}:out.txt ~; cat ~/out.txt") == "version 1\n"
     assert project.check(f"flurm run {sys.executable} train.py") == "version 2\n"
 
 

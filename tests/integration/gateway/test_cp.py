@@ -124,9 +124,17 @@ def test_node_refuses_another_user(lab, laptop, project):
         assert result.exit and "the job belongs to another user" in result.stderr
 
 
+def test_directory_outlasts_the_jobs_record(lab, project):
+    lab.controllers[0].check("flurm config set min_job_age=2 job_retention=0")
+    job = finish(project, "'echo kept > result'")
+    wait_until(lambda: project.run(f"flurm scontrol show job {job}").exit, TIMEOUT_S)
+    assert re.search(rf"JobDir=\S+/job-{job}-\w+ JobDirExpires=20", project.run(f"flurm show {job}").stderr)
+    assert project.check(f"flurm cp {job}:result .; cat result") == "kept\n"
+
+
 def test_purged_job_with_two_runs_names_the_node_that_is_off(lab, project):
     """This comes last, because a node does not return."""
-    lab.controllers[0].check("flurm config set min_job_age=2")
+    lab.controllers[0].check("flurm config set min_job_age=2 job_retention=7d")
     script = 'hostname > name; [ -n "$SLURM_RESTART_COUNT" ] || { touch first; exit 125; }'
     job = finish(project, f"--retries 1 --retry-delay 0 '{script}'")
     wait_until(lambda: project.run(f"flurm scontrol show job {job}").exit, TIMEOUT_S)

@@ -1,18 +1,22 @@
 """Job directories: their names, the return of a retry to its directory, and their removal."""
 
 import errno
+from types import SimpleNamespace
 
 import pytest
 
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import CodeSnapshot
+from flurm.flurmd.allocation_check import JobPhase, query_job_phase
 from flurm.flurmd.job_directories import sweep
 from flurm.node import job_directory
 from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.incremental.planner import IncrementalPlanner
 from flurm.sched.queue import queue_order
+from protocol.errno import Errno
 from protocol.job_directory import UNPACK_FAILED, find_job_directory
+from protocol.messages import ReturnCode
 from tests.support.code_snapshots import write_tree
 from tests.support.core.quarantine import EXIT_3, TWO_RETRIES, QuarantineWorld
 from tests.support.core.world import BOB, ROOT
@@ -83,23 +87,23 @@ class Node:
         self.plan = {"job_id": 7, "uid": 1, "gid": 1, "gids": [], "run": run}
         job_directory.record(root, self.plan)
 
-    def sweep(self, day, has_ended=True, active=(), keep_days=30, error=0):
+    def sweep(self, day, phase=JobPhase.PURGED, active=(), keep_days=30, error=0):
         def remove(entry):
             return error or job_directory.remove_tree(entry, -1) or 0
 
-        sweep(self.spool, keep_days * DAY_S, day * DAY_S, active, lambda _: has_ended, remove)
+        sweep(self.spool, keep_days * DAY_S, day * DAY_S, active, lambda _: phase, remove)
         return self.directory.exists()
 
 
 def test_directory_is_removed_30_days_after_the_job_has_ended(tmp_path):
     node = Node(tmp_path)
     (node.directory / "cache").chmod(0o500)
-    assert node.sweep(0, active={7}) and node.sweep(1, has_ended=False) and node.sweep(40) and node.sweep(69)
+    assert node.sweep(0, active={7}) and node.sweep(1, phase=JobPhase.ACTIVE) and node.sweep(40) and node.sweep(69)
     assert not node.sweep(70)
     assert not list(job_directory.load_records(tmp_path))
 
 
-@pytest.mark.parametrize("obstacle", [{"has_ended": None}, {"keep_days": 0}, {"error": errno.EIO}], ids=str)
+@pytest.mark.parametrize("obstacle", [{"phase": None}, {"keep_days": 0}, {"error": errno.EIO}], ids=str)
 def test_removal_that_is_not_possible_is_left_to_a_later_sweep(tmp_path, obstacle):
     node = Node(tmp_path)
     assert node.sweep(0) and node.sweep(31, **obstacle) and not node.sweep(32)
@@ -107,7 +111,21 @@ def test_removal_that_is_not_possible_is_left_to_a_later_sweep(tmp_path, obstacl
 
 def test_requeue_of_an_ended_job_restarts_the_period(tmp_path):
     node = Node(tmp_path)
-    assert node.sweep(0) and node.sweep(30, has_ended=False) and node.sweep(31) and not node.sweep(61)
+    assert node.sweep(0) and node.sweep(30, phase=JobPhase.ACTIVE) and node.sweep(31) and not node.sweep(61)
+
+
+def test_run_on_another_node_after_a_requeue_gets_the_whole_period(tmp_path):
+    node = Node(tmp_path)
+    assert node.sweep(0, JobPhase.FINISHED) and node.sweep(1, JobPhase.ACTIVE) and node.sweep(20) and node.sweep(49)
+    assert not node.sweep(50)
+
+
+@pytest.mark.parametrize(
+    ("code", "phase"), [(Errno.ESLURM_ALREADY_DONE, JobPhase.FINISHED), (Errno.ESLURM_IN_STANDBY_MODE, None)]
+)
+def test_controllers_error_says_nothing_about_the_job(code, phase):
+    controllers = SimpleNamespace(call=lambda *_: SimpleNamespace(body=ReturnCode(code)))
+    assert query_job_phase(7, SimpleNamespace(env=SimpleNamespace(controllers=controllers))) is phase
 
 
 def test_removal_does_not_follow_links(tmp_path):
