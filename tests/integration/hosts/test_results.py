@@ -77,10 +77,8 @@ def test_runs_on_separate_disks_are_printed_in_order_before_and_after_the_purge(
 
 def test_python_reads_and_follows_runs_on_separate_disks(lab):
     job_id = submit(lab, f"{RETRIES} 2 --error err-%j {TWO_LINES}")
-    program = (
-        f"import flurm; j = flurm.job({job_id})"
+    program = f"import flurm; j = flurm.job({job_id})"
     program += "; print(*j.follow(), j.output(), j.output('stderr'), sep='', end='')"
-    )
     result = alice(lab, f'python -c "{program}"')
     assert (result.stdout, result.stderr) == (lines_of(3) * 2, "")
 

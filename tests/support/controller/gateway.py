@@ -26,16 +26,17 @@ from tests.support.ports import free_ports
 
 
 @contextlib.contextmanager
-def controller_with_gateway(directory: Path, **settings: Any) -> Iterator[Application]:
+def controller_with_gateway(directory: Path, *, has_node: bool = False, **settings: Any) -> Iterator[Application]:
     """Start a managed controller on the loopback. `settings` are keys of the cluster configuration."""
     path, key = directory / "flurm.toml", str(directory / "munge.key")
     directories = {f"{name}_dir": str(directory / name) for name in ("state", "log", "spool")}
-    current = load(None, overrides=directories | {"controller_name": "c1"})
+    node = {"slurmd_port": free_ports(1)[0]} if has_node else {}
+    current = load(None, overrides=directories | node | {"controller_name": "c1"})
     create_key(key, "munge_key")
     keys.prepare_certificates(files.tls_directory(current), current, False)
     ports = dict(zip(("slurmctld_port", "raft_port", "gateway_port"), free_ports(3), strict=True))
-    host = {"munge_key": key, "slurmctld_host": "127.0.0.1", "embedded_node": False}
-    config = seed_cluster(path, current, host, ports | {"http_port": 0, "owner_only": False} | settings)
+    host = {"munge_key": key, "slurmctld_host": "127.0.0.1", "embedded_node": has_node}
+    config = seed_cluster(path, current, host, ports | node | {"http_port": 0, "owner_only": False} | settings)
     application = Application(config, path)
     application.start()
     try:

@@ -1,0 +1,116 @@
+"""Each route of the gateway, used by bob on what belongs to alice. `test_remote_access.py` has the strangers."""
+
+import contextlib
+import os
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from flurm.client import users
+from flurm.client.connection import client_for_login
+from flurm.client.cp.job_directories import NodeEnd
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_monitor import kill_job
+from flurm.client.purged_jobs import fetch_job_history
+from flurm.controller.gateway.routes import ROUTES, Access
+from flurm.net.gateway_client import GatewayError
+from flurm.node import output_records
+from protocol import code_snapshots as code
+from protocol import job_files
+from protocol import messages as wire
+from protocol.constants import NO_VAL, MessageType
+from tests.support.code_snapshots import snapshot_of, upload
+from tests.support.controller.gateway import USERS, controller_with_remote_access, log_in_as
+from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
+
+JOB = wire.JobDescription(
+    script="#!/bin/sh\n", environment=["A=1"], work_dir="/", user_id=NO_VAL, group_id=NO_VAL, priority=0
+)
+
+
+def send(client, method, path, body=None, headers=None):
+    return client.gateway().request(method, path, None if body is None else msgspec.msgpack.encode(body), headers)
+
+
+def cancel(client, hers):
+    kill_job(str(client_for_login(hers.login).request(MessageType.REQUEST_SUBMIT_BATCH_JOB, JOB).job_id), client)
+    return True
+
+
+def find_directory(client, hers):
+    node = NodeEnd(client, hers.node, job_files.format_address(hers.job_id, ""))
+    return node.execute({"do": "find", "path": "/", "pattern": "etc"}, b"")[0]["identity"]
+
+
+def has_her_chunks(client, hers):
+    """Offer her manifest, and return whether the gateway admits to having its chunks."""
+    path = code.SNAPSHOT_PATH.format(digest=hers.offered.digest)
+    return not msgspec.msgpack.decode(client.gateway().request("PUT", path, hers.offered.packed_manifest))
+
+
+ATTEMPTS = {
+    ("POST", "/v1/controller"): cancel,
+    ("POST", "/v1/nodes/{name}"): find_directory,
+    ("POST", "/v1/accounting"): lambda client, hers: fetch_job_history(hers.job_id, client),
+    ("GET", "/v1/account"): lambda client, hers: b"alice" in send(client, "GET", "/v1/account"),
+    ("PUT", code.SNAPSHOT_PATH): has_her_chunks,
+    ("GET", code.SNAPSHOT_PATH): lambda client, hers: send(
+        client, "GET", code.SNAPSHOT_PATH.format(digest=hers.digest)
+    ),
+    ("POST", code.COMMIT_PATH): lambda client, hers: (
+        not send(client, "POST", code.COMMIT_PATH.format(digest=hers.digest))
+    ),
+    ("POST", code.UPLOAD_PATH): lambda client, hers: not send(client, "POST", code.UPLOAD_PATH, hers.chunks),
+    ("POST", code.DOWNLOAD_PATH): lambda client, hers: send(client, "POST", code.DOWNLOAD_PATH, hers.chunk_digests),
+}
+"""For each route, a function that returns whether a client has reached something of alice's."""
+FOR_EVERY_USER = {("GET", "/v1/users"), ("GET", code.LIMITS_PATH)}
+
+
+@pytest.fixture(scope="module")
+def application(tmp_path_factory):
+    directory, private = tmp_path_factory.mktemp("others"), {"PrivateData": "jobs"}
+    with controller_with_remote_access(directory, has_node=True, slurm=private) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def hers(application, tmp_path_factory):
+    login, config = log_in_as(application, "alice"), application.config
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(users, "remote", None)
+        client = client_for_login(login)
+        stored, offered = (snapshot_of(tmp_path_factory.mktemp(name), {name: name}) for name in ("stored", "offered"))
+        for snapshot in (stored, offered):
+            upload(client.gateway(), snapshot)
+        job_id = client.request(MessageType.REQUEST_SUBMIT_BATCH_JOB, JOB).job_id
+        wait_until(lambda: fetch_job_history(job_id, client))
+    node = config.embedded_node_name
+    wait_until(lambda: application.system.env.published.cluster.nodes[node].facts)
+    plan = {"name": "", "job_id": job_id, "uid": USERS["alice"], "gid": os.getgid(), "gids": [], "work_dir": "/"}
+    output_records.record_paths(Path(config.node_spool_dir(node, node)), plan | {"stdout": "out", "stderr": None})
+    digests = list(stored.manifest.chunk_sizes())
+    return SimpleNamespace(
+        login=login, job_id=job_id, node=node, offered=offered,
+        digest=stored.digest, chunk_digests=digests, chunks=list(stored.read_chunks(digests)),
+    )  # fmt: skip
+
+
+def test_every_route_for_users_has_an_attempt():
+    assert {(route.method, route.path) for route in ROUTES if route.access is Access.USER} == {
+        *ATTEMPTS,
+        *FOR_EVERY_USER,
+    }
+
+
+@thorough_only
+@pytest.mark.parametrize("route", ATTEMPTS, ids=" ".join)
+def test_route_serves_only_the_owner(application, hers, route, monkeypatch):
+    monkeypatch.setattr(users, "remote", None)
+    assert ATTEMPTS[route](client_for_login(hers.login), hers)
+    bob = client_for_login(log_in_as(application, "bob"))
+    with contextlib.suppress(CommandError, GatewayError, RpcError):
+        assert not ATTEMPTS[route](bob, hers)
