@@ -80,25 +80,25 @@ def _walk(root: Path, names: list[str], after: list[str], marker: str, left_out:
     is_new = names > after
     if not is_new and names != after[: len(names)]:
         return
-    path, location = "/".join(names), root.joinpath(*names)
+    path, location, children = "/".join(names), root.joinpath(*names), list[str]()
     try:
         status = location.stat(follow_symlinks=len(names) == 1)
         if stat.S_ISREG(status.st_mode):
-            entry, children = Entry(FILE, path, size=status.st_size), []
+            entry = Entry(FILE, path, size=status.st_size)
         elif stat.S_ISLNK(status.st_mode):
-            entry, children = Entry(LINK, path, os.readlink(location)), []  # noqa: PTH115
+            entry = Entry(LINK, path, os.readlink(location))  # noqa: PTH115
         elif not stat.S_ISDIR(status.st_mode):
-            entry, children = Entry(SKIPPED if names[1:] else FAILED, path, "it is not a regular file"), []
+            entry = Entry(SKIPPED if names[1:] else FAILED, path, "it is not a regular file")
         elif (location / marker).exists():
-            entry, children = Entry(FAILED, path, "it is the destination of this copy"), []
+            entry = Entry(FAILED, path, "it is the destination of this copy")
         elif len(names) == pages.MAX_DEPTH:
-            entry, children = Entry(FAILED, path, "it is nested too deeply"), []
+            entry = Entry(FAILED, path, "it is nested too deeply")
         else:
             entry, children = Entry(DIRECTORY, path, mode=status.st_mode), _list(location)
     except OSError as error:
         # A running job may remove its temporary files.
         kind = SKIPPED if isinstance(error, FileNotFoundError) and names[1:] else FAILED
-        entry, children = Entry(kind, path, error.strerror or ""), []
+        entry = Entry(kind, path, error.strerror or "")
     if is_new or (entry.kind == FAILED and names != after):
         yield entry
     for child in children:
