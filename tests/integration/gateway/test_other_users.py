@@ -14,11 +14,12 @@ from flurm.client.cp.job_directories import NodeEnd
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_monitor import kill_job
 from flurm.client.purged_jobs import fetch_job_history
-from flurm.controller.gateway.routes import ROUTES, Access
+from flurm.client.tunnels import websocket
+from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
 from flurm.net.gateway_client import GatewayError
 from flurm.node import output_records
 from protocol import code_snapshots as code
-from protocol import job_files
+from protocol import job_files, tunnels
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from tests.support.code_snapshots import snapshot_of, upload
@@ -51,7 +52,15 @@ def has_her_chunks(client, hers):
     return not msgspec.msgpack.decode(client.gateway().request("PUT", path, hers.offered.packed_manifest))
 
 
+def find_job_for_tunnel(client, hers):
+    """Ask for a tunnel to her held job, whose state is the reason for refusing only its owner."""
+    with pytest.raises(CommandError) as refusal:
+        websocket.probe(client.gateway(), hers.job_id, "8888")
+    return "is not running" in str(refusal.value)
+
+
 ATTEMPTS = {
+    (WEBSOCKET, tunnels.PATH): find_job_for_tunnel,
     ("POST", "/v1/controller"): cancel,
     ("POST", "/v1/nodes/{name}"): find_directory,
     ("POST", "/v1/accounting"): lambda client, hers: fetch_job_history(hers.job_id, client),
