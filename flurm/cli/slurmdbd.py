@@ -1,4 +1,4 @@
-"""`flurmdbd` and `flurm slurmdbd`: the replacement for slurmdbd. See docs/administration/flurmdbd.md."""
+"""`flurmdbd` and `flurm slurmdbd`: the replacement for slurmdbd. See docs/administration/accounting.md."""
 
 from __future__ import annotations
 

@@ -64,9 +64,8 @@ def certificate_warning(status: dict[str, Any], renews_itself: bool = False) -> 
 def _format_tls_failures(status: dict[str, Any]) -> str:
     """List the running controllers with which certificate verification failed, or return ""."""
     reasons = "".join(f"\n    {name}: {reason}" for name, reason in sorted(status.get("distrust", {}).items()))
-    return (
-        reasons
-        and f"\nTLS certificate verification failed with these controllers (see docs/administration/tls.md):{reasons}"
+    return reasons and (
+        f"\nTLS certificate verification failed with these controllers (see docs/administration/security.md):{reasons}"
     )
 
 

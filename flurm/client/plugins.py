@@ -2,7 +2,7 @@
 
 Plugins add options, so they are loaded into the command's process before it parses its arguments. `active_hooks()`
 returns them for the rest of the command. If plugstack.conf lists none, it returns `NO_PLUGINS` and no other SPANK code
-is imported. See docs/administration/spank.md. `active_filter()` likewise returns the site's cli_filter.lua.
+is imported. See docs/administration/site-scripts.md. `active_filter()` likewise returns the site's cli_filter.lua.
 """
 
 from __future__ import annotations

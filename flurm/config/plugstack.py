@@ -4,7 +4,7 @@
     include PATTERN
 
 As in Slurm, any other line is skipped with a warning. This module does not load plugins. See
-docs/administration/spank.md.
+docs/administration/site-scripts.md.
 """
 
 from __future__ import annotations

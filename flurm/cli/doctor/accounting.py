@@ -75,7 +75,7 @@ def _run_checks(path: Path) -> Iterator[tuple[str, Finding]]:
     except DaemonError as error:
         user = None
         yield "config", failure(*str(error).rsplit("; ", 1))
-    yield from (("config", warning(item, "see docs/administration/flurmdbd.md")) for item in config.warnings)
+    yield from (("config", warning(item, "see docs/administration/accounting.md")) for item in config.warnings)
     yield "ports", ports.check_accounting_port(config)
     yield from (("keys", item) for item in keys.check_accounting_keys(config))
     if user is not None:

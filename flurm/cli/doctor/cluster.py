@@ -24,7 +24,7 @@ from protocol.errno import Errno
 LOCAL_NODE_TIMEOUT_S = 5.0
 """How long the controller's embedded node may take to register after `flurm start`."""
 _FIREWALL = "start the controller on that host, or open its port in the firewall"
-_CERTIFICATES = "see docs/administration/tls.md"
+_CERTIFICATES = "see docs/administration/security.md"
 
 
 def check(context: DoctorContext) -> Iterator[Finding]:

@@ -145,7 +145,7 @@ def _check_certificates(config: Config) -> Iterator[Finding]:
         certificates = {config.raft_ca: issuer, config.raft_certificate: describe(certificate_path)}
     except (ConfigError, CertificateError) as error:
         problem, _, advice = str(error).partition("; ")
-        yield failure(problem, advice or "see docs/administration/tls.md")
+        yield failure(problem, advice or "see docs/administration/security.md")
         return
     if Path(config.raft_key).stat().st_mode & DENY_OTHERS:
         yield warning(f"the private key {config.raft_key} is accessible to all users", f"chmod o= {config.raft_key}")

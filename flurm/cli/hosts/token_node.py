@@ -20,7 +20,7 @@ LIMITATION = (
     "a node started with `flurmd --token` receives neither the cluster's settings, such as HealthCheckProgram and "
     "Prolog, nor the addresses of new controllers"
 )
-ADVICE = "run `flurm init` on the controller and use `flurm join` instead; see docs/administration/dynamic-nodes.md"
+ADVICE = "run `flurm init` on the controller and use `flurm join` instead; see docs/administration/compute-nodes.md"
 
 
 def has_only_token(config: Config) -> bool:

@@ -143,7 +143,7 @@ SUPPORTED_KEYS = (
         Key("WaitTime", U16, "wait_time", setting="wait_time", export=ALWAYS, compatible=("0",)),
     ),
     *key_group(
-        Support.SUPPORTED, "used only to find SPANK plugins; see docs/administration/spank.md",
+        Support.SUPPORTED, "used only to find SPANK plugins; see docs/administration/site-scripts.md",
         Key("PluginDir", TEXT, "plugindir", "/usr/lib/x86_64-linux-gnu/slurm-wlm", setting="plugin_dir"),
         Key("PlugStackConfig", TEXT, "plugstack", setting="plug_stack_config"),
     ),
@@ -160,7 +160,7 @@ SUPPORTED_KEYS = (
         Key("SlurmdPidFile", TEXT, "slurmd_pidfile", "/run/slurmd.pid", setting="slurmd_pid_file", export=NEVER),
     ),
     *key_group(
-        Support.SUPPORTED, "see docs/administration/prolog-and-epilog.md",
+        Support.SUPPORTED, "see docs/administration/site-scripts.md",
         Key("EpilogSlurmctld", PROGRAMS, "epilog_slurmctld", setting="epilog_slurmctld", export=NEVER, repeated=True),
         Key("MailDomain", OPTIONAL, "mail_domain", setting="mail_domain"),
         Key("MailProg", PROGRAM, "mail_prog", "/bin/mail", setting="mail_prog"),
@@ -227,7 +227,7 @@ SUPPORTED_KEYS = (
         Key("ScronParameters", TEXT, "scron_params"),
     ),
     *key_group(
-        Support.SUPPORTED, "only the plugins listed in docs/administration/job-submit-plugins.md are accepted",
+        Support.SUPPORTED, "only the plugins listed in docs/administration/site-scripts.md are accepted",
         Key("JobSubmitPlugins", TEXT, "job_submit_plugins", setting="job_submit_plugins"),
     ),
 )  # fmt: skip

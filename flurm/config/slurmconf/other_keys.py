@@ -35,7 +35,7 @@ OTHER_KEYS = (
         Key("UsePam", YES_NO, setting="use_pam"),
     ),
     *key_group(
-        Support.SUPPORTED, "see docs/administration/node-features.md",
+        Support.SUPPORTED, "see docs/administration/power-saving.md",
         Key("NodeFeaturesPlugins", TEXT, "node_features_plugins", setting="node_features_plugins"),
     ),
     *key_group(
@@ -43,7 +43,7 @@ OTHER_KEYS = (
         Key("BurstBufferType", TEXT, "bb_type", setting="burst_buffer_type", prefix="burst_buffer/"),
     ),
     *key_group(
-        Support.SUPPORTED, "FLURM's commands support fed_display; see docs/administration/federation.md",
+        Support.SUPPORTED, "FLURM's commands support fed_display; see docs/administration/multi-cluster.md",
         Key("FederationParameters", TEXT, "fed_params", setting="federation_parameters"),
     ),
     *key_group(

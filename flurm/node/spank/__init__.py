@@ -1,4 +1,4 @@
-"""Support for SPANK plugins that were built for Slurm (docs/administration/spank.md).
+"""Support for SPANK plugins that were built for Slurm (docs/administration/site-scripts.md).
 
 A plugin is a shared library whose hooks are called at points in a job's life and which calls back to read or change the
 job. It can crash, hang or alter its process, so neither flurmd nor a stepd ever loads one. Start with `stack`.

@@ -1,4 +1,4 @@
-"""OpenID Connect login for the web UI (docs/administration/web-access.md).
+"""OpenID Connect login for the web UI (docs/administration/access.md).
 
 Start with `provider`, which talks to the identity provider and is the only module that imports Authlib. `setup` checks
 its prerequisites, and `users` maps verified claims to a local user, with the checks that Entra ID and Google require.

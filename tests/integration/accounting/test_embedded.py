@@ -6,8 +6,9 @@ from datetime import datetime
 
 import pytest
 
-from tests.support.accounting.sandbox import REPO, AccountingSandbox, Deployment
+from tests.support.accounting.sandbox import AccountingSandbox, Deployment
 from tests.support.slurm.flurm_cluster import spawn_daemon
+from tests.support.transcripts import read_section
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
@@ -31,7 +32,7 @@ def sandbox():
 
 @thorough_only
 def test_documented_quickstart_works(sandbox):
-    page = (REPO / "docs/administration/accounting.md").read_text()
+    page = read_section("docs/administration/accounting.md", "Creating accounts and viewing usage")
     commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     output = sandbox.check_output(f"set -e; export FLURM_CONF={CONFIG_OPTION.split()[1]}\n{commands}")
     assert re.search(r"wrap +physics +COMPLETED", output) and re.search(r"physics +root +root +[2-9] ", output), output

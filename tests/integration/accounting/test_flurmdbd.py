@@ -13,7 +13,6 @@ from tests.support.accounting.sandbox import (
     DBD_PID,
     MARIADB_URL,
     POSTGRES,
-    REPO,
     AccountingSandbox,
     Deployment,
     accounting_skip_reason,
@@ -22,6 +21,7 @@ from tests.support.accounting.sandbox import (
 )
 from tests.support.slurm.cluster import ALL_RELEASES
 from tests.support.slurm.flurm_cluster import spawn_daemon
+from tests.support.transcripts import read_section
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
@@ -220,7 +220,8 @@ def test_documented_migration_from_slurmdbd_preserves_query_results(release):
         sandbox.check_output(f"python -m tests.support.accounting.sample_history {release}", host=True)
         sandbox.check_output("sacctmgr -i rollup 2024-01-30 2024-03-01")
         before = sandbox.check_output(QUERY_SCRIPT)
-        commands = re.search(r"```sh\n(.*?)```", (REPO / "docs/administration/flurmdbd.md").read_text(), re.DOTALL)[1]
+        section = read_section("docs/administration/accounting.md", "flurmdbd")
+        commands = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1]
         stop, *rest, last = commands.replace("/usr/local/sbin", "/mnt/sbin").splitlines()
         assert "flurm import" in sandbox.try_run(f"{EXPORT_CONF}; flurmdbd", host=True).stderr
         assert sandbox.check_output(QUERY_SCRIPT) == before

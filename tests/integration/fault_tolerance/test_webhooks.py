@@ -29,7 +29,7 @@ from tests.thorough import thorough_only
 
 TIMEOUT_S = 120
 SECRET, OTHER_SECRET = (f"whsec_{base64.b64encode(os.urandom(32)).decode()}" for _ in range(2))
-MANUAL = Path(__file__).parents[3] / "docs/administration/webhooks.md"
+MANUAL = Path(__file__).parents[3] / "docs/administration/notifications.md"
 
 
 class Receiver(ThreadingHTTPServer):

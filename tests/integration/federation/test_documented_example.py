@@ -1,4 +1,4 @@
-"""Run the example of docs/administration/federation.md, and check what it says about unavailable members."""
+"""Run the example of docs/administration/multi-cluster.md, and check what it says about unavailable members."""
 
 import re
 from pathlib import Path
@@ -10,8 +10,8 @@ from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
 from tests.thorough import thorough_only
 
-PAGE = (Path(__file__).parents[3] / "docs/administration/federation.md").read_text()
-*FILES, COMMANDS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+PAGE = (Path(__file__).parents[3] / "docs/administration/multi-cluster.md").read_text()
+*FILES, STARTUP, _, FEDERATE = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 
 pytestmark = thorough_only
 
@@ -33,7 +33,7 @@ def example():
         run_shell(sandbox, f"cp {MUNGE_KEY} /etc/munge/")
         for text in FILES:
             sandbox.write(text.split()[1], text)
-        yield sandbox, run_shell(sandbox, COMMANDS)
+        yield sandbox, run_shell(sandbox, STARTUP + FEDERATE)
 
 
 def test_the_first_configuration_works(example):

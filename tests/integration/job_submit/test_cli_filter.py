@@ -15,7 +15,7 @@ from tests.support.spank.spank_cluster import SpankCluster
 from tests.support.steps.two_node_cluster import TwoNodeCluster
 from tests.thorough import thorough_only
 
-MANUAL = Path(__file__).parents[3] / "docs/administration/cli-filter.md"
+MANUAL = Path(__file__).parents[3] / "docs/administration/site-scripts.md"
 
 
 def make_script(defaults="", pre="", post=""):

@@ -257,7 +257,7 @@ def test_hook_blocked_in_system_call_is_abandoned_for_next_request(tmp_path):
 
 
 def test_manual_states_queue_limits():
-    page = (Path(__file__).parents[3] / "docs/administration/job-submit-plugins.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/administration/site-scripts.md").read_text()
     assert f"At most {MAX_QUEUED} requests can wait, for up to {QUEUE_TIMEOUT_S:g} s each." in page
 
 

@@ -63,7 +63,7 @@ def test_flurm_clients_reach_mutually_incompatible_releases():
 
 def test_documented_two_cluster_example_works():
     page = (REPO / "docs/administration/multi-cluster.md").read_text()
-    startup, jobs = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    startup, jobs, _ = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     with Sandbox() as sandbox:
 
         def run_shell(command):
@@ -80,9 +80,9 @@ def test_documented_two_cluster_example_works():
         run_shell(startup)
         run_shell('until [ "$(sinfo -M all -h -o %T | xargs)" = "idle idle" ]; do sleep 0.1; done')
         first, second = jobs.splitlines()
-        assert run_shell(first).endswith("on cluster north\n")
+        assert run_shell(first).endswith("on cluster east\n")
         run_shell("until squeue -h -t running | grep -q wrap; do sleep 0.1; done")
-        assert run_shell(second) == "south\n"
+        assert run_shell(second) == "west\n"
 
 
 def test_sreport_federation_output_matches_slurm():

@@ -1,10 +1,9 @@
-"""Run the example of docs/administration/pam-slurm-adopt.md with sshd, and check how sessions are handled."""
+"""Run the example of docs/administration/access.md with sshd, and check how sessions are handled."""
 
 from __future__ import annotations
 
 import re
 import shlex
-from pathlib import Path
 
 import pytest
 
@@ -12,10 +11,11 @@ from tests.support.pam_adopt.ssh_cluster import SshCluster
 from tests.support.slurm import chroots
 from tests.support.slurm.flurm_cluster import PROGRAMS, spawn_daemon
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, PATH
+from tests.support.transcripts import read_section
 from tests.thorough import thorough_only
 
-PAGE = Path(__file__).parents[3] / "docs/administration/pam-slurm-adopt.md"
-CONF, AS_ROOT, AS_USER = re.findall(r"^```\w+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+SECTION = read_section("docs/administration/access.md", "SSH to compute nodes")
+CONF, AS_ROOT, AS_USER = re.findall(r"^```\w+\n(.*?)^```", SECTION, re.MULTILINE | re.DOTALL)
 ADOPT = "account required pam_slurm_adopt.so action_adopt_failure=deny"
 LIMITS_MEMORY = "JobAcctGatherParams=OverMemoryKill"
 

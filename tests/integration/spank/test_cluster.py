@@ -14,7 +14,7 @@ from tests.support.slurm.sandbox import CLUSTER_DIR, PATH, Sandbox
 from tests.support.spank.spank_cluster import CONF, PLUGSTACK_CONF, PROBE_LOG, SpankCluster, build_plugin
 from tests.thorough import thorough_only
 
-PAGE = Path(__file__).parents[3] / "docs/administration/spank.md"
+PAGE = Path(__file__).parents[3] / "docs/administration/site-scripts.md"
 LIBSLURM_PLUGIN_SOURCE = r"""
 #include <slurm/slurm.h>
 #include <slurm/spank.h>

@@ -123,7 +123,7 @@ RENAMED = {"oidc_user_map": {"a.smith@example.org": "alice"}}
 @pytest.fixture
 def log_in(application, client, provider, monkeypatch):
     """Return a function that logs in under a provider's example in the manual, and returns the resulting page."""
-    manual = (ROOT / "docs/administration/web-access.md").read_text()
+    manual = (ROOT / "docs/administration/access.md").read_text()
 
     def log_in(name: str, settings: dict, claims: dict) -> str:
         example = tomllib.loads(re.search(f"#### {name}\n+```toml\n(.*?)```", manual, re.S)[1])
