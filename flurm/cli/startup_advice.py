@@ -42,7 +42,7 @@ def describe_wait(status: dict[str, Any], config: Config) -> str:
             others = ", ".join(sorted(trusted - {config.member_name})) or "the others"
             return (
                 f"for a majority of the controllers: start {others}, too, unless they have lost their state (see "
-                "docs/administration/high-availability.md). "
+                "docs/administration/storage.md). "
                 f"{_advice_if_peers_running(members, config)}\n"
                 f"{_format_add_command(config)}{_format_tls_failures(status)}"
             )

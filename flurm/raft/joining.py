@@ -179,7 +179,7 @@ def describe(me: Member, joining: JoinState) -> str:
         waiting = "its storage is new or was lost, and it is waiting for the other controllers to confirm a leader"
     return (
         f"{waiting}{no_reply}. If a majority has lost data, restore a backup or run `flurm storage accept-loss` on "
-        "the controller with the newest state: see Lost storage in docs/administration/high-availability.md"
+        "the controller with the newest state: see Lost storage in docs/administration/storage.md"
     )
 
 
