@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -52,13 +53,19 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
     shell.run("flurm stop || true")  # The examples have already stopped the cluster unless one of them failed.
 
 
-def test_readme_quick_start_and_example(shell):
+def test_readme_quick_start(shell):
     (quick_start,) = parse_examples(read_section("README.md", "Quick start"))
     # test_readme.py also runs the installation commands, on bare systems.
     _, after_installation = quick_start.commands.split("pipx install .\n")
     assert shell.run(after_installation).endswith("\nHello FLURM\n")
-    for example in parse_examples(read_section("README.md", "Example")):
-        shell.check(example)
+    assert shell.run("flurm stop") == "stopped\n"
+
+
+def test_readme_takes_the_commands_for_a_lab_from_the_tested_tutorials():
+    commands = re.findall(r"^\w+@\w+[#$] .*", read_section("README.md", "A GPU lab"), re.M)
+    pages = "getting-started/cluster.md", "user-guide/laptop.md"
+    tested = {line for page in pages for line in (ROOT / "docs" / page).read_text().splitlines()}
+    assert len(commands) > 5 and set(commands) <= tested
 
 
 def test_first_jobs_tutorial(shell):
