@@ -49,6 +49,7 @@ _VERSION_7_KEYS = (
     "proportional_defaults",
     "gpu_health_check",
     "avoid_occupied_gpus",
+    "architecture_features",
     "idle_gpu_timeout",
     "job_retention",
     "max_job_share",

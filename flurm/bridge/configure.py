@@ -174,6 +174,7 @@ def _build_settings(config: Config) -> Settings:
         feature_helpers=config.feature_helpers,
         fair_sharing=config.fair_sharing,
         proportional_defaults=config.proportional_defaults,
+        architecture_features=config.architecture_features,
     )
 
 

@@ -262,6 +262,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     gpu_health_check: bool = False
     gpu_sample_interval: int = 10
     avoid_occupied_gpus: bool = False
+    architecture_features: bool = False
     idle_gpu_timeout: str = "0"
     node_down_threshold: int = 3
     probe_nodes_on_failure: bool = True

@@ -150,6 +150,7 @@ CLUSTER = (
     Key("gpu_health_check", v.flag),
     Key("gpu_sample_interval", v.integer(1, 3600)),
     Key("avoid_occupied_gpus", v.flag),
+    Key("architecture_features", v.flag),
     Key("idle_gpu_timeout", v.time_span),
     Key("fence_lease", v.integer(2, 3600)),
     Key("auth_type", v.one_of("munge", "none", "slurm"), restart=True),

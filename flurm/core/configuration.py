@@ -14,7 +14,7 @@ from flurm.core.commands import Configure
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, PingNodes, Rejected, ScheduleSoon
 from flurm.core.jobs import accounts, fair_sharing, implicit_time_limit, lifecycle
-from flurm.core.nodes import config_changes, job_boots
+from flurm.core.nodes import architecture, config_changes, job_boots
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import compute_partition_mask, index_dynamic_nodes, is_dynamic, renumber_nodes
 from flurm.core.nodes.power import power_save as power
@@ -114,6 +114,8 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     power_before, mcs_before = cluster.settings.power, cluster.settings.mcs
     if command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
         cluster = config_changes.allocate_running_memory(cluster)
+    if cluster.settings.architecture_features and not command.settings.architecture_features:
+        cluster = architecture.remove_features(cluster)
     if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
         cluster = convert_to_basic_priorities(cluster)
     cluster = cluster.with_(
@@ -134,6 +136,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     for node in command.nodes:
         cluster, node_effects = config_changes.apply_configured_state(cluster, node, command.now_s)
         effects += node_effects
+    cluster = architecture.add_features(cluster)
     cluster = _merge_partitions(
         cluster, command.partitions, keep_existing=not changed or command.settings.keeps_partitions
     )

@@ -15,6 +15,7 @@ DEFAULTS = {
     "proportional_defaults": "true",
     "gpu_health_check": "true",
     "avoid_occupied_gpus": "true",
+    "architecture_features": "true",
     "job_retention": "7d",
     "max_job_share": "0.5",
     "max_retries": "20",

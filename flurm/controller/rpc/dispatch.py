@@ -21,6 +21,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
 from flurm.bridge.handler_results import ManagerCall, RetainedJobQuery
 from flurm.bridge.jobs import allocations, steps
+from flurm.bridge.jobs.architecture_warning import architecture_warnings
 from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import is_het_request, join_plugin_messages, plugin_targets
@@ -442,8 +443,11 @@ class RpcService:
             if reply.reason is RejectReason.BUSY:
                 raise Overloaded(call.manager, len(self.admission))
             return self._framer.return_code(frame, _errno_of(reply))
-        if context.cluster.settings.fair_sharing and isinstance(reply, Submitted) and isinstance(command, SubmitJob):
-            rpc_request.warnings = tuple(submission_warnings(context.cluster, rpc_request.record, command))
+        if isinstance(reply, Submitted) and isinstance(command, SubmitJob):
+            if context.cluster.settings.fair_sharing:
+                rpc_request.warnings = tuple(submission_warnings(context.cluster, rpc_request.record, command))
+            if context.cluster.settings.architecture_features:
+                rpc_request.warnings += tuple(architecture_warnings(context.cluster, command))
         return (yield from self._reply_to_command(reply, rpc_request, context, system))
 
     def _reply_to_command(

@@ -13,8 +13,8 @@ from flurm.core.effects import (
 )
 from flurm.core.fencing import leases
 from flurm.core.jobs import expedite, hetjob, interactive, lifecycle, resize, retries
+from flurm.core.nodes import architecture, gres_validation, job_boots, reboots
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import gres_validation, job_boots, reboots
 from flurm.core.nodes.drain import is_drained_or_failing, is_quarantined
 from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.nodes.power import jobs as power_jobs
@@ -59,6 +59,7 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if command.topology not in (None, node.topology):
         node, cluster = node.with_(topology=command.topology), cluster.with_(shape_version=cluster.shape_version + 1)
     node = job_boots.on_registration(cluster, cluster.nodes[node.name], node)
+    cluster, node = architecture.on_registration(cluster, cluster.nodes[node.name], node, command.now_s)
     if _changes_matching_jobs(cluster, cluster.nodes[node.name], node):
         cluster = cluster.with_(shape_version=cluster.shape_version + 1)
     fault, drain_reason = (

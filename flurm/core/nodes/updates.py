@@ -3,6 +3,7 @@
 from flurm.core.commands import UpdateNode
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, Effect, Rejected, Reply, ScheduleSoon
+from flurm.core.nodes import architecture
 from flurm.core.nodes.admin_states import (
     BACK_IN_SERVICE,
     RESUME_AFTER_EXPIRED,
@@ -99,7 +100,7 @@ def with_field_changes(cluster: Cluster, node: Node, command: UpdateNode, per_no
     if cluster.settings.power and command.changes.keys() & {"address", "hostname"}:
         node = power.save_configured_address(node)
     if command.changes:
-        node = node.with_(**restore_tuples(command.changes) | per_node)
+        node = architecture.with_feature(cluster, node.with_(**restore_tuples(command.changes) | per_node))
     if command.reason is not None:
         node = node.with_(reason=command.reason or None, reason_s=command.now_s, reason_uid=command.user_id)
     return node

@@ -142,6 +142,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """The named topologies, default first. They replace `switches`; see `flurm.core.select.topologies`."""
     proportional_defaults: bool = False
     """Whether `flurm.core.select.proportional` applies. It is off before machine version 7."""
+    architecture_features: bool = False
+    """Whether `flurm.core.nodes.architecture` applies. It is off before machine version 7."""
     max_job_share: float = 1.0
     """The fraction of the job records that other users leave free which one user may have."""
     retries_keeping_priority: int | None = None

@@ -30,6 +30,7 @@ def summary(config):
         "proportional": config.proportional_defaults and config.def_mem_per_cpu is None,
         "fair": config.fair_sharing,
         "gpu_check": config.gpu_health_check and config.avoid_occupied_gpus,
+        "architecture": config.architecture_features,
         "shares": (config.max_job_share, config.max_retries, config.retries_keeping_priority),
         "retention": config.job_retention,
         "except": config.propagate_resource_limits_except,
@@ -43,13 +44,14 @@ OLD = {
     "shares": (1, None, None),
     "fair": False,
     "gpu_check": False,
+    "architecture": False,
     "retention": None,
     "except": None,
     "minutes": 60,
     "ports": None,
 }
 STARTED = OLD | {"fair": True, "proportional": True, "shares": (0.5, 20, 2), "gpu_check": True, "except": "MEMLOCK"}
-STARTED |= {"retention": "7d"}
+STARTED |= {"retention": "7d", "architecture": True}
 JOINED = STARTED | {"minutes": None, "ports": "60001-63000"}
 
 
@@ -109,7 +111,7 @@ def test_doctor_prints_the_command_that_adopts_the_defaults(tmp_path, load_machi
 def test_doctor_names_the_lines_for_a_cluster_with_its_own_file(tmp_path):
     (path := tmp_path / "flurm.toml").write_text(
         "[flurm]\ngpu_health_check = false\nmax_job_share = 1\nmax_retries = 5\nretries_keeping_priority = 5\n"
-        "avoid_occupied_gpus = false\nfair_sharing = false\njob_retention = 0\n"
+        "avoid_occupied_gpus = false\nfair_sharing = false\njob_retention = 0\narchitecture_features = false\n"
     )
     (finding,) = defaults.check(load(path))
     assert finding.advice == (
