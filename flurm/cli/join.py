@@ -57,7 +57,7 @@ def command(
       flurm join token.txt
     """
     os.environ.pop(TOKEN_VARIABLE, None)  # The daemon must not inherit it.
-    with files.changing_host(config_path) as (path, current):
+    with files.changing_host(config_path, is_joining=True) as (path, current):
         claims, text = load_token(token)
         hide_argument(text)
         if advertise and claims.role != CONTROLLER:
@@ -87,5 +87,8 @@ def _print_details(config: Config) -> None:
         requests.warn_about_two_controllers(len(voters))
     elif config.host_role == NODE and (node := requests.find_node(config)) is not None:
         click.echo(f"Hardware: {node.cpus} CPUs, {node.real_memory} MiB" + (f", {node.gres}" if node.gres else ""))
+        for name in config.slurmd.partitions:
+            if config.partition(name) is None:
+                click.echo(f"Warning: the cluster has no partition {name}; the node joins it once it exists.", err=True)
         if node.reason:
             click.echo(f"Warning: the node takes no jobs until you resume it: {node.reason}", err=True)

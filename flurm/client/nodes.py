@@ -6,6 +6,7 @@ from flurm.bridge.state_names import with_cpu_usage
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.config.records import NodeConfig
+from flurm.net.hosts import local_address_for
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages.nodes import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
@@ -29,7 +30,11 @@ def resolve_node_address(controller: ControllerClient, name: str, *, for_bcast: 
     if node is not None and node.state.upper() not in ("CLOUD", "FUTURE"):
         return _configured_host(node, for_bcast), node.port
     info = fetch_node(controller, name)
-    return (for_bcast and info.bcast_address) or info.node_addr or info.node_hostname or name, info.port
+    host, config = (for_bcast and info.bcast_address) or info.node_addr or info.node_hostname or name, controller.config
+    if not controller.is_remote and config.host_role == "node" and name == config.slurmd.node_name:
+        # Behind port forwarding, a node often cannot reach itself at the address that the cluster sees.
+        host = local_address_for(host) or host
+    return host, info.port
 
 
 def fetch_node(controller: ControllerClient, name: str) -> NodeInfo:

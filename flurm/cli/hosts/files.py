@@ -27,6 +27,7 @@ from flurm.config.load import SYSTEM_CONFIG_FILES
 from flurm.config.local_host import TOKEN_NODE_FILE
 from flurm.config.managed.cache import CACHE_FILE
 from flurm.config.munge_key import KEY_FILE_NAME
+from flurm.config.toml_source import TomlSource
 from flurm.controller.join.client import JoinError
 from flurm.controller.join.credential import CREDENTIAL_FILE
 from flurm.controller.join.tokens import STANDALONE_TLS_DIRECTORY, InvalidJoinTokenError
@@ -48,7 +49,7 @@ host_config_option = click.option(
 
 
 @contextlib.contextmanager
-def changing_host(config_path: Path | None) -> Iterator[tuple[Path, Config]]:
+def changing_host(config_path: Path | None, *, is_joining: bool = False) -> Iterator[tuple[Path, Config]]:
     """Yield the path of the host's flurm.toml and its present configuration, to one command at a time.
 
     Expected errors in the block become ClickException. SIGTERM and SIGHUP act like Ctrl-C, so that changes are undone.
@@ -70,11 +71,19 @@ def changing_host(config_path: Path | None) -> Iterator[tuple[Path, Config]]:
         if os.geteuid() == 0 and os.path.lexists(path) and (owner := path.lstat().st_uid or path.stat().st_uid):
             raise click.ClickException(f"{path} belongs to uid {owner}; run this command as that user")
         with _locked(path.with_name(f".{path.name}.lock")):
-            yield path, load(path if path.exists() else None)
+            yield path, _load_host(path, is_joining)
     except (ConfigError, StorageError, CertificateError, InvalidJoinTokenError, JoinError, RpcError) as error:
         raise click.ClickException(str(error)) from error
     except OSError as error:
         raise click.ClickException(format_os_error(error)) from error
+
+
+def _load_host(path: Path, is_joining: bool) -> Config:
+    if not path.exists():
+        return load(None)
+    # Until the join, the file looks like that of a single machine, but its node's partitions are the cluster's.
+    is_new = is_joining and "host_role" not in TomlSource.read(path).table
+    return load(path, overrides={"embedded_node": False} if is_new else None)
 
 
 @contextlib.contextmanager

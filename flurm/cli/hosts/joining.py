@@ -35,9 +35,10 @@ from flurm.controller.ha.membership import ADD_TIMEOUT_S
 from flurm.controller.join import client, srun_ports, tokens
 from flurm.controller.join.client import Answer, JoinError
 from flurm.controller.join.credential import HostCredential
-from flurm.controller.join.enrolment import describe_firewall, find_closed_port
+from flurm.controller.join.enrolment import describe_firewall, find_closed_port, find_gateway_problem
 from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
 from flurm.controller.join.tokens import CONTROLLER, NODE, JoinClaims
+from flurm.net.ports import listen_on
 from flurm.net.rpc import UnreachableError
 from flurm.net.server.credential_socket import find_bind_problem
 from flurm.node.daemon_startup import is_flurmd_running
@@ -103,13 +104,18 @@ class Join:
         any_address = "::" if ":" in inspection.address else ""
         with (
             network.listening(self._request.address or any_address, inspection.host_ports),
-            srun_ports.listening(inspection.srun_port_range) as ports,
+            srun_ports.listening(current.srun_port_range or inspection.srun_port_range) as ports,
+            contextlib.ExitStack() as gateway,
         ):
+            if self._claims.role == CONTROLLER and inspection.gateway_port:
+                with contextlib.suppress(OSError):  # The controller works without its gateway, and logs the cause.
+                    gateway.enter_context(listen_on(self._request.address, inspection.gateway_port))
             self._request = msgspec.structs.replace(self._request, srun_ports=ports)
             response = self._call(Step.ENROL).response
         self._request = msgspec.structs.replace(self._request, srun_ports=())
         leader = inspection.leader_host, inspection.leader_srun_ports, inspection.srun_port_range
-        for warning in filter(None, (response.warning, srun_ports.find_problem("this host", *leader))):
+        no_gateway = find_gateway_problem("this host", inspection.leader_host, inspection.gateway_port)
+        for warning in filter(None, (response.warning, srun_ports.find_problem("this host", *leader), no_gateway)):
             click.echo(f"Warning: {warning}.", err=True)
         service, may_be_member = None, False
         try:
@@ -229,6 +235,8 @@ class Join:
     def _check_host(self, current: Config) -> None:
         written = TomlSource.read(current.source).table
         allowed = (HOST_KEYS - {"munge_key", "embedded_node"}) | {secret[0] for secret in find_secrets(written)}
+        if [key.lower() for key in current.slurm] == ["srunportrange"]:  # This host may forward only some ports.
+            allowed |= {"slurm"}
         if extra := sorted(written.keys() - allowed):
             raise JoinError(f"{current.source} sets {', '.join(extra)}, which the cluster provides; move the file away")
         if has_controller_state(current):

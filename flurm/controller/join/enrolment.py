@@ -62,6 +62,16 @@ def find_closed_port(host: str, ports: dict[str, int]) -> str | None:
     return None
 
 
+def find_gateway_problem(source: str, host: str, port: int) -> str:
+    """Return a warning if this host, which the text calls `source`, cannot reach the gateway of `host`, or ""."""
+    if not port or (closed := find_closed_port(host, {"gateway_port": port})) is None:
+        return ""
+    return (
+        f"{source} cannot connect to {closed}, so jobs submitted with --sync will fail; open that port in the firewall "
+        "of each controller"
+    )
+
+
 def describe_firewall(ports: dict[str, int], srun_port_range: str) -> str:
     """Return the advice to open these ports of a host, and those on which srun listens there."""
     srun = f", and {srun_port_range} for srun" if srun_port_range else ""
@@ -185,6 +195,7 @@ class Enrolment:
             port_range,
             own_srun_ports,
             enrols_hosts=capabilities.supports_host_credentials(published.cluster),
+            gateway_port=config.gateway_port,
         )
 
     def _enrol(self, claims: JoinClaims, request: JoinRequest, inspection: Inspection) -> JoinResponse:
@@ -194,6 +205,9 @@ class Enrolment:
             raise _RefusedError(f"the controller cannot connect to this host at {closed}; {advice}")
         ports = [port for port in request.srun_ports[:2] if port in parse_srun_ports(inspection.srun_port_range)]
         warning = srun_ports.find_problem("the controller", inspection.address, ports, inspection.srun_port_range)
+        if claims.role == CONTROLLER:
+            problem = find_gateway_problem("the controller", inspection.address, inspection.gateway_port)
+            warning = "; also, ".join(filter(None, (warning, problem)))
         directory = Path(config.raft_certificate).parent
         authority = {name: (directory / name).read_bytes() for name in (CA, CA_KEY) if claims.role == CONTROLLER}
         jwt_key = load_existing_jwt_key(config) if claims.role == CONTROLLER else None

@@ -67,6 +67,8 @@ class Inspection(msgspec.Struct, frozen=True):
     leader_srun_ports: tuple[int, ...] = ()
     """The ports of that range on which the leader listens for the check."""
     enrols_hosts: bool = False
+    gateway_port: int = 0
+    """The port of each controller's gateway. If it is closed, the host gets only a warning."""
 
 
 class KeyDelivery(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""SrunPortRange on hosts with a firewall: `flurm join` warns, and srun fails instead of hanging."""
+"""SrunPortRange and gateway_port behind a firewall: `flurm join` warns, and srun fails instead of hanging."""
 
 from __future__ import annotations
 
@@ -38,6 +38,7 @@ def test_blocked_srun_ports_are_named_by_join_and_by_srun(verdict):
         set_firewall(node1, "6818", verdict)
         warnings = node1.check(f"{JoinCommands.parse(output).node} 2>&1")
         assert f"this host cannot connect to port 63000 of {ctl.address}" in warnings
+        assert f"this host cannot connect to {ctl.address}:6814 (gateway_port)" in warnings
         assert re.search(f"the controller cannot connect to port 6[0-9]+ of {node1.address}.*{PORTS}", warnings)
 
         set_firewall(ctl, "6815-6818", verdict)
@@ -51,7 +52,7 @@ def test_blocked_srun_ports_are_named_by_join_and_by_srun(verdict):
         ctl.check("scancel 3")
 
         for host in network.hosts:
-            set_firewall(host, f"6815-6818, {PORTS}", verdict)
+            set_firewall(host, f"6814-6818, {PORTS}", verdict)
         assert "Warning" not in node2.check(f"{JoinCommands.parse(output).node} 2>&1")
         for srun in ("flurm srun", "srun"):  # Slurm's srun would complain about a probe that it noticed.
             assert sorted(ctl.check(f"{srun} -Q -N2 hostname 2>&1", "alice").split()) == ["node1", "node2"]

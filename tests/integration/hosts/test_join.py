@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gzip
+import os
+import re
 import shlex
 import time
 from dataclasses import dataclass
@@ -241,3 +243,31 @@ def test_only_installed_trigger_programs_are_accepted(site):
 def test_administrator_cannot_choose_where_a_controller_writes_archives(site):
     result = site.node.run("sacctmgr -i archive dump Directory=/run Jobs PurgeJobAfter=1")
     assert result.exit == 1 and "accounting_archive_dir" in result.stderr, result
+
+
+def test_node_joins_the_partitions_that_its_file_names_and_its_architecture_is_a_feature():
+    with Network() as network:
+        controller, node1, node2 = (network.add(name) for name in ("ctl", "node1", "node2"))
+        command = controller.init().node
+        node1.check(command)
+        controller.check("flurm config set partitions.gpu.nodes=node1")
+        node2.check("mkdir /etc/flurm; echo \"flurm.slurmd.partitions = ['gpu', 'gpus']\" > /etc/flurm/flurm.toml")
+        other_machine = "import os; real = os.uname(); os.uname = lambda: os.uname_result((*real[:4], 'riscv64'))"
+        node2.check(f"mkdir /run/arch; echo {shlex.quote(other_machine)} > /run/arch/sitecustomize.py")
+        output = node2.check(f"PYTHONPATH=/run/arch {command} 2>&1")
+        assert re.findall("no partition [a-z]+", output) == ["no partition gpus"]
+        assert controller.check("sinfo -hN -p gpu -o %N:%f").split() == [f"node1:{os.uname().machine}", "node2:riscv64"]
+        for submit in ("sbatch --wrap", "flurm sbatch --wrap", "srun", "flurm srun", "flurm submit", "flurm run"):
+            assert "or riscv64 nodes; choose with --constraint" in controller.check(f"{submit} true 2>&1", "alice")
+        assert controller.check("srun -C riscv64 hostname 2>&1 | grep -v 'srun: job'", "alice") == "node2\n"
+
+
+def test_new_controller_is_warned_about_its_closed_gateway_port():
+    with Network() as network:
+        controller, second = network.add("ctl1"), network.add("ctl2")
+        command = controller.init().controller
+        assert "gateway_port" not in second.check(f"{command} 2>&1; flurm leave")
+        second.check("ip rule add ipproto tcp sport 6814 prohibit")
+        assert f"the controller cannot connect to {second.address}:6814 (gateway_port)" in second.check(
+            f"{command} 2>&1"
+        )
