@@ -155,6 +155,9 @@ PARTS = {
     "deploy": SuitePart(
         "systemd units, containers, alerts, dashboards, logs and traces (the first image build adds 5 min)", 6, "deploy"
     ),
+    "compose": SuitePart(
+        "the Compose cluster and a worker under Podman (the first image build adds 5 min)", 6, "compose"
+    ),
     "otp": SuitePart("the actor runtime, checked against OTP's test cases and a supervision model", 2, "otp"),
 }
 _PART_BY_PATH = {path: name for name, part in PARTS.items() for path in part.paths.split()}

@@ -4,7 +4,7 @@
 #     docker compose exec --user user login sbatch --wait --wrap 'srun hostname'
 #     ./update                                          # apply new images, one service at a time
 #
-# See docs/administration/deployment.md.
+# To let other machines join as workers, add compose.ports.yaml. See docs/administration/deployment.md.
 name: flurm
 
 x-service: &service
@@ -25,7 +25,8 @@ x-hosts: &hosts
   node-1: 172.30.68.31
   node-2: 172.30.68.32
 
-x-check: &check { interval: 10s, timeout: 10s, retries: 3, start_period: 3m, start_interval: 1s }
+# `start_interval` would need a newer API than Podman's.
+x-check: &check { interval: 5s, timeout: 10s, retries: 6, start_period: 3m }
 
 x-flurm: &flurm
   <<: *service
@@ -38,7 +39,7 @@ x-flurm: &flurm
 x-confined: &confined
   read_only: true
   cap_drop: [ALL]
-  tmpfs: ["/run:uid=64030,gid=64030,mode=755", "/tmp:mode=1777"]
+  tmpfs: ["/tmp:mode=1777"]
 
 # ctl-1 creates the cluster, and the other containers join it with tokens that the controllers keep in two volumes.
 # Only controllers may mount controller-tokens.
@@ -120,7 +121,7 @@ services:
     <<: *controller
     hostname: ctl-1
     networks: { cluster: { ipv4_address: 172.30.68.11 }, front: {} }
-    ports: ["${FLURM_LISTEN:-127.0.0.1}:9091:9090"]
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9091:9090", "${FLURM_LISTEN:-127.0.0.1}:7114:6814"]
     volumes:
       - ../shared:/shared:ro
       - controller-tokens:/join:ro
@@ -131,7 +132,7 @@ services:
     <<: *controller
     hostname: ctl-2
     networks: { cluster: { ipv4_address: 172.30.68.12 }, front: {} }
-    ports: ["${FLURM_LISTEN:-127.0.0.1}:9092:9090"]
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9092:9090", "${FLURM_LISTEN:-127.0.0.1}:7214:6814"]
     volumes:
       - ../shared:/shared:ro
       - controller-tokens:/join:ro
@@ -142,7 +143,7 @@ services:
     <<: *controller
     hostname: ctl-3
     networks: { cluster: { ipv4_address: 172.30.68.13 }, front: {} }
-    ports: ["${FLURM_LISTEN:-127.0.0.1}:9093:9090"]
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9093:9090", "${FLURM_LISTEN:-127.0.0.1}:7314:6814"]
     volumes:
       - ../shared:/shared:ro
       - controller-tokens:/join:ro
@@ -176,7 +177,6 @@ services:
   slurm-exporter:
     <<: [*service, *confined]
     image: sckyzo/slurm-exporter:1.8.4
-    tmpfs: ["/tmp:mode=1777"]
     extra_hosts: *hosts
     networks: [cluster]
     mem_limit: 256m

@@ -14,9 +14,10 @@ RUN /opt/build/bin/pip wheel --no-cache-dir --no-deps --wheel-dir /made /usr/src
 FROM debian:trixie-slim
 
 # Delete the key that the munge package generates, or all copies of the image would share it.
+# Only flurm-worker uses iptables.
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        ca-certificates curl munge python3-venv slurm-client slurm-wlm-jwt-plugin \
+        ca-certificates curl iptables munge python3-venv slurm-client slurm-wlm-jwt-plugin \
     && rm -rf /var/lib/apt/lists/* /etc/munge/munge.key \
     && python3 -m venv /opt/flurm
 

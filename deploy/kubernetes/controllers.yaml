@@ -1,5 +1,5 @@
 # Three controllers, each with its own Service. While a pod is being replaced, its Service refuses connections, so
-# Slurm's commands immediately try the next controller. The `ctl` Service exposes the web UI.
+# Slurm's commands immediately try the next controller. The `ctl` Service exposes the web UI and the gateway.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: { name: ctl }
@@ -72,7 +72,7 @@ kind: Service
 metadata: { name: ctl }
 spec:
   selector: { app: ctl }
-  ports: [{ name: http, port: 9090 }]
+  ports: [{ name: gateway, port: 6814 }, { name: http, port: 9090 }]
 ---
 apiVersion: v1
 kind: Service
@@ -80,7 +80,12 @@ metadata: { name: ctl-1 }
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: ctl-1 }
-  ports: [{ name: join, port: 6815 }, { name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+  ports:
+    - { name: gateway, port: 6814 }
+    - { name: join, port: 6815 }
+    - { name: raft, port: 6816 }
+    - { name: slurm, port: 6817 }
+    - { name: http, port: 9090 }
 ---
 apiVersion: v1
 kind: Service
@@ -88,7 +93,12 @@ metadata: { name: ctl-2 }
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: ctl-2 }
-  ports: [{ name: join, port: 6815 }, { name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+  ports:
+    - { name: gateway, port: 6814 }
+    - { name: join, port: 6815 }
+    - { name: raft, port: 6816 }
+    - { name: slurm, port: 6817 }
+    - { name: http, port: 9090 }
 ---
 apiVersion: v1
 kind: Service
@@ -96,4 +106,9 @@ metadata: { name: ctl-3 }
 spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: ctl-3 }
-  ports: [{ name: join, port: 6815 }, { name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+  ports:
+    - { name: gateway, port: 6814 }
+    - { name: join, port: 6815 }
+    - { name: raft, port: 6816 }
+    - { name: slurm, port: 6817 }
+    - { name: http, port: 9090 }

@@ -158,4 +158,5 @@ nav:
           - decisions/045-code-snapshots.md
           - decisions/046-retained-jobs.md
           - decisions/047-tunnels.md
+          - decisions/050-forwarded-workers.md
   - Changelog: changelog.md

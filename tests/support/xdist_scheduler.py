@@ -55,6 +55,7 @@ BATCH_SIZES = {
     "integration/deploy/test_compose_upgrade.py": 1000,
     "integration/api/test_pip_install.py": 1000,
     "integration/deploy/test_compose.py": 1000,
+    "integration/compose/test_podman.py": 1000,
     "integration/bench/test_bench.py": 1000,
 }
 """The number of tests per batch for each slow file. Tests in these files must not depend on each other.

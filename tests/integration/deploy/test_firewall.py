@@ -13,7 +13,7 @@ from tests.support.slurm.hosts import add_bridge, add_host
 from tests.support.slurm.sandbox import Sandbox
 from tests.thorough import thorough_only
 
-PORTS = (22, 6815, 6816, 6817, 6818, 9090)
+PORTS = (22, 6814, 6815, 6816, 6817, 6818, 9090)
 LISTEN_SCRIPT = f"""
 import socket, time
 kept = [socket.create_server(("", port)) for port in {PORTS}]
@@ -31,9 +31,9 @@ for port in {PORTS}:
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("nft") is None, reason="needs root and nftables")
 def test_each_kind_of_host_reaches_only_its_allowed_ports():
     expected = {
-        "10.0.0.2": [22, 6815, 6816, 6817, 6818, 9090],
-        "10.0.0.50": [22, 6815, 6817, 6818, 9090],
-        "10.0.1.7": [22, 9090],
+        "10.0.0.2": [22, 6814, 6815, 6816, 6817, 6818, 9090],
+        "10.0.0.50": [22, 6814, 6815, 6817, 6818, 9090],
+        "10.0.1.7": [22, 6814, 9090],
         "10.0.2.7": [22],
     }
     with Sandbox(munged=False) as sandbox:

@@ -56,6 +56,12 @@ def test_manifests_match_schemas_of_oldest_supported_kubernetes():
     assert dashboards.keys() == {f"{name}.json" for name in DASHBOARDS}
 
 
+def test_service_of_each_controller_has_all_its_ports():
+    for name in ("ctl-1", "ctl-2", "ctl-3"):
+        ports = manifests_by_name("Service")[name]["spec"]["ports"]
+        assert [port["port"] for port in ports] == [6814, 6815, 6816, 6817, 9090]
+
+
 def test_manifests_define_same_cluster_as_compose_file():
     def summarize_service(service: dict) -> tuple:
         return service["image"], service["command"], int(service["mem_limit"]), service.get("environment", {})

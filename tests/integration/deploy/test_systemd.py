@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import shutil
 import subprocess
@@ -18,7 +17,7 @@ from flurm.config import load
 from tests.support.deploy import images
 from tests.support.deploy.docker_host import DockerHost
 from tests.support.deploy.images import DEPLOY, PROJECT
-from tests.support.node.cgroup_tree import CAN_CREATE_CGROUPS, create_cgroup
+from tests.support.node.cgroup_tree import CAN_CREATE_CGROUPS, create_cgroup, remove_cgroup
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -121,12 +120,6 @@ def booted_hosts(*names: str) -> Iterator[DockerHost]:
                     print(machine.try_shell(f"docker compose exec {name} journalctl -n 40").stdout)
     finally:
         remove_cgroup(top)
-
-
-def remove_cgroup(top: Path) -> None:
-    wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), TIMEOUT_S)
-    for group, _, _ in os.walk(top, topdown=False):
-        Path(group).rmdir()
 
 
 def power_cycle(machine: DockerHost) -> None:

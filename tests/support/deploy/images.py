@@ -69,7 +69,7 @@ class Image:
             overlay = f"lowerdir={':'.join(reversed(self.layers))},upperdir={upper_dir or upper},workdir={work}"
             pip_env = {name: os.environ[name] for name in ("PIP_INDEX_URL",) if name in os.environ}
             result = subprocess.run(
-                ["unshare", "--mount", "sh", "-c", _CHROOT_SCRIPT, root, overlay, _ca_bundle(), bind_dir or "", *args],
+                ["unshare", "--mount", "sh", "-c", _CHROOT_SCRIPT, root, overlay, ca_bundle(), bind_dir or "", *args],
                 env=self.environment | pip_env | {"PIP_CERT": "/run/authorities.pem", "HOME": "/root"},
                 capture_output=True,
                 text=True,
@@ -83,6 +83,12 @@ class Image:
 def skip_reason() -> str | None:
     """Return why images cannot be built on this host, or None if they can."""
     return None if os.geteuid() == 0 and shutil.which("debootstrap") else "images need root and debootstrap"
+
+
+def build_base_root() -> str:
+    """Return the root file system that stands in for Debian's image."""
+    with _store_lock():
+        return _cached_layer("trixie", _bootstrap)
 
 
 def build_flurm_image() -> Image:
@@ -205,7 +211,7 @@ def _evict_old_layers() -> None:
         shutil.rmtree(layer)
 
 
-def _ca_bundle() -> str:
+def ca_bundle() -> str:
     """Return the path of the CA certificates that the host's pip trusts."""
     return os.environ.get("PIP_CERT") or ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
 

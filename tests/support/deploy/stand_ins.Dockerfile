@@ -7,8 +7,8 @@ RUN apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-ins
 FROM tools AS prom/prometheus
 RUN install -d -o nobody -g nogroup /prometheus
 USER nobody
-# dnsmasq replaces the container engine's DNS server for lookups that bypass /etc/hosts.
-ENTRYPOINT ["sh", "-c", "dnsmasq --no-resolv --pid-file= && exec prometheus \"$@\"", "-"]
+# Without a container engine, dnsmasq answers the lookups that bypass /etc/hosts. Podman sets the variable.
+ENTRYPOINT ["sh", "-c", "[ $container ] || dnsmasq --no-resolv --pid-file= && exec prometheus \"$@\"", "-"]
 
 FROM tools AS prom/node-exporter
 USER nobody
