@@ -23,6 +23,7 @@ from tests.thorough import THOROUGH, find_part
 
 pytest.register_assert_rewrite("tests.support")
 from tests.support.core import version_guard  # noqa: E402 (assertions are rewritten only in later imports)
+from tests.support.skip_summary import summarize_skips  # noqa: E402
 
 version_guard.install()
 os.environ["FLURM_WARM"] = "0"  # A warm process would outlive its test. See tests/support/client/launchers.py.
@@ -52,6 +53,14 @@ def _is_deselected(item: pytest.Item) -> bool:
         return True
     params = item.callspec.params if hasattr(item, "callspec") else {}
     return any(mark.kwargs["when"](**params) for mark in item.iter_markers("deselect"))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say what was skipped, and how to enable it."""
+    if skipped := terminalreporter.stats.get("skipped"):
+        terminalreporter.section("skipped tests, by reason")
+        for line in summarize_skips(skipped):
+            terminalreporter.write_line(line)
 
 
 @pytest.hookimpl(optionalhook=True)
