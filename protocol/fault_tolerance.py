@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
+from flurm.util.durations import parse_seconds
+
 DIRECTIVE = "#FLURM"
 SPANK_PREFIX = "_FLURM_OPTIONS="
 """The start of the `spank_job_env` entry in which clients send the options of their command line."""
@@ -79,11 +81,10 @@ def _duration(unit: str, unit_s: int) -> Callable[[object], int]:
     """Return a parser that converts a duration to seconds, reading a bare number in the given unit."""
 
     def parse(value: object) -> int:
-        text = str(value)
-        seconds = int(text) * unit_s if re.fullmatch("[0-9]{1,9}", text) else parse_duration_s(text)
-        if seconds is None and re.fullmatch("([0-9]{1,9}-)?[0-9]{1,9}(:[0-9]{1,9}){0,2}", text):
-            units_s = (86400, 3600, 60, 1) if "-" in text else (3600, 60, 1)[2 - text.count(":") :]
-            seconds = sum(int(part) * size for part, size in zip(re.split("[-:]", text), units_s, strict=False))
+        try:
+            seconds: int | None = parse_seconds(str(value), bare_unit_s=unit_s)
+        except ValueError:
+            seconds = parse_duration_s(str(value))
         if seconds is None or seconds > MAX_DURATION_S:
             raise ValueError(f"expected {unit}, or a time of up to a year such as 30s, 10m, 2h or 1:30:00")
         return seconds

@@ -5,43 +5,18 @@ from __future__ import annotations
 import re
 import time
 
+from flurm.util.durations import format_full_duration, parse_seconds
 from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import INFINITE
 
 __all__ = ["format_full_duration", "parse_minutes", "parse_seconds", "parse_timestamp"]
 
 _UNITS_S = {"second": 1, "minute": 60, "hour": 3600, "day": 86400, "week": 604800}
-_DURATION = lazy_pattern(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
-_DAY_S = 86400
 
 
 def parse_minutes(text: str) -> int:
     """Parse a duration or `infinite` as minutes, rounding up. Raises ValueError."""
     return INFINITE if text.lower() in ("infinite", "unlimited", "-1") else -(-parse_seconds(text) // 60)
-
-
-def parse_seconds(text: str) -> int:
-    """Parse a duration as seconds. Raises ValueError.
-
-    The forms are `90` (minutes), `1:30` (minutes and seconds), `1:30:00`, `1-2` (days and hours) and `1-2:30:00`.
-    """
-    if not (match := _DURATION.fullmatch(text)):
-        raise ValueError(text)
-    days, first, second, third = match.groups()
-    if days is not None:
-        return int(days) * _DAY_S + int(first) * 3600 + int(second or 0) * 60 + int(third or 0)
-    if third is not None:
-        return int(first) * 3600 + int(second) * 60 + int(third)
-    return int(first) * 60 + int(second or 0)
-
-
-def format_full_duration(seconds: int) -> str:
-    """Format a duration as `[days-]HH:MM:SS`, as scontrol does."""
-    if seconds < 0:
-        return "INVALID"
-    days, rest = divmod(seconds, 86_400)
-    clock_text = f"{rest // 3600:02}:{rest % 3600 // 60:02}:{rest % 60:02}"
-    return f"{days}-{clock_text}" if days else clock_text
 
 
 def parse_timestamp(text: str, now_s: float, *, past: bool = False) -> int:

@@ -10,6 +10,7 @@ import time
 from functools import cache
 
 from flurm.client import users
+from flurm.util.durations import format_full_duration
 from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL16
 
 __all__ = [
@@ -29,19 +30,12 @@ __all__ = [
 _UNITS = "KMGTP"
 _MAX_TIMESTAMP_S = 1 << 55
 """The C library cannot represent years much further from 1970."""
-_MINUTE, _HOUR, _DAY = 60, 3600, 86400
 
 
 def format_duration(seconds: int) -> str:
     """Format seconds as `[days-][hours:]minutes:seconds`, like squeue and sinfo."""
-    if seconds < 0:
-        return "INVALID"
-    days, rest = divmod(seconds, _DAY)
-    hours, rest = divmod(rest, _HOUR)
-    minutes, secs = divmod(rest, _MINUTE)
-    if days:
-        return f"{days}-{hours:02}:{minutes:02}:{secs:02}"
-    return f"{hours}:{minutes:02}:{secs:02}" if hours else f"{minutes}:{secs:02}"
+    text = format_full_duration(seconds)
+    return text.removeprefix("00:").removeprefix("0")
 
 
 def format_time(time_s: int, default: str = "Unknown") -> str:

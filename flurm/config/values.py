@@ -8,18 +8,19 @@ The reference generator looks up parsers by function name, and reads `low`, `hig
 
 import re
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 import msgspec
 
 from flurm.core.policy import tres as core_tres
 from flurm.core.select import licenses as core_licenses
+from flurm.util.durations import parse_seconds
 
 Parser = Callable[[object], object]
 
 _UNLIMITED = {"unlimited", "infinite", "none", "-1"}
 _TRUE, _FALSE = {"yes", "true", "up", "1"}, {"no", "false", "down", "0"}
 _MEMORY = re.compile(r"(\d+)\s*([kmgt]?)b?", re.IGNORECASE)
-_TIME = re.compile(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?")
 _MIB = {"": 1, "m": 1, "g": 1024, "t": 1024 * 1024}
 
 
@@ -123,18 +124,11 @@ def duration_s(value: object) -> int | None:
 
 
 def _parse_time_s(value: object, unit: str) -> int:
-    """Parse a Slurm time string into seconds, reading a bare number as minutes.
-
-    `unit` is the caller's unit for bare numbers. It appears only in the error message.
-    """
-    match = _TIME.fullmatch(value) if isinstance(value, str) else None
-    if match is None:
-        raise ValueError(f'expected {unit}, "[days-]hours:minutes:seconds" or "unlimited"')
-    days, *rest = match.groups()
-    numbers = [int(part) for part in rest if part is not None]
-    has_hours = days is not None or len(numbers) == 3
-    hours, mins, secs = ([*numbers, 0, 0] if has_hours else [0, *numbers, 0])[:3]
-    return int(days or 0) * 86400 + hours * 3600 + mins * 60 + secs
+    """Parse a Slurm time string into seconds, reading a bare number in `unit`, "minutes" or "seconds"."""
+    if isinstance(value, str):
+        with suppress(ValueError):
+            return parse_seconds(value, bare_unit_s=60 if unit == "minutes" else 1)
+    raise ValueError(f'expected {unit}, "[days-]hours:minutes:seconds" or "unlimited"')
 
 
 def time_span(value: object) -> str:
@@ -173,8 +167,6 @@ def seconds(value: object) -> int | None:
     """Parse a number of seconds or a Slurm time string into seconds. None means unlimited."""
     if is_unlimited(value):
         return None
-    if isinstance(value, str) and re.fullmatch(r"\d+", value):
-        return int(value)
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
     return _parse_time_s(value, "seconds")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from flurm.bridge.accounting.tres import parse_amounts
-from flurm.bridge.times import format_full_duration, parse_minutes
+from flurm.bridge.times import format_full_duration, parse_minutes, parse_seconds
 from flurm.client.accounting.connection import TRES_IN_MIB, AccountingClient, split_commas
 from flurm.client.accounting.table import format_float, match_keyword
 from flurm.client.federation import STATES, format_federation_state
@@ -140,10 +140,7 @@ def _format_qos_flags(flags: int, client: AccountingClient) -> str:
 
 def _parse_seconds(text: str, client: AccountingClient) -> int:
     """Parse a duration in --time format into seconds, without rounding to minutes."""
-    if text == "-1" or (minutes := parse_minutes(text)) >= NO_VAL:
-        return INFINITE
-    has_seconds = text.count(":") == 2 or (":" in text and "-" not in text)
-    return 60 * minutes - (-int(text.rpartition(":")[2]) % 60 if has_seconds else 0)
+    return INFINITE if parse_minutes(text) >= NO_VAL else parse_seconds(text)
 
 
 def _parse_factor(text: str, client: AccountingClient) -> float:

@@ -21,6 +21,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.wait_status import split_wait_status
 from flurm.core.scripts.prolog_epilog import MAIL, Variables, exit_variables, queue_program
+from flurm.util.durations import format_full_duration
 
 TIMEOUT_S = 300
 """A mail program that takes longer is killed."""
@@ -278,8 +279,5 @@ def _elapsed_s(job: Job, until_s: int) -> int:
 
 
 def _format_duration(seconds: int) -> str:
-    """Format a duration as Slurm does: `00:01:11`, `1-00:00:00`."""
-    minutes, rest = divmod(max(seconds, 0), 60)
-    hours, minutes = divmod(minutes, 60)
-    days, hours = divmod(hours, 24)
-    return (f"{days}-" if days else "") + f"{hours:02}:{minutes:02}:{rest:02}"
+    """Format a duration for a subject. A negative one, after a step of the clock, counts as 0 in every version."""
+    return format_full_duration(max(seconds, 0))

@@ -1,14 +1,50 @@
-"""Tests of parsing durations whose base unit is seconds."""
+"""Commands, configuration files and `#FLURM` lines read Slurm's durations in the same way."""
+
+from collections.abc import Callable
 
 import pytest
 
-from flurm.config.values import seconds
+from flurm.bridge.times import parse_seconds
+from flurm.client.formatting import format_duration
+from flurm.config import values
+from flurm.util.durations import format_full_duration
+from protocol.fault_tolerance import parse_minutes_s
+
+PARSERS = (parse_seconds, values.duration_s, parse_minutes_s)
+
+
+@pytest.mark.parametrize("parse", PARSERS)
+def test_every_form_is_parsed(parse: Callable[[str], int]) -> None:
+    forms = {"90": 5400, "1:30": 90, "1:30:05": 5405, "1-2": 93_600, "1-2:3": 93_780, "1-2:3:4": 93_784}
+    assert {text: parse(text) for text in forms} == forms
+
+
+@pytest.mark.parametrize("parse", PARSERS)
+def test_leading_zeros_are_ignored(parse: Callable[[str], int]) -> None:
+    assert parse("00000000005:07") == 307
+
+
+@pytest.mark.parametrize("parse", PARSERS)
+@pytest.mark.parametrize("text", ["", "1:2:3:4", "1:", " 1", "1_0", "\N{ARABIC-INDIC DIGIT THREE}"])
+def test_malformed_duration_is_rejected(parse: Callable[[str], int], text: str) -> None:
+    with pytest.raises(ValueError):
+        parse(text)
+
+
+def test_unit_applies_only_to_a_bare_number() -> None:
+    assert [values.seconds(text) for text in ("90", "1:30", "0-1")] == [90, 90, 3600]
 
 
 @pytest.mark.parametrize(
-    ("text", "expected"),
-    [("90", 90), ("0:30", 30), ("00:10:00", 600), ("01:02:03", 3723), ("1-2", 93600), ("1-2:03", 93780),
-     ("1-02:03:04", 93784), ("unlimited", None)],
-)  # fmt: skip
-def test_duration_formats_convert_to_seconds(text, expected):
-    assert seconds(text) == expected
+    ("seconds", "full", "short"),
+    [
+        (-1, "INVALID", "INVALID"),
+        (0, "00:00:00", "0:00"),
+        (600, "00:10:00", "10:00"),
+        (3605, "01:00:05", "1:00:05"),
+        (36_000, "10:00:00", "10:00:00"),
+        (86_400, "1-00:00:00", "1-00:00:00"),
+    ],
+)
+def test_duration_is_formatted_like_scontrol_and_squeue(seconds: int, full: str, short: str) -> None:
+    assert (format_full_duration(seconds), format_duration(seconds)) == (full, short)
