@@ -1,8 +1,24 @@
 """The protocol of a step daemon's Unix socket in the node's spool directory.
 
-Its clients are scontrol, pam_slurm_adopt and slurmd. The requests are listed in docs/internals/wire-protocol.md. There
-are no frames or credentials, only 4-byte integers in native byte order. The client and the daemon exchange protocol
-versions, and then each request starts with its code. This module uses only the standard library.
+Its clients are scontrol, pam_slurm_adopt and slurmd. There are no frames or credentials, only 4-byte integers in native
+byte order. The client and the daemon exchange protocol versions, and then each request starts with its code. The daemon
+disconnects on an unknown code.
+
+| Code | Request | Reply | Allowed callers |
+|---|---|---|---|
+| 4, 12 | Signal or kill the step | 0, 0 | root |
+| 5 | Step state | 2 while terminating, otherwise 0 | root |
+| 14 | List tasks | Count; per task: local ID, global ID, PID, exited flag (1 byte), status | anyone |
+| 15 | List processes | Count, PIDs | anyone |
+| 20 | Job owner | UID | anyone |
+| 22 | Adopt a PID | 0 or -1 | root |
+| 23 | X11 display | Number, `XAUTHORITY` string | root, job owner |
+| 26 | Mount namespace | 0, or a positive number and a file descriptor | root |
+| 28 | Namespaces (26.05) | Count; per namespace: `CLONE_` flag, file descriptor | root |
+| 0x464c | Usage of adopted logins (FLURM only) | 1, seven 8-byte counters | root, job owner |
+
+In a socket's name, the batch step has the number 4294967291, and the extern step, which holds adopted SSH logins, has
+4294967292. This module uses only the standard library.
 """
 
 from __future__ import annotations

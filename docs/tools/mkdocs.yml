@@ -104,7 +104,6 @@ nav:
       - internals/actor-runtime.md
       - internals/pykka.md
       - internals/release-handover.md
-      - internals/otp-conformance.md
       - internals/simulation.md
       - internals/tla-specs.md
       - internals/benchmarks.md

@@ -1,4 +1,4 @@
-"""Checks that every case listed in docs/internals/otp-conformance.md has a test."""
+"""Checks that every case listed in README.md has a test."""
 
 import re
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-PAGE = (HERE.parents[3] / "docs" / "internals" / "otp-conformance.md").read_text()
+PAGE = (HERE / "README.md").read_text()
 CASE_LISTS = re.findall(r"[Ii]n `(test_\w+\.py)`:\n((?:`\w+`\s?)+)", PAGE)
 
 

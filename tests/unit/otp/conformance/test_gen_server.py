@@ -1,4 +1,4 @@
-"""OTP's gen_server_SUITE, with its case names. See docs/internals/otp-conformance.md."""
+"""OTP's gen_server_SUITE, with its case names. See README.md."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""OTP's gen_statem_SUITE, with its case names. See docs/internals/otp-conformance.md."""
+"""OTP's gen_statem_SUITE, with its case names. See README.md."""
 
 from collections.abc import Callable
 from typing import Any

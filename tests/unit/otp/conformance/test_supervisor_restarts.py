@@ -1,4 +1,4 @@
-"""OTP's supervisor_SUITE: restarts, significant children, live change. See docs/internals/otp-conformance.md."""
+"""OTP's supervisor_SUITE: restarts, significant children, live change. See README.md."""
 
 from dataclasses import dataclass
 from typing import Any

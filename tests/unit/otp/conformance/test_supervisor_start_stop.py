@@ -1,4 +1,4 @@
-"""OTP's supervisor_SUITE: starts, stops and administrative calls. See docs/internals/otp-conformance.md."""
+"""OTP's supervisor_SUITE: starts, stops and administrative calls. See README.md."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""OTP's sys_SUITE, with its case names. See docs/internals/otp-conformance.md."""
+"""OTP's sys_SUITE, with its case names. See README.md."""
 
 import pytest
 
