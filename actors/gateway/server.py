@@ -67,9 +67,12 @@ class Gateway(GenServer[Any]):
     def _start_server(self, config: Config, listening: socket.socket, state: State) -> None:
         # The controller imports this module too, and has no use for these.
         from flurm.controller.gateway.app import create_app
+        from flurm.controller.gateway.tunnels import MAX_TUNNELS
+        from flurm.net.server.fd_budget import raise_fd_limit
         from flurm.net.server.http_servers import LimitedHttpConnection, start_http_server
         from flurm.net.server.web_certificate import WebCertificate
 
+        raise_fd_limit(2 * MAX_TUNNELS)
         certificate = WebCertificate(_with_cluster_certificate(config)) if config.gateway_port else None
         state.app = create_app(self.system, config)
         state.http = start_http_server(state.app, listening, LimitedHttpConnection, certificate, CHUNK_BYTES)

@@ -66,11 +66,12 @@ def command(config_path: Path | None, idle: str, jupyter: bool, local_port: int 
             listener, key = None, openssh.load_public_key()
         else:
             raise click.UsageError("--port needs --jupyter")
+        websocket.require_reachable(gateway := controller.gateway())
         options = [option for option in parsed if option[0] not in ("idle", "jupyter", "port")]
         script = Script(tunnels.dev_script(idle_s), targets.DEV_NAME, [])
         request = job_commands.build_script_job(script, options, words, controller)
         _check_request(request, idle_s)
-        gateway, job_id = controller.gateway(), job_commands.submit_job(request, controller)
+        job_id = job_commands.submit_job(request, controller)
         try:
             job = _wait_for_start(job_id, request, controller)
             if listener is None:
@@ -80,7 +81,7 @@ def command(config_path: Path | None, idle: str, jupyter: bool, local_port: int 
             job_commands.cancel_job(str(job_id), controller)
             return INTERRUPTED
         except CommandError as error:
-            raise _abandon(job_id, error, controller) from error
+            raise _explain_failure(job_id, error, controller) from error
         _print_instructions(job, idle_s, url)
         if listener is not None:
             forward.serve(listener, controller, job_id, tunnels.JUPYTER)
@@ -114,14 +115,16 @@ def _wait_for_start(job_id: int, request: JobDescription, controller: Controller
     return job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice)
 
 
-def _abandon(job_id: int, error: CommandError, controller: ControllerClient) -> CommandError:
-    """Cancel a job that cannot be reached. Return the error to report."""
+def _explain_failure(job_id: int, error: CommandError, controller: ControllerClient) -> CommandError:
+    """Return the error for a job that cannot be reached. The job is cancelled if its node cannot serve it."""
     job = job_monitor.fetch_with_history(str(job_id), controller)[0]
     if jobs.is_finished(job):
+        text = targets.describe_state(job, controller)
         with contextlib.suppress(CommandError):  # Its output may give the reason, as on a node with slurmd.
-            if last_line := _last_output_line(job, controller):
-                return CommandError(f"{targets.describe_state(job)}; its output ends with: {last_line}")
-        return CommandError(targets.describe_state(job))
+            text += f"; its output ends with: {line}" if (line := _last_output_line(job, controller)) else ""
+        return CommandError(text)
+    if not isinstance(error, websocket.UnsupportedError):
+        return CommandError(f"{error}; job {job_id} was not cancelled, so try `flurm ssh {job_id}`")
     job_commands.cancel_job(str(job_id), controller)
     return error
 
@@ -132,7 +135,9 @@ def _last_output_line(job: JobInfo, controller: ControllerClient) -> str:
 
 
 def _print_instructions(job: JobInfo, idle_s: int, url: str | None) -> None:
-    ending = f", and ends after {format_duration(idle_s)} without activity" if idle_s else ""
+    ending = (
+        f", and ends after {format_duration(idle_s)} without activity" if idle_s and jobs.node_count(job) == 1 else ""
+    )
     click.echo(f"Job {job.job_id} is running on {job.batch_host}{ending}.")
     rows = {
         "Shell": f"flurm ssh {job.job_id}",

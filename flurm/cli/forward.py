@@ -70,4 +70,4 @@ def serve(listener: socket.socket, controller: ControllerClient, job_id: int, se
     except KeyboardInterrupt:
         job_commands.print_notice(f"job {job_id} was not cancelled; `flurm forward {job_id} {service}` reconnects")
     else:
-        job_commands.print_notice(targets.describe_state(job))
+        job_commands.print_notice(targets.describe_state(job, controller))

@@ -25,7 +25,7 @@ def command(config_path: Path | None, domain: str) -> None:
     """Print settings for ~/.ssh/config, with which ssh, scp, rsync and VS Code reach your jobs.
 
     Add them once. Job 12 is then the host 12.flurm, and your latest `flurm dev` job is dev.flurm. Relative paths start
-    in the job's working directory.
+    in the job's working directory. If the file sets User or ProxyCommand for `Host *`, put these settings before that.
 
     \b
     Examples:

@@ -79,7 +79,7 @@ def _explain_job(job: JobInfo, controller: ControllerClient) -> str:
 
     Slurm's controller gives no explanation, and rejects the request for a job that is not pending.
     """
-    if reason := idle_reason(job):
+    if reason := idle_reason(job, controller):
         return f"Job {jobs.format_job_id(job)} was ended by `flurm dev --idle`: {reason}."
     request = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
     try:

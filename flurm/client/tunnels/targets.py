@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 
 from flurm.bridge import state_names
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, RpcError
 from protocol.constants import JobState
 from protocol.messages.job_info import JobInfo
 from protocol.tunnels import IDLE_COMMENT
@@ -22,7 +23,7 @@ def find_running_job(name: str, controller: ControllerClient) -> JobInfo:
     if job.user_id != controller.uid:
         raise CommandError(f"job {name} belongs to another user; only its owner can connect to a job")
     if jobs.base_state(job) != JobState.RUNNING:
-        raise CommandError(describe_state(job))
+        raise CommandError(describe_state(job, controller))
     return job
 
 
@@ -40,24 +41,31 @@ def _find_by_name(name: str, controller: ControllerClient) -> JobInfo:
     own = job_monitor.fetch_all_jobs(controller, controller.uid)
     if not (named := [job for job in own if (job.name or "").lower() == name.lower()]):
         advice = "`flurm dev` starts one" if name == DEV_NAME else "see `flurm queue`"
-        raise CommandError(f"you have no current job named {name!r}; {advice}, and `flurm history` lists earlier jobs")
+        earlier = "`flurm history` lists earlier jobs, and `flurm why JOB` says how one ended"
+        raise CommandError(f"you have no current job named {name!r}; {advice}; {earlier}")
     return max(named, key=lambda job: (jobs.base_state(job) == JobState.RUNNING, job.job_id))
 
 
-def describe_state(job: JobInfo) -> str:
+def describe_state(job: JobInfo, controller: ControllerClient) -> str:
     """Say why a job that is not running cannot be reached."""
     name, state = jobs.format_job_id(job), state_names.format_job_state(jobs.base_state(job))
     if jobs.is_pending(job):
         return f"job {name} is pending; `flurm why {name}` gives the reason"
-    if reason := idle_reason(job):
+    if reason := idle_reason(job, controller):
         return f"job {name} was ended by --idle: {reason}"
     if jobs.base_state(job) == JobState.SUSPENDED:
         return f"job {name} is suspended"
     return f"job {name} has ended as {state}; see `flurm why {name}`"
 
 
-def idle_reason(job: JobInfo) -> str:
+def idle_reason(job: JobInfo, controller: ControllerClient) -> str:
     """Return the evidence on which `flurm dev --idle` has ended a job, or ""."""
+    if jobs.base_state(job) != JobState.COMPLETE or not job.batch_host:
+        return ""
+    if job.command is None and job.comment is None:  # The record may be from accounting, which has no comment.
+        from flurm.client.purged_jobs import fetch_retained_records  # Slow to import.
+
+        with contextlib.suppress(RpcError):
+            job = next((item for item in fetch_retained_records(job.job_id, controller) if not item.array_job_id), job)
     comment = job.comment or ""
-    is_idle = jobs.base_state(job) == JobState.COMPLETE and comment.startswith(IDLE_COMMENT)
-    return comment.removeprefix(IDLE_COMMENT).partition("; ")[0] if is_idle else ""
+    return comment.removeprefix(IDLE_COMMENT).partition("; ")[0] if comment.startswith(IDLE_COMMENT) else ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 from collections.abc import AsyncIterator
 from typing import Any
@@ -20,6 +21,10 @@ from protocol import tunnels
 from protocol.gateway import SERVER_NAME
 
 PING_TIMEOUT_S = 120.0
+
+
+class UnsupportedError(CommandError):
+    """The job's node cannot provide the service, so trying again would not help."""
 
 
 class Tunnel:
@@ -83,7 +88,17 @@ def probe(gateway: GatewayClient, job_id: int, service: str, key: str = "") -> t
     return asyncio.run(greet())
 
 
+def require_reachable(gateway: GatewayClient) -> None:
+    """Raise CommandError if the gateway is a Unix socket that this host does not have."""
+    if gateway.context is None and not any(map(os.path.exists, gateway.endpoints)):
+        raise CommandError(
+            "the cluster has no gateway_port, so this command works only on the controller's host, for users who can "
+            f"reach {' '.join(gateway.endpoints)}; use `srun --jobid JOB --overlap --pty bash` instead"
+        )
+
+
 async def _connect_to_any(gateway: GatewayClient, path: str) -> ClientConnection:
+    require_reachable(gateway)
     problems = []
     for endpoint in sorted(gateway.endpoints, key=lambda endpoint: endpoint != gateway.last_endpoint):
         try:
@@ -91,15 +106,14 @@ async def _connect_to_any(gateway: GatewayClient, path: str) -> ClientConnection
         except InvalidStatus as error:
             failure = gateway_client.parse_failure(error.response.status_code, bytes(error.response.body))
             if failure.status not in (503, 504):
-                raise CommandError(str(failure)) from failure
+                raise (UnsupportedError if failure.status in (424, 501) else CommandError)(str(failure)) from failure
             problems.append(f"{endpoint}: {failure}")
         except (OSError, WebSocketException, UnicodeError) as error:
             problems.append(f"{endpoint}: {gateway_client.describe_network_error(error)}")
         else:
             gateway.last_endpoint = endpoint
             return connection
-    advice = "; without gateway_port, tunnels work only on the controller's host" if gateway.context is None else ""
-    raise CommandError(f"no gateway is available ({'; '.join(problems)}){advice}")
+    raise CommandError(f"no gateway is available ({'; '.join(problems)})")
 
 
 async def _connect(gateway: GatewayClient, endpoint: str, path: str) -> ClientConnection:

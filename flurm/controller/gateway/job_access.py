@@ -43,8 +43,8 @@ def sign_tunnel_request(system: ControllerSystem, caller: Caller, job_id: int, r
     return NodeRequest(node, *on_behalf.sign_for_node(system, caller, node, record))
 
 
-def add_server_step(system: ControllerSystem, caller: Caller, job_id: int, request_id: str) -> None:
-    """Add a step that runs the tunnel server, and shares all that the job has on its first node. Raises HttpError."""
+def add_server_step(system: ControllerSystem, caller: Caller, job_id: int, request_id: str) -> int:
+    """Add an overlapping step with the tunnel server on the job's first node, and return its ID. Raises HttpError."""
     job, node = _find_running_job(system, caller, job_id)
     variables = {"SLURM_JOB_ID": job_id, "SLURM_JOBID": job_id, "SLURM_MPI_TYPE": "none"}
     params = LaunchParams(
@@ -67,6 +67,16 @@ def add_server_step(system: ControllerSystem, caller: Caller, job_id: int, reque
     if code := getattr(reply, "return_code", 0):
         reason = getattr(reply, "err_msg", None) or errno_text(code)
         raise HttpError(409, f"cannot add a step to job {job_id}: {reason}")
+    return int(reply.step_id.step_id)
+
+
+def require_live_step(system: ControllerSystem, job_id: int, step_id: int) -> None:
+    """Raise HttpError if the step that was added to a job has already ended."""
+    cluster = system.env.published.known_cluster
+    steps = cluster.steps.get(job_id) if cluster else None
+    if steps and steps.next_id > step_id and all(step.id != step_id for step in (*steps.running, *steps.queued)):
+        advice = f"see `sacct -j {job_id}`, and run `flurm doctor` on its node"
+        raise HttpError(424, f"step {job_id}.{step_id}, which serves connections to the job, has failed; {advice}")
 
 
 def _find_running_job(system: ControllerSystem, caller: Caller, job_id: int) -> tuple[Job, str]:

@@ -108,7 +108,8 @@ def _counted(uid: int) -> Iterator[None]:
 
 async def _reach_server(websocket: WebSocket, caller: Caller, job_id: int, request: bytes) -> tuple[str, SocketStream]:
     """Return the job's node and a connection to its tunnel server, which is started if necessary. Raises HttpError."""
-    start_s, delay_s, has_lock, has_step = anyio.current_time(), RETRY_DELAY_S, False, False
+    start_s, delay_s, has_lock = anyio.current_time(), RETRY_DELAY_S, False
+    step_id: int | None = None
     async with contextlib.AsyncExitStack() as stack:
         while anyio.current_time() < start_s + tunnels.START_TIMEOUT_S:
             try:
@@ -123,10 +124,11 @@ async def _reach_server(websocket: WebSocket, caller: Caller, job_id: int, reque
                     await stack.enter_async_context(_step_locks[caller.uid])
                     has_lock = True
                     continue
-                if result == tunnels.NO_SERVER and not has_step:
+                if result == tunnels.NO_SERVER and step_id is None:
                     request_id = f"gateway/{caller.uid}/{secrets.token_urlsafe(18)}"
-                    await in_controller(websocket, job_access.add_server_step, caller, job_id, request_id)
-                    has_step = True
+                    step_id = await in_controller(websocket, job_access.add_server_step, caller, job_id, request_id)
+                elif step_id is not None:
+                    await in_controller(websocket, job_access.require_live_step, job_id, step_id)
             await anyio.sleep(delay_s := min(1.5 * delay_s, MAX_RETRY_DELAY_S))
     raise HttpError(502, f"the step for connections to job {job_id} did not start; see `sacct -j {job_id}`")
 

@@ -42,7 +42,9 @@ class IdleTimer:
     def record(self, cpu_ms: dict[int, int], now_s: float) -> bool:
         """Take the total CPU time of each process, and return whether the timeout has expired."""
         used_ms = sum(max(0, total - self._cpu_ms.get(pid, 0)) for pid, total in cpu_ms.items())
-        if used_ms > MIN_CPU_SHARE * 1000 * (now_s - self._sampled_s):
+        elapsed_s = now_s - self._sampled_s
+        was_stopped = elapsed_s > self._interval_s + 2 * CHECK_TIMEOUT_S  # A suspended job could not be active.
+        if was_stopped or used_ms > MIN_CPU_SHARE * 1000 * elapsed_s:
             self._active_s = now_s
         self._cpu_ms, self._sampled_s = cpu_ms, now_s
         return now_s >= self._active_s + self.timeout_s

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import signal
 import socket
 import sys
 import threading
@@ -186,4 +187,7 @@ def main() -> None:
     with Path(os.devnull).open("rb") as null:
         os.dup2(null.fileno(), 0)
     kernel.become_subreaper()
-    TunnelServer(listener, json.loads(sys.argv[1])).run()
+    settings = json.loads(sys.argv[1])
+    if settings["idle_s"] is None:  # An added step ends with its job, and must not change the DerivedExitCode.
+        signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    TunnelServer(listener, settings).run()

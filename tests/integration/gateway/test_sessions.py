@@ -1,7 +1,9 @@
 """`flurm ssh`, `flurm forward` and `flurm dev` with real OpenSSH, on a joined cluster whose hosts share no files."""
 
+import os
 import re
 import shlex
+import sys
 import textwrap
 
 import pynvml
@@ -9,6 +11,7 @@ import pytest
 
 from tests.support.conda import needs_micromamba
 from tests.support.hosts import sessions
+from tests.support.hosts.gpus import WITH_LIBRARIES
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.hosts.separate_homes import SeparateHomes
@@ -100,6 +103,43 @@ def test_session_enters_an_allocation_without_a_script(host):
     assert host.check(command, "alice") == "node1\n0\n"
 
 
+def test_session_does_not_keep_the_job_from_running_steps(host):
+    job = start_job(host, "-G1 -c1 --mem 300M sleep 999")
+    assert host.check(f"flurm ssh {job} flurm srun --immediate=20 printenv CUDA_VISIBLE_DEVICES", "alice") == "0\n"
+
+
+def test_session_does_not_change_the_result_of_the_job(host):
+    job = start_job(host, "'until rm go 2>/dev/null; do sleep 1; done'")
+    host.run(f"flurm ssh {job} 'touch go; sleep 999'", "alice")
+    host.check(f"flurm wait {job}", "alice")
+    assert "DerivedExitCode=0:0\n" in host.check(f"flurm scontrol -d show job {job}")
+
+
+def test_session_outlasts_a_restart_of_flurmd(lab, host):
+    node, job = lab.nodes[0], start_job(host)
+    waits = "echo inside; until rm go 2>/dev/null; do sleep 0.1; done; echo still"
+    with in_background(host, "alice", f"exec flurm ssh {job} '{waits}'") as command:
+        command.wait_for("inside")
+        pid = re.search(r"pid=(\d+)", node.check("ss -Hltnp sport = 6818"))[1]
+        node.check(f"kill -KILL {pid}")
+        node.check("touch go", "alice")
+        command.wait_for("still")
+    node.check(f"{WITH_LIBRARIES} flurmd")
+    wait_until(lambda: host.run(f"flurm ssh {job} true", "alice").exit == 0, TIMEOUT_S / 2)
+
+
+def test_step_that_cannot_start_is_reported(lab, host):
+    job, interpreter = start_job(host), os.path.realpath(sys.executable)
+    lab.nodes[0].check(f"install -m 700 {interpreter} /run/private; mount --bind /run/private {interpreter}")
+    try:
+        assert (
+            f"step {job}.0, which serves connections to the job, has failed"
+            in host.run(f"flurm ssh {job}", "alice").stderr
+        )
+    finally:
+        lab.nodes[0].check(f"umount -l {interpreter}")
+
+
 def test_background_process_outlives_its_session_but_not_the_job(lab, host):
     job = start_job(host)
     pid, directory = host.check(
@@ -122,6 +162,8 @@ def test_large_transfers_arrive_intact_on_simultaneous_connections(host):
 def test_forwarded_port_carries_both_directions_for_its_user_only(host):
     job = start_job(host, python(ECHO_SERVER))
     wait_until(lambda: "ready" in host.run(f"flurm logs {job}", "alice").stdout)
+    through_ssh = f"flurm ssh-config > config; printf abc | ssh -F config -W localhost:7000 {job}.flurm"
+    assert host.check(through_ssh, "alice") == "cba"  # VS Code reaches its server in this way.
     with in_background(host, "alice", f"exec flurm forward {job} 7000") as command:
         command.wait_for("http://127.0.0.1:7000/")
         host.check(python(ECHO_CLIENT), "alice")
@@ -206,12 +248,22 @@ asyncio.run(main())
     wait_until(lambda: host.run(f"flurm ssh {job} true", "alice").exit == 0)
 
 
-def test_idle_job_ends_and_says_why(host):
+def test_idle_job_ends_and_says_why_also_after_it_was_purged(host):
     job = start_dev(host, "-G1 --idle 3s --comment mine")
     host.check(f"flurm wait {job}", "alice")
-    for command in ("logs", "why", "ssh", "show"):
-        result = host.run(f"flurm {command} {job}", "alice")
-        assert "no connection and no CPU or GPU activity for 0:03" in result.stdout + result.stderr, command
+
+    def assert_explained():
+        for command in ("logs", "why", "ssh", "show"):
+            result = host.run(f"flurm {command} {job}", "alice")
+            assert "no connection and no CPU or GPU activity for 0:03" in result.stdout + result.stderr, command
+
+    assert_explained()
+    host.check("flurm config set min_job_age=2")
+    try:
+        wait_until(lambda: job not in host.check("flurm squeue -h -t all -o %i").split(), TIMEOUT_S / 2)
+    finally:
+        host.check("flurm config unset min_job_age")
+    assert_explained()
 
 
 def assert_outlives_idle_job(host, job):

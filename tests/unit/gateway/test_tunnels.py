@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.errors import CommandError
-from flurm.client.tunnels import openssh
+from flurm.client.tunnels import openssh, websocket
+from flurm.net.gateway_client import GatewayClient
 from flurm.node.tunnels.idle import IdleTimer
 from protocol import tunnels
 
@@ -30,6 +31,16 @@ def test_new_process_counts_although_a_busier_one_has_ended():
     timer = IdleTimer(60, now_s=0)
     timer.record({7: 900_000}, 30)
     assert [timer.record({8: 5000}, now_s) for now_s in (60, 90, 120)] == [False, False, True]
+
+
+def test_time_of_a_suspension_is_not_idle():
+    timer = IdleTimer(60, now_s=0)
+    assert [timer.record({}, now_s) for now_s in (7200, 7230, 7260)] == [False, False, True]
+
+
+def test_gateway_socket_of_another_host_is_explained(tmp_path):
+    with pytest.raises(CommandError, match="only on the controller's host"):
+        websocket.probe(GatewayClient([str(tmp_path / "gateway.sock")], None), 1, "80")
 
 
 def test_only_the_script_of_flurm_dev_has_an_idle_timeout():
