@@ -190,15 +190,18 @@ def test_worker_names_a_wrong_variable(opened, variables, cause):
     result = opened.nas.run(
         f"trap '{other} down --volumes' EXIT; {variables.format(**tokens)} {other} run -T --rm worker"
     )
-    assert result.exit == 1 and cause in result.stderr, result
+    assert re.search(f"^flurm-worker: .*{cause}", result.stderr, re.MULTILINE), result
 
 
 def test_worker_joins_a_cluster_from_flurm_init_and_runs_the_jobs_of_its_users(site):
     controller = site.network.add("ctl")
     command = controller.init().node
     site.nas.check("docker compose down --volumes")
-    variables = "FLURM_CLUSTER_HOST= FLURM_NODE_NAME= FLURM_PARTITIONS= FLURM_USERS=alice:1001,carol:1000:100"
+    variables = (
+        "FLURM_CLUSTER_HOST= FLURM_NODE_NAME= FLURM_PARTITIONS= FLURM_USERS=alice:1001:1001:/mnt/alice,carol:1000"
+    )
     site.nas.check(f"{variables} FLURM_JOIN_TOKEN='{command}' {UP}")
     assert controller.check("srun -Q id -un", "alice") == "alice\n"
+    assert site.nas.exec_in("worker", "id -un 1000; stat -c %U ~carol") == "carol\ncarol\n"
     script = "mkdir code; cd code; echo hers > file; flurm run --sync srun cat file"
     assert controller.check(script, "alice") == "hers\n"
