@@ -163,12 +163,12 @@ def test_worker_that_sleeps_past_the_node_timeout_returns_and_reruns_its_job(ope
     assert opened.nas.exec_in("worker", is_running) == ""
 
 
-@pytest.mark.parametrize(("platform", "sizes"), [("mac", "2560"), ("qnap", "512")])
-def test_platform_override_replaces_the_worker_without_a_token(opened, platform, sizes):
+@pytest.mark.parametrize(("platform", "memory_mib"), [("mac", "2560"), ("qnap", "512")])
+def test_platform_override_replaces_the_worker_without_a_token(opened, platform, memory_mib):
     data = f"/mnt/{platform}-data"
     files = f"COMPOSE_FILE=worker.yaml:worker.{platform}.yaml"
     opened.nas.check(f"install -d -m 777 {data}; FLURM_DATA={data} {files} {UP}")
-    wait_until(lambda: opened.show_node("nuc", "%T %m %f") == f"idle {sizes} {platform},{ARCH}", TIMEOUT_S)
+    wait_until(lambda: opened.show_node("nuc", "%T %m %f") == f"idle {memory_mib} {platform},{ARCH}", TIMEOUT_S)
     opened.as_user(f"sbatch --wait -C {platform} -o /data/out --wrap hostname")
     assert opened.nas.check(f"cat {data}/out") == "nuc\n"
 

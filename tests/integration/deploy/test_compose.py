@@ -142,7 +142,7 @@ def test_users_reach_neither_keys_nor_the_database_and_no_key_is_in_the_image(cl
         readable = "find /keys /join /tokens /var/lib/flurm/*.key -type f -readable 2>&- || true"
         assert cluster.exec_in(service, readable, "user") == ""
         secrets = {path for path in cluster.exec_in(service, readable).split() if ".ctl-" not in path}
-        assert secrets == {"/join/node", "/join/login", "/var/lib/flurm/munge.key"}
+        assert secrets == {"/join/node", "/join/login", "/var/lib/flurm/munge.key", "/var/lib/flurm/host.key"}
         assert cluster.try_shell(f"docker compose exec {service} getent hosts database").exit != 0
     assert "Read-only" in cluster.try_shell("docker compose exec login touch /shared/cluster.toml").stderr
     assert "eyJ" not in cluster.log("ctl-1")
