@@ -22,7 +22,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-site bench-faults soak slurm compose failover roots fuzz tla clean
+.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -88,7 +88,10 @@ $(TORCH): tests/support/faults/torch.txt | $(READY)  # PyPI has no CPU build, bu
 compose: | $(READY)  # Podman and Docker Compose
 	@.ci/setup-compose $(VENV)/compose
 
-thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training,$(PART)),,$(TORCH)) $(if $(filter-out compose,$(PART)),,compose) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
+images:  # rootless Podman and a registry
+	@.ci/setup-debian podman crun conmon catatonit uidmap docker-registry
+
+thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)

@@ -2,7 +2,7 @@
 
 `OPTIONS` is the only declaration. The command line, the Python API, the web form, `#FLURM` lines and partition defaults
 are derived from it. They are a FLURM extension, for which Slurm's job description has no fields.
-`NOTIFY_OPTIONS` travel in the same way, but have no partition defaults.
+`NOTIFY_OPTIONS` and `IMAGE_OPTIONS` travel in the same way, but have no partition defaults.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from flurm.util.durations import parse_seconds
+from protocol import container_images as images
 
 DIRECTIVE = "#FLURM"
 SPANK_PREFIX = "_FLURM_OPTIONS="
@@ -163,12 +164,42 @@ NOTIFY_OPTIONS = (
     Option("notify-on", "notify_on", _events, "LIST", "fail,idle",
         f"Events to report: {', '.join(NOTIFY_EVENTS)} (default: all)."),
 )  # fmt: skip
-BY_ARGUMENT = {f"--{option.name}": option for option in (*OPTIONS, *NOTIFY_OPTIONS)}
-BY_ARGUMENT |= {f"--no-{option.name}": option for option in OPTIONS if not option.metavar}
+IMAGE_OPTIONS = (
+    Option("container-image", "container_image", images.parse_image, "IMAGE", "pytorch/pytorch:latest",
+        "Run in this container image: a name in a registry, or an archive or SIF file on the node."),
+    Option("container-mounts", "container_mounts", images.parse_mounts, "LIST", "/data:/data:ro",
+        "Directories of the node to mount in the container, as SOURCE:TARGET[:ro],..."),
+    Option("container-workdir", "container_workdir", images.parse_workdir, "DIR", "/workspace",
+        "Working directory in the container (default: the job's)."),
+    Option("container-env", "container_env", images.parse_variable_names, "NAMES", "PATH",
+        "Variables whose value in the job overrides the image's."),
+    Option("container-name", "container_name", images.parse_name, "NAME", "dev",
+        "Keep the container's files on the node under this name, or use those that it has kept."),
+    Option("container-mount-home", "container_mount_home", _flag, "", "", "Mount your home in the container."),
+    Option("container-remap-root", "container_remap_root", _flag, "", "",
+        "Appear as root in the container, without gaining any rights on the node."),
+    Option("container-pull", "container_pull", _flag, "", "", "Pull the image again, even if the node has it."),
+)  # fmt: skip
+_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *IMAGE_OPTIONS)
+BY_ARGUMENT = {f"--{option.name}": option for option in _ALL_OPTIONS}
+BY_ARGUMENT |= {f"--no-{option.name}": option for option in _ALL_OPTIONS if not option.metavar}
+
+
+def merge_values(earlier: OptionValues, later: OptionValues) -> OptionValues:
+    """Return the values of both. The later value of an option wins, except that mounts and variables accumulate."""
+    merged = earlier | later
+    for field in earlier.keys() & later.keys() & {"container_mounts", "container_env"}:
+        merged[field] = ",".join(dict.fromkeys(f"{earlier[field]},{later[field]}".split(",")))
+    return merged
+
+
+def take_image_options(values: OptionValues) -> OptionValues:
+    """Remove the container options from `values` and return them."""
+    return {option.field: values.pop(option.field) for option in IMAGE_OPTIONS if option.field in values}
 
 
 def parse_arguments(text: str) -> OptionValues:
-    """Parse options in shell syntax. The last value of an option wins. Raises ValueError."""
+    """Parse options in shell syntax. Repeated options combine as in `merge_values`. Raises ValueError."""
     if len(text) > MAX_TEXT_CHARS:
         raise ValueError(f"the options are longer than {MAX_TEXT_CHARS} characters")
     try:
@@ -176,7 +207,7 @@ def parse_arguments(text: str) -> OptionValues:
     except ValueError:
         # As on #SBATCH lines, a comment may follow a value without a blank, provided that it hides no option.
         options, mark, comment = text.partition("#")
-        if not mark or "--" in comment:
+        if not mark or "--" in comment or re.search(r"--container-image[= ]\S*$", options):  # REGISTRY#IMAGE
             raise
         return _parse_words(_split_words(options))
 
@@ -197,7 +228,7 @@ def _parse_words(words: list[str]) -> OptionValues:
         elif not has_value and not (value := option.implied):
             raise ValueError(f"{name} needs a value, as in {name}={option.example}")
         try:
-            values[option.field] = option.parse(value)
+            values = merge_values(values, {option.field: option.parse(value)})
         except ValueError as error:
             shown = "" if option.field == "notify" else f" {value[:60]!r}"  # It may be a secret URL.
             raise ValueError(f"invalid value{shown} for {name}: {error}") from None
@@ -220,7 +251,7 @@ def _split_words(text: str) -> list[str]:
 def format_arguments(values: Mapping[str, Any]) -> str:
     """Format the values that are not None as the text that `parse_arguments` reads."""
     words = []
-    for option in (*OPTIONS, *NOTIFY_OPTIONS):
+    for option in _ALL_OPTIONS:
         if isinstance(value := values.get(option.field), bool):
             words.append(f"--{'' if value else 'no-'}{option.name}")
         elif value is not None:
@@ -234,7 +265,7 @@ def requested_options(script: str | None, spank_job_env: Iterable[str | None]) -
     values = parse_directives(script or "")
     for entry in spank_job_env:
         if entry and entry.startswith(SPANK_PREFIX):
-            return values | parse_arguments(entry.removeprefix(SPANK_PREFIX))
+            return merge_values(values, parse_arguments(entry.removeprefix(SPANK_PREFIX)))
     return values
 
 
@@ -256,7 +287,7 @@ def parse_directives(script: str) -> OptionValues:
         try:
             if (size := size + len(line[0])) > MAX_TEXT_CHARS:
                 raise ValueError(f"the {DIRECTIVE} lines are longer than {MAX_TEXT_CHARS} characters")
-            values |= parse_arguments(line[1])
+            values = merge_values(values, parse_arguments(line[1]))
         except ValueError as error:
             raise ValueError(f"{DIRECTIVE} on line {line_number(line)} of the script: {error}") from None
     return values

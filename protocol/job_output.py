@@ -17,12 +17,12 @@ __all__ = ["OUTPUT_PREFIX", "JobOutputRequest", "parse_file_status"]
 
 OUTPUT_PREFIX = "/dev/null/flurm-output/"
 _ADDRESS_PATTERN = re.compile(
-    OUTPUT_PREFIX + r"([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})(/third-party)?(/status)?"
+    OUTPUT_PREFIX + r"([0-9]{1,10})/(stdout|stderr|usage|pulls)/([0-9]{1,18})(/third-party)?(/status)?"
 )
 
 
 class JobOutputRequest(NamedTuple):
-    """A request for a chunk of a job's stdout, stderr or usage samples, starting at byte `offset`."""
+    """A request for a chunk of a job's stdout, stderr, usage samples or image pulls, from byte `offset`."""
 
     job_id: int
     stream: str

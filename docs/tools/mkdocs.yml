@@ -50,6 +50,7 @@ nav:
       - user-guide/gpus.md
       - user-guide/sharing-gpus.md
       - user-guide/code-snapshots.md
+      - user-guide/containers.md
       - user-guide/network-placement.md
       - user-guide/fault-tolerance.md
       - user-guide/training.md

@@ -21,6 +21,7 @@ from flurm.cli.value_formats import add_format_hint, to_slurm_value
 from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
+from flurm.client.fault_tolerance import prefer_variables
 from flurm.client.hostfiles import NODE_LIST_OPTIONS
 from flurm.client.options import Argument, ParsedOptions, UsageError
 from flurm.client.sbatch.directives import split_hetjob_script
@@ -77,6 +78,7 @@ def build_job_description(
         log.warning("after: dependency job %s is unknown or was purged; the new job will not wait for it", unknown)
     inherited = [item for item in job.environment if item and item.partition("=")[0] not in env]
     job.environment = [*inherited, *(f"{name}={value}" for name, value in env.items())]
+    prefer_variables(job, env)
     if sys.getfilesystemencoding() != "utf-8":
         _restore_os_bytes(job)
     return job
@@ -109,8 +111,8 @@ def check_env(env: object) -> None:
 def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
     """Convert keyword arguments to parsed sbatch options. Raises TypeError or ValueError.
 
-    None and False omit an option, except that `requeue`, `fence`, `preemptible` and `sync` have a `--no-` form for
-    False, and `notify=False` overrides the script.
+    None and False omit an option, except that False selects the `--no-` form of an option that has one, and
+    `notify=False` overrides the script.
     """
     parsed: dict[str, str | None] = {}
     for keyword, value in options.items():
@@ -121,7 +123,7 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             )
         if value is None or (keyword == "gpus" and value == 0):
             continue
-        if value is False and keyword in ("requeue", "fence", "preemptible", "sync"):
+        if value is False and f"no_{keyword}" in _BY_KEYWORD:
             parsed[f"no_{keyword}"] = None
         if value is False and keyword == "notify":
             parsed[keyword] = fault_tolerance.NO_DESTINATIONS

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import time
 from pathlib import Path
 
 import click
@@ -12,8 +14,9 @@ from flurm.cli.group import config_option
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
+from flurm.client.fault_tolerance import has_image
 from flurm.client.formatting import format_duration
-from flurm.client.job_output import OutputReader
+from flurm.client.job_output import OutputReader, job_streams
 from flurm.client.options import flag, recent, with_arg
 from flurm.client.sbatch.request import Script
 from flurm.client.tunnels import openssh, targets, websocket
@@ -21,6 +24,7 @@ from flurm.console.sanitize import sanitize_text
 from flurm.util.output_errors import INTERRUPTED
 from protocol import fault_tolerance, tunnels
 from protocol.constants import NO_VAL
+from protocol.container_images import PULL_NOTICE, READY_NOTICE
 from protocol.messages import JobDescription, JobInfo
 
 DEFAULT_IDLE = "1h"
@@ -68,6 +72,8 @@ def command(config_path: Path | None, idle: str, jupyter: bool, local_port: int 
             raise click.UsageError("--port needs --jupyter")
         websocket.require_reachable(gateway := controller.gateway())
         options = [option for option in parsed if option[0] not in ("idle", "jupyter", "port")]
+        if given.keys() & {"container_image", "container_name"}:  # Editors keep their files there.
+            options.insert(0, ("container_mount_home", None))
         script = Script(tunnels.dev_script(idle_s), targets.DEV_NAME, [])
         request = job_commands.build_script_job(script, options, words, controller)
         _check_request(request, idle_s)
@@ -112,7 +118,27 @@ def _check_request(request: JobDescription, idle_s: int) -> None:
 def _wait_for_start(job_id: int, request: JobDescription, controller: ControllerClient) -> JobInfo:
     for hint in job_hints.after_submission(job_id, request, controller):
         job_commands.print_notice(hint)
-    return job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice)
+    job = job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice)
+    if has_image(request):
+        _wait_for_container(job_id, controller)
+    return job
+
+
+def _wait_for_container(job_id: int, controller: ControllerClient) -> None:
+    """Show the progress of the job's pull until its container is ready. Raises CommandError if the job ends."""
+    reader = OutputReader(controller)
+    for delay_s in job_monitor.poll_delays():
+        job = job_monitor.fetch_with_history(str(job_id), controller)[0]
+        if jobs.is_finished(job):
+            raise CommandError(targets.describe_state(job, controller))
+        output = b"".join(reader.read_new(job, job_streams(job)[-1], must_exist=False)).decode(errors="replace")
+        for line in output.splitlines():
+            if line.startswith(PULL_NOTICE):
+                click.echo(sanitize_text(line), err=True)
+        # Without the output, the tunnel itself must do the waiting.
+        if READY_NOTICE in output or reader.unreachable_node or (job.std_err or job.std_out) == os.devnull:
+            return
+        time.sleep(delay_s)
 
 
 def _explain_failure(job_id: int, error: CommandError, controller: ControllerClient) -> CommandError:

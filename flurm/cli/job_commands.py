@@ -18,6 +18,7 @@ from flurm.cli.value_formats import add_format_hint, to_slurm_value
 from flurm.client import batch_submit, job_monitor
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.fault_tolerance import prefer_variables
 from flurm.client.main import run
 from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, recent, with_arg
 from flurm.client.sbatch.directives import split_hetjob_script
@@ -68,7 +69,7 @@ JOB_OPTIONS = (
     ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
-        for option in fault_tolerance.OPTIONS
+        for option in (*fault_tolerance.IMAGE_OPTIONS, *fault_tolerance.OPTIONS)
     ),
     *(
         (f"--{option.name}[={option.metavar}]" if option.implied else f"--{option.name} {option.metavar}", option.help)
@@ -198,6 +199,7 @@ def build_script_job(
     job = batch_submit.build_submission(script, options, submit_line, controller, print_notice, print_notice)
     inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
     job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
+    prefer_variables(job, variables)
     return job
 
 

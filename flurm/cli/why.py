@@ -15,12 +15,17 @@ from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids
+from flurm.client.steps.node_client import NodeClient
 from flurm.client.tunnels.targets import idle_reason
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
+from protocol.container_images import IMAGE_COMMENT
 from protocol.errno import Errno
-from protocol.messages import JobDescription, JobInfo, WillRunResponse
+from protocol.hostlist import expand, fold_sorted
+from protocol.job_output import JobOutputRequest
+from protocol.messages import ForwardData, JobDescription, JobInfo, WillRunResponse
 
 _WAITING = (JobState.PENDING, JobState.SUSPENDED)
+_MAX_NODES_ASKED = 16
 
 
 @click.command("why")
@@ -72,6 +77,22 @@ def _print_state(name: str, records: list[JobInfo], controller: ControllerClient
     waiting = sorted((record for record in records if jobs.base_state(record) in _WAITING), key=array_task_ids)
     for job in waiting or [min(records, key=jobs.is_finished)]:
         click.echo(_explain_job(job, controller))
+        if jobs.base_state(job) == JobState.RUNNING:
+            for image, nodes in _find_pulls(job, controller).items():
+                click.echo(f"It is waiting for the image {image}, which is being pulled on {fold_sorted(nodes)}.")
+
+
+def _find_pulls(job: JobInfo, controller: ControllerClient) -> dict[str, list[str]]:
+    """Ask a job's nodes which images they are pulling for it, and return the nodes by image."""
+    pulls: dict[str, list[str]] = {}
+    if controller.config.slurm_conf is not None and IMAGE_COMMENT not in (job.system_comment or ""):
+        return pulls  # A site's nodes may be out of this host's reach.
+    nodes = NodeClient(controller, list(expand(job.nodes))[:_MAX_NODES_ASKED])
+    request = ForwardData(JobOutputRequest(job.job_id, "pulls", 0).address)
+    for node, reply in nodes.request_all(MessageType.REQUEST_FORWARD_DATA, request).items():
+        for image in {*reply.data.decode(errors="replace").splitlines()} if isinstance(reply, ForwardData) else ():
+            pulls.setdefault(image, []).append(node)
+    return pulls
 
 
 def _explain_job(job: JobInfo, controller: ControllerClient) -> str:

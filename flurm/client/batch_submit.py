@@ -26,7 +26,7 @@ from flurm.client.sbatch.options import (
     merge_env_options,
     options_from_env,
     resolve_options,
-    select_notify_options,
+    select_flurm_options,
 )
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.constants import MessageType
@@ -137,7 +137,7 @@ def build_submission(
         job = build_remote_description(options, script, submit_line, controller.session.login.account)
     else:
         job = build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
-    fault_tolerance.add_options(job, [*select_notify_options(defaults), *given])
+    fault_tolerance.add_options(job, [*select_flurm_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
     if (directory := _sync_directory(given, options.get("chdir"), controller)) is not None:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Collection
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
 from protocol import messages as wire
 from protocol.constants import MessageType, ShowFlag
+from protocol.container_images import KEEP_VARIABLE, NO_IMAGE
 from protocol.errno import Errno
 from protocol.fault_tolerance import (
     BY_ARGUMENT,
     DIRECTIVE,
+    IMAGE_OPTIONS,
     SPANK_PREFIX,
     format_arguments,
     parse_arguments,
@@ -20,7 +23,9 @@ from protocol.fault_tolerance import (
 )
 
 OPTIONS = tuple(
-    (optional_arg if option.implied else with_arg if option.metavar else flag)(name[2:].replace("-", "_"))
+    (optional_arg if option.implied else with_arg if option.metavar else flag)(name[2:].replace("-", "_"))._replace(
+        is_recent=option in IMAGE_OPTIONS
+    )
     for name, option in BY_ARGUMENT.items()
 )
 
@@ -37,6 +42,26 @@ def add_options(job: wire.JobDescription, given: ParsedOptions) -> None:
         raise CommandError(str(error)) from None
 
 
+def has_image(job: wire.JobDescription) -> bool:
+    """Return whether a job with valid options runs in a container image."""
+    values = requested_options(job.script, job.spank_job_env)
+    return values.get("container_image", values.get("container_name", NO_IMAGE)) != NO_IMAGE
+
+
+def prefer_variables(job: wire.JobDescription, names: Collection[str]) -> None:
+    """Make variables that were set explicitly for a job override those of its container image, if it has one."""
+    if names and has_image(job):
+        job.environment.append(f"{KEEP_VARIABLE}={','.join(names)}")
+
+
+def step_container(job: wire.JobDescription) -> str | None:
+    """Return the container of srun's launch request: its OCI bundle, or else its image options as a `#FLURM` line."""
+    values = requested_options(None, job.spank_job_env)
+    if values and job.container:
+        raise CommandError("--container and --container-image are mutually exclusive")
+    return f"{DIRECTIVE} {format_arguments(values)}" if values else job.container
+
+
 def has_options(job: wire.JobDescription) -> bool:
     """Return whether a job requests fault tolerance, or tries to with an invalid option."""
     try:
@@ -48,7 +73,9 @@ def has_options(job: wire.JobDescription) -> bool:
 def check_support(job: wire.JobDescription, controller: ControllerClient) -> None:
     """Raise RpcError if a job has options that the controller would ignore, as Slurm and older releases do."""
     if has_options(job):
-        require_support(controller, "fault tolerance options (#FLURM lines, --retries, --fence and so on)")
+        is_for_image = any("--container-" in (text or "") for text in job.spank_job_env)
+        feature = "fault tolerance options (#FLURM lines, --retries, --fence and so on)"
+        require_support(controller, "--container-image" if is_for_image else feature)
 
 
 def require_support(controller: ControllerClient, feature: str) -> None:

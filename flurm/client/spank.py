@@ -14,6 +14,7 @@ from flurm.client import caller
 from flurm.client.errors import CommandError, NotConfiguredError
 from flurm.client.help import command_options
 from flurm.client.options import Argument, Option, ParsedOptions
+from flurm.client.sbatch.options import IMAGE_OPTIONS
 from flurm.client.spank_hooks import NO_PLUGINS, SpankHooks
 from flurm.config.errors import ConfigError
 from flurm.config.plugstack import read_plugstack
@@ -65,7 +66,9 @@ class _LoadedSpankHooks(SpankHooks):
         An option with the name of a built-in one is reported and ignored.
         """
         self._command, self._stack, self._context = command, plugin_stack, plugin_stack.state
-        builtin_names = {name for option in command_options(command) for name in option.longs}
+        # pyxis has options with the names of FLURM's container options, and takes them over.
+        builtin = (option for option in command_options(command) if option not in IMAGE_OPTIONS)
+        builtin_names = {name for option in builtin for name in option.longs}
         for option in plugin_stack.options:
             if option.name in builtin_names:
                 plugin_stack.log_error(

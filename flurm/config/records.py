@@ -296,6 +296,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     job_directory: str = "~/flurm-jobs"
     job_directory_days: int = 30
     job_directory_is_shared: bool = False
+    container_runtime: str = "auto"
+    container_cache: str = ""
+    container_cache_size: int = 51200
 
     slurm_user: str = "root"
     slurmd_user: str = "root"

@@ -4,6 +4,8 @@ A key sets the attribute of the same name unless its row names another. The defa
 `flurm.config.slurmconf` maps slurm.conf keys to the same attributes, and their values also pass through these parsers.
 """
 
+import re
+
 import msgspec
 
 import flurm.config.values as v
@@ -65,6 +67,12 @@ def _job_directory(value: object) -> object:
     text = v.text(value)
     if not text.startswith(("/", "~/")) or "%" in text.replace("%u", "") or len(text) > 512:
         raise ValueError("expected a path that starts with / or ~/, in which %u stands for the user's name")
+    return value
+
+
+def _container_runtime(value: object) -> object:
+    if not re.fullmatch("auto|none|(/.*/)?(podman|apptainer)", v.text(value)):
+        raise ValueError("expected auto, none, podman, apptainer, or the absolute path of podman or apptainer")
     return value
 
 
@@ -180,6 +188,9 @@ CLUSTER = (
     Key("job_directory", _job_directory),
     Key("job_directory_days", v.integer(0, 36_500)),
     Key("job_directory_is_shared", v.flag),
+    Key("container_runtime", _container_runtime),
+    Key("container_cache", _absolute_path),
+    Key("container_cache_size", v.memory_mib),
     Key("slurm_user", v.text, restart=True),
     Key("slurmd_user", v.text, restart=True),
     Key("select_type", v.one_of("select/cons_tres", "select/cons_res", "select/linear"), restart=True),

@@ -5,12 +5,13 @@ The job's owner may make them. A request names no path, and the file is read wit
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import DeferredResponse, Response, rc_response
 from flurm.flurmd.user_file_ops import request_file_op
-from flurm.node import usage_history
+from flurm.node import spool, usage_history
 from flurm.node.output_records import load_paths, opened_file, stale_before_ns
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -22,16 +23,22 @@ __all__ = ["output_owner", "read_output"]
 
 def output_owner(request: JobOutputRequest, system: NodeSystem) -> int | None:
     """Return the UID of the job whose output `flurm logs` requests, or None if it has not run here."""
-    paths = load_paths(Path(system.env.settings.spool_dir), request.job_id)
+    spool_dir = Path(system.env.settings.spool_dir)
+    if request.stream == "pulls":  # Only a batch script's node has output paths.
+        return next((pull["uid"] for pull in spool.read_pulls(spool_dir, request.job_id)), None)
+    paths = load_paths(spool_dir, request.job_id)
     return None if paths is None else int(paths["uid"])
 
 
 def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | DeferredResponse:
-    """Respond with a chunk of a job's output, read in the background, or with its usage history."""
+    """Respond with a chunk of a job's output, read in the background, or with its usage history or pulls."""
     spool_dir = Path(system.env.settings.spool_dir)
     if request.stream == "usage":
         lines = usage_history.read_usage_history(spool_dir, request.job_id)
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(lines), lines))
+    if request.stream == "pulls":
+        names = os.fsencode("\n".join(pull["image"] for pull in spool.read_pulls(spool_dir, request.job_id)))
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(names), names))
     paths = load_paths(spool_dir, request.job_id)
     if paths is None:
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)

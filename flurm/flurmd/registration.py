@@ -12,6 +12,8 @@ from flurm.bridge.nodes.reports import (
     CODE_FLAG,
     CONFINEMENT_FLAGS,
     FLURMD_FLAG,
+    GPU_IMAGES_FLAG,
+    IMAGES_FLAG,
     NO_CONTACT_FLAG,
     PARTITIONS_KEY,
     SUPERVISION_FLAG,
@@ -20,6 +22,7 @@ from flurm.config.debug_levels import to_slurm_level
 from flurm.flurmd.settings import FlurmdSettings, release_text
 from flurm.node import inventory
 from flurm.node.gres.device import build_gres_report
+from flurm.node.images.detection import find_runtime
 from flurm.node.inventory import Hardware, HostStatus
 from flurm.node.launch.spec import StepKey
 from flurm.util.log_levels import LEVELS
@@ -105,6 +108,7 @@ def build_registration(
         flags=FLURMD_FLAG
         | SUPERVISION_FLAG
         | CODE_FLAG
+        | _image_flags(settings)
         | sum(CONFINEMENT_FLAGS[constraint] for constraint in settings.confines)
         | reason_flags,
         gres_info_size=len(gres),
@@ -114,6 +118,11 @@ def build_registration(
         dynamic_conf=line or settings.topology_conf,
         dynamic_feature=f"{PARTITIONS_KEY}={','.join(settings.partitions)}" if line and settings.partitions else None,
     )
+
+
+def _image_flags(settings: FlurmdSettings) -> int:
+    runtime = find_runtime(settings.images)
+    return 0 if runtime.problems else IMAGES_FLAG | (0 if runtime.gpu_problem else GPU_IMAGES_FLAG)
 
 
 def find_missing_partitions(settings: FlurmdSettings, partitions: Iterable[PartitionInfo]) -> dict[str, str]:

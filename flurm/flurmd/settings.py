@@ -22,12 +22,13 @@ from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import HelperSettings
 from flurm.flurmd.job_container import private_dir_bases
 from flurm.flurmd.memory_limits import memory_limit_settings
-from flurm.node import cgroups, inventory, systemd_scope
+from flurm.node import cgroups, inventory, spool, systemd_scope
 from flurm.node.daemon_startup import flurmd_port
 from flurm.node.gres.allocated import NO_NODE_GRES, NodeGres
 from flurm.node.gres.conf import load_gres_devices
 from flurm.node.gres.detect import GpuHost
 from flurm.node.gres.host import GpuDriverError
+from flurm.node.images.detection import RuntimeSettings, includes_pyxis
 from flurm.node.prolog_epilog import ProgramSettings, program_settings
 from protocol import versions
 from protocol.hostlist import expand
@@ -107,6 +108,15 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     has_extern_steps: bool = False
     topology_conf: str | None = None
     """The `Topology=` item of the --conf option, which every registration repeats."""
+    container_runtime: RuntimeSettings = RuntimeSettings()
+
+    @property
+    def images(self) -> RuntimeSettings:
+        """The settings for container images, with what they need to know about the node's plugins and GPUs."""
+        return self.container_runtime._replace(
+            has_pyxis=includes_pyxis(self.programs.spank.get("plugins", ())),
+            has_nvidia_gpus=any(device.is_nvidia_gpu for device in self.node_gres.devices),
+        )
 
 
 def build_flurmd_settings(
@@ -172,6 +182,7 @@ def build_flurmd_settings(
         serves_http=not config.disable_http,
         has_extern_steps=has_extern_steps(config),
         programs=program_settings(config),
+        container_runtime=runtime_settings(config, config.node_spool_dir(name, hostname)),
         topology=node_topology_env(config, name, dynamic.node.topology),
         topology_conf=f"Topology={dynamic.node.topology}" if dynamic.node.topology else None,
         node_addresses={
@@ -179,6 +190,12 @@ def build_flurmd_settings(
         },
         **_resource_settings(config, name, hostname, dynamic.node.gres or slurmd.gres or default_gres),
     )
+
+
+def runtime_settings(config: Config, spool_dir: str) -> RuntimeSettings:
+    """Return the configured settings for container images."""
+    cache = config.container_cache or str(Path(spool_dir, spool.IMAGES_DIR).absolute())
+    return RuntimeSettings(config.container_runtime, cache, config.container_cache_size)
 
 
 def _own_helpers(settings: HelperSettings | None, name: str) -> HelperSettings | None:

@@ -290,6 +290,7 @@ def _stepd_settings(settings: FlurmdSettings) -> StepdSettings:
         swap_percent=settings.swap_percent,
         private_dirs=settings.private_dirs,
         topology=settings.topology,
+        images=settings.images,
     )
 
 

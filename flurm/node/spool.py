@@ -9,10 +9,13 @@
         control           the stepd's Unix socket, for a restarted flurmd
         started           PIDs and start times of the stepd and the script, and the boot ID
         status            the result; synced for a batch step unless a controller receives it promptly
+        container         the socket of the step's container (see `images.keeper`)
+        pulling           exists while the step's image is being pulled
         heard, attached   for srun steps: the events delivered to srun, and each sattach's address
     n1_42.4294967291      the socket on which Slurm's programs query a running step (see `step_socket`)
     outputs/              output paths of recent jobs (see `output_records`)
     prologs/              jobs whose prolog has run (see `prolog_state`)
+    images/               each user's container images (see `images.cache`)
     leases/               the leases of fenced runs (see `lease_files`)
     pauses/               suspended jobs (see `suspend_state`)
 
@@ -42,7 +45,7 @@ if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
-GPU_USAGE = "gpu_usage"
+GPU_USAGE, PULLING, IMAGES_DIR = "gpu_usage", "pulling", "images"
 PENDING_PROLOG, DEFERRED_COMMANDS = "waits", "orders"
 SUSPENDED_DIR = "pauses"
 _ACL, _UNDEFINED_ID = "system.posix_acl_access", 0xFFFFFFFF
@@ -138,6 +141,12 @@ def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
 def read_plan(directory: Path | str) -> StepPlan | None:
     """Return a step's plan, which an older release may have written, or None if it is missing or truncated."""
     return cast("StepPlan | None", read_record(directory, PLAN))
+
+
+def read_pulls(spool: Path, job_id: int) -> list[dict[str, Any]]:
+    """Return the image and the user of each pull that a job's steps are waiting for."""
+    steps = spool.glob(f"{_STEP_PREFIX}{job_id:05d}.*")
+    return [pull for step in steps if (pull := read_record(step, PULLING)) and not (step / STATUS).exists()]
 
 
 def is_corrupt(directory: Path) -> bool:

@@ -52,9 +52,9 @@ def become_subreaper() -> None:
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
-def die_with_parent() -> None:
-    """Have the kernel kill this process when its parent exits. Changing the user resets this."""
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+def die_with_parent(signum: int = signal.SIGKILL) -> None:
+    """Have the kernel signal this process when its parent exits. Changing the user resets this."""
+    _prctl(_PR_SET_PDEATHSIG, signum)
 
 
 def set_process_name(name: str) -> None:

@@ -7,10 +7,10 @@ import functools
 import os
 import signal
 
-__all__ = ["EPOLLEXCLUSIVE", "has_pidfd", "memfd_create", "pidfd_open", "pidfd_send_signal"]
+__all__ = ["EPOLLEXCLUSIVE", "call_libc", "has_pidfd", "memfd_create", "pidfd_getfd", "pidfd_open", "pidfd_send_signal"]
 
 EPOLLEXCLUSIVE = 1 << 28
-_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # On all architectures except Alpha and MIPS.
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _PIDFD_GETFD = 424, 434, 438  # On all architectures except Alpha and MIPS.
 _MFD_CLOEXEC = 1
 
 
@@ -26,7 +26,7 @@ def has_pidfd() -> bool:
 
 def pidfd_open(pid: int) -> int:
     """Return a pidfd for a process. Raises OSError."""
-    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _call_libc("syscall", _PIDFD_OPEN, pid, 0)
+    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else call_libc("syscall", _PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(pidfd: int, signum: int) -> None:
@@ -34,17 +34,22 @@ def pidfd_send_signal(pidfd: int, signum: int) -> None:
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(pidfd, signum)
     else:
-        _call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
+        call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
+
+
+def pidfd_getfd(pidfd: int, fd: int) -> int:
+    """Return a close-on-exec duplicate of another process's descriptor. It needs Linux 5.6. Raises OSError."""
+    return call_libc("syscall", _PIDFD_GETFD, pidfd, fd, 0)
 
 
 def memfd_create(name: str) -> int:
     """Create a close-on-exec in-memory file and return its descriptor. Raises OSError."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name)
-    return _call_libc("memfd_create", name.encode(), _MFD_CLOEXEC)
+    return call_libc("memfd_create", name.encode(), _MFD_CLOEXEC)
 
 
-def _call_libc(function: str, *arguments: int | bytes) -> int:
+def call_libc(function: str, *arguments: int | bytes) -> int:
     """Call a libc function by name and return its result. Raises OSError if that is negative."""
     import ctypes
 

@@ -7,6 +7,7 @@ leader logs the result, so a later change of the defaults or of the job's partit
 from __future__ import annotations
 
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.container_images import with_image
 from flurm.bridge.jobs.fair_sharing import make_preemptible
 from flurm.bridge.notifications import with_notifications
 from flurm.core.commands import SubmitJob
@@ -17,7 +18,13 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance
 from flurm.core.records.jobs import JobSpec
 from protocol.constants import NO_VAL16
-from protocol.fault_tolerance import OptionValues, parse_arguments, requested_options, script_warnings
+from protocol.fault_tolerance import (
+    OptionValues,
+    parse_arguments,
+    requested_options,
+    script_warnings,
+    take_image_options,
+)
 from protocol.messages import JobDescription, JobDescriptionList
 
 NEEDS_UPGRADE = "fault tolerance options need state machine version 5; upgrade all controllers first"
@@ -29,6 +36,10 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
         requested = requested_options(record.script, record.spank_job_env)
     except ValueError as error:
         return Rejected(Refusal.NOT_SUPPORTED, str(error))
+    in_image = with_image(spec, take_image_options(requested) if requested else {}, record, context)
+    if isinstance(in_image, Rejected):
+        return in_image
+    spec = in_image
     notifying = with_notifications(spec, requested.pop("notify", None), requested.pop("notify_on", None), context)
     if isinstance(notifying, Rejected):
         return notifying

@@ -20,6 +20,7 @@ from msgspec.structs import asdict, replace
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
+from protocol.container_images import IMAGE_COMMENT
 from protocol.fault_tolerance import DIRECTIVE, format_arguments
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
@@ -186,6 +187,7 @@ SPECIAL_FIELDS = {
     "fault_tolerance": "from #FLURM lines, `spank_job_env` and partition defaults; reported in `system_comment`",
     "group_id": "from the credential",
     "group_proven": "from the credential",
+    "image_options": "from #FLURM lines and `spank_job_env`; reported in `system_comment`",
     "is_boot_user": "from AllowUserBoot of helpers.conf",
     "job_dir": "chosen by the leader for a job with `code`; reported as the start of `work_dir`",
     "kill_invalid_dependency": "from the flags",
@@ -291,6 +293,8 @@ def spec_to_info(spec: JobSpec) -> JobInfo:
     info.container__2 = info.container  # Clients before 24.05 receive the field twice and keep the second.
     if spec.fault_tolerance is not NO_FAULT_TOLERANCE and (text := format_arguments(asdict(spec.fault_tolerance))):
         info.system_comment = f"{DIRECTIVE} {text}"
+    if spec.image_options:
+        info.system_comment = "\n".join(filter(None, [info.system_comment, f"{IMAGE_COMMENT}{spec.image_options}"]))
     return info
 
 

@@ -146,6 +146,8 @@ def build_het_submit(
         if components:  # The first component has the script, and its options govern the whole job.
             requeue = command.spec.requeue or bool(components[0].spec.fault_tolerance.retries)
             command = command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE, requeue=requeue))
+            if command.spec.image_options is None:
+                command = command.with_(spec=command.spec.with_(image_options=components[0].spec.image_options))
             if quotas.is_preemptible(context.cluster, components[0].spec):
                 command = command.with_(spec=command.spec.with_(qos=quotas.PREEMPTIBLE_QOS))
         elif command.spec.fault_tolerance.fence:

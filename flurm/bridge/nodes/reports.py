@@ -80,6 +80,8 @@ SUPERVISION_FLAG = 0x0800
 """Registration flag: the daemon implements the options in `flurm.node.launch.run_options`."""
 CODE_FLAG = 0x0400
 """Registration flag: the daemon unpacks code snapshots."""
+IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100
+"""Registration flags: the node has a working container runtime, and that runtime can pass GPUs to a container."""
 PARTITIONS_KEY = "Partitions"
 """The key under which a dynamic node lists the partitions that it joins."""
 
@@ -364,6 +366,9 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         supervises_runs=bool(record.flags & SUPERVISION_FLAG)
         and capabilities.supports_fault_tolerance(context.cluster),
         unpacks_code=bool(record.flags & CODE_FLAG) and capabilities.supports_code_snapshots(context.cluster),
+        runs_images=bool(record.flags & IMAGES_FLAG) and capabilities.supports_container_images(context.cluster),
+        runs_gpu_images=bool(record.flags & GPU_IMAGES_FLAG)
+        and capabilities.supports_container_images(context.cluster),
         daemon_start_s=record.slurmd_start_time,
     )
 

@@ -27,6 +27,7 @@ from flurm.cli.doctor import (
     cluster,
     defaults,
     host_names,
+    images,
     keys,
     machine,
     node_jobs,
@@ -53,6 +54,7 @@ AREAS: dict[str, Callable[[DoctorContext], Iterator[Finding]]] = {
     "role": role.check,
     "machine": machine.check,
     "cgroups": cgroups.check,
+    "images": images.check,
     "names": host_names.check,
     "ports": ports.check,
     "keys": keys.check,
@@ -100,8 +102,8 @@ def command(
     """Check this host for problems and suggest fixes.
 
     The checks depend on whether the host is a controller, a compute node or a login host. They cover the configuration,
-    directories, cgroups, name resolution, ports, keys, clocks, the connection to the cluster and the release of Slurm's
-    commands. They change nothing and need no running controller.
+    directories, cgroups, the container runtime, name resolution, ports, keys, clocks, the connection to the cluster and
+    the release of Slurm's commands. They change nothing and need no running controller.
 
     With --cluster, the command also reports the nodes whose users, shared directories, clocks or versions differ from
     this host's. It checks that the tasks of two-node steps reach each other by node name, and that a job on each free
@@ -195,7 +197,7 @@ def _select_areas(context: DoctorContext) -> list[str]:
     if context.host.setup is Setup.OPTIONS:
         return ["role"]
     if not context.is_administrator:
-        return ["role", *_COMMON_AREAS]
+        return ["role", *(["images"] if context.is_node_only else []), *_COMMON_AREAS]
     if context.host.role is HostRole.LOGIN:
         return ["role", *(["keys"] if identifies_cluster(context.config) else []), *_COMMON_AREAS]
     return list(AREAS)

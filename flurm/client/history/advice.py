@@ -11,6 +11,7 @@ from flurm.bridge.run_records import JobRuns
 from flurm.client.formatting import format_duration
 from flurm.client.history.report import RunInfo
 from flurm.core.records.fault_tolerance import JobRun, RunCause
+from protocol.container_images import START_FAILED_TEXT
 from protocol.errno import Errno
 from protocol.job_directory import MISSING_DIRECTORY_TEXT, UNPACK_FAILED, find_job_directory
 
@@ -72,6 +73,8 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
 def _advise_on_files(job: JobRuns, run: RunInfo) -> str:
     """Return advice for a run that failed for lack of its code, or ""."""
     output = "\n".join(run.output)
+    if START_FAILED_TEXT in output:
+        return "The container did not start. Check the image's name and tag, and your registry login on the node."
     if find_job_directory(job.work_dir or "", job.display_id):
         if run.exit_code == UNPACK_FAILED:
             return "The node may have failed to unpack the code. Check the space and permissions of your home there."

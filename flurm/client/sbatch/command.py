@@ -28,7 +28,7 @@ from flurm.client.sbatch.options import (
     merge_env_options,
     options_from_env,
     resolve_options,
-    select_notify_options,
+    select_flurm_options,
 )
 from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps.diagnostics import CommandLog
@@ -93,15 +93,17 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     jobs = [build_job_description(item, script, " ".join(["sbatch", *argv]), time.time()) for item in component_options]
     for job in jobs:
         _set_job_owner(job, options.get("uid"), options.get("gid"))
-    if notify_options := select_notify_options(options):
-        _add_notify_options(jobs[0], notify_options)
+    notify = {name: value for name, value in options.items() if name.startswith("notify")}
+    for job, item in zip(jobs, component_options, strict=True):
+        if flurm_options := select_flurm_options({**item, **notify}):
+            _add_flurm_options(job, flurm_options)
     client = cluster_selection.choose_cluster("sbatch", requested, jobs, controller)
     if "test_only" in options:
         return _run_hetjob_test_only(jobs, client) if jobs[1:] else run_test_only(jobs[0], client)
     return _submit(jobs, options, client, client.cluster if requested else None)
 
 
-def _add_notify_options(job: JobDescription, options: ParsedOptions) -> None:
+def _add_flurm_options(job: JobDescription, options: ParsedOptions) -> None:
     from flurm.client.fault_tolerance import add_options
 
     try:
@@ -280,7 +282,7 @@ def _submit(
     Several `jobs` form a heterogeneous job. `cluster_name`, if given, is printed with the ID. Raises CommandError.
     """
     error_prefix = "sbatch: error: Batch job submission failed: "
-    if "#FLURM" in (jobs[0].script or "") or select_notify_options(options):
+    if "#FLURM" in (jobs[0].script or "") or select_flurm_options(options):
         from flurm.client.fault_tolerance import check_support
 
         try:

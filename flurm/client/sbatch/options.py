@@ -16,6 +16,7 @@ from flurm.client.options import Argument, Option, ParsedOptions, flag, is_false
 from flurm.client.sbatch.option_aliases import NODE_COUNTS, translate_newer_options
 
 __all__ = [
+    "IMAGE_OPTIONS",
     "OPTIONS",
     "collect_options",
     "inherited_options",
@@ -23,13 +24,15 @@ __all__ = [
     "merge_env_options",
     "options_from_env",
     "resolve_options",
-    "select_notify_options",
+    "select_flurm_options",
     "without_overridden",
 ]
 
 _MEMORY_OPTIONS = ("mem", "mem_per_cpu", "mem_per_gpu")
 _REQUEUE_OPTIONS = ("requeue", "no_requeue")
+_IMAGE_FLAGS = ("mount_home", "remap_root", "pull")
 _EXCLUSIVE_PAIRS = (
+    *((f"container_{name}", f"no_container_{name}") for name in _IMAGE_FLAGS),
     _REQUEUE_OPTIONS,
     ("exclusive", "oversubscribe"),
     ("nodelist", "nodefile"),
@@ -44,7 +47,15 @@ _INHERITED_OPTIONS = {
 }  # fmt: skip
 _PRESENCE_ONLY_ENV_VARS = {"SBCAST_FORCE", "SBCAST_PRESERVE"}
 """Slurm ignores the values of these variables."""
+IMAGE_OPTIONS = tuple(
+    map(recent, (
+        *(with_arg(f"container_{name}") for name in ("image", "mounts", "workdir", "env", "name")),
+        *(flag(f"{prefix}container_{name}") for name in _IMAGE_FLAGS for prefix in ("", "no_")),
+    ))
+)  # fmt: skip
+"""The options of `protocol.fault_tolerance.IMAGE_OPTIONS`, a module that sbatch and srun load only if they need it."""
 _COMMAND_OPTIONS = (
+    *IMAGE_OPTIONS,
     recent(with_arg("container_type")),
     with_arg("export", env_var="SBATCH_EXPORT"),
     with_arg("export_file"),
@@ -86,9 +97,10 @@ def options_from_env(environment: Mapping[str, str], options: Sequence[Option] =
     return parsed
 
 
-def select_notify_options(options: Mapping[str, str | None]) -> ParsedOptions:
-    """Return --notify and --notify-on, which sbatch accepts although they are FLURM's own."""
-    return [(name, options[name]) for name in ("notify", "notify_on") if name in options]
+def select_flurm_options(options: Mapping[str, str | None]) -> ParsedOptions:
+    """Return the notification and container options, which sbatch accepts although they are not Slurm's."""
+    names = ("notify", "notify_on", *(option.dest for option in IMAGE_OPTIONS))
+    return [(name, options[name]) for name in names if name in options]
 
 
 def collect_options(parsed: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
@@ -194,9 +206,12 @@ def _env_var_applies(variable: str, value: str, argument: Argument) -> bool:
 def _combine_repeated(name: str, earlier: str, later: str) -> str:
     """Return the value of a repeated option, which is normally the later one.
 
-    Mail types accumulate unless one is NONE, and `verbose` combines with another --mem-bind value.
+    Container mounts and variables accumulate, as do mail types unless one is NONE.
+    `verbose` combines with another --mem-bind value.
     """
     if name == "mail_type" and "NONE" not in f"{earlier},{later}".upper().split(","):
+        return f"{earlier},{later}"
+    if name in ("container_mounts", "container_env"):
         return f"{earlier},{later}"
     if name == "mem_bind" and "verbose" in (earlier.lower(), later.lower()):
         return f"verbose,{earlier if later.lower() == 'verbose' else later}"

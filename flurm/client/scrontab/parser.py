@@ -14,7 +14,7 @@ from string import Template
 
 from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
-from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_notify_options
+from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_flurm_options
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.field_constants import CronFlag
 from protocol.messages.common import CronEntry
@@ -49,7 +49,7 @@ def parse_crontab(text: str, home: str) -> Iterator[JobDescription]:
                 parsed, operands = parse("scrontab", OPTIONS, shlex.split(expanded, comments=True))
                 if operands:
                     raise ValueError(f"{operands[0]} is not an sbatch option")
-                if select_notify_options(dict(parsed)):
+                if select_flurm_options(dict(parsed)):
                     raise ValueError("a scrontab job cannot have --notify")
                 options, first_line = collect_options([*options.items(), *parsed]), first_line or line_number
             elif variable := _VARIABLE.fullmatch(line):

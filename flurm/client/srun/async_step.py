@@ -68,3 +68,4 @@ def add_launch_params(
         het_job_offset=NO_VAL, het_job_node_offset=NO_VAL, het_job_task_offset=NO_VAL,
         **{name: getattr(job, name) for name in launch.FIELDS_FROM_JOB},
     )  # fmt: skip
+    request.launch_params.container = launch.container_of(job, options)

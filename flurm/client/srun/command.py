@@ -18,8 +18,9 @@ import msgspec
 from flurm.client import cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
+from flurm.client.options import ParsedOptions
 from flurm.client.sbatch.command import run_test_only
-from flurm.client.sbatch.options import options_from_env
+from flurm.client.sbatch.options import options_from_env, select_flurm_options
 from flurm.client.srun import async_step, het_components, het_layout, launch, mpi, step
 from flurm.client.srun.het_components import StepComponent
 from flurm.client.srun.launcher import ComponentLauncher
@@ -92,10 +93,29 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     client = client or cluster_selection.choose_cluster(
         "srun", cluster_selection.requested_clusters("srun", options, controller), jobs, controller
     )
+    for component, job in zip(components, jobs, strict=True):
+        if image_options := select_flurm_options(component.options):
+            _add_image_options(job, image_options, client, log)
     if "test_only" in options:
         return max(run_test_only(job, client, "srun", is_component=len(jobs) > 1) for job in jobs)
     srun = _Srun(components, jobs, client, log)
     return wait_statuses.exit_status(srun.run_in_existing_job(allocs, job_id) if allocs else srun.run_in_new_job())
+
+
+def _add_image_options(
+    job: wire.JobDescription, given: ParsedOptions, client: ControllerClient, log: CommandLog
+) -> None:
+    """Add the container options to the description of a new job or a step. Raises CommandError."""
+    from flurm.client import fault_tolerance
+
+    try:
+        fault_tolerance.add_options(job, given)
+        fault_tolerance.step_container(job)
+        fault_tolerance.check_support(job, client)
+    except RpcError as error:
+        raise log.make_error(error.message or str(error)) from None
+    except CommandError as error:
+        raise log.make_error(str(error)) from None
 
 
 class _Srun:
@@ -125,7 +145,9 @@ class _Srun:
             if (component.options.get("compress") or "lz4").lower() not in ("lz4", "none"):
                 raise log.make_error("Invalid --compress specification: the only supported type is lz4")
             launch.parse_cpu_bind(component.options, log)
-            checks_executable = config.test_exec and not {"multi_prog", "container"} & component.options.keys()
+            checks_executable = config.test_exec and not {"multi_prog", *launch.CONTAINER_OPTIONS} & {
+                *component.options
+            }
             if checks_executable and not launch.is_executable(component.command[0], job.work_dir or "."):
                 raise CommandError(f"srun: fatal: Can not execute {component.command[0]}")
         self._timeout_s = int_option(options, "immediate", log)
@@ -264,6 +286,7 @@ class _Srun:
             requests.append(
                 request := launch.build_launch_request(component_id, created[-1], job, component.options, version)
             )
+            request.container = launch.container_of(job, component.options)
             request.argv, request.stepmgr = list(program), created[-1].stepmgr
             request.env = [f"SLURM_STEP_RESV_PORTS={ports}"] if (ports := created[-1].resv_ports) else []
             request.cred_version, request.mpi_plugin_id = version, mpi.plugin_id(self._mpi, version)

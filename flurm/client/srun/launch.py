@@ -9,6 +9,7 @@ from pathlib import Path
 
 from flurm.client.job_fields.gpus import count_gpus
 from flurm.client.job_fields.task_layout import parse_node_shape, split_bind_spec
+from flurm.client.sbatch.options import select_flurm_options
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.job_options import int_option
@@ -53,6 +54,8 @@ _FLAGS = {
     "label": LaunchFlag.LABEL_IO,
     "overcommit": LaunchFlag.OVERCOMMIT,
 }
+CONTAINER_OPTIONS = ("container", "container_image", "container_name")
+"""The options with which the program is not one of this host's."""
 FIELDS_FROM_JOB = (
     "container",
     "mem_bind",
@@ -66,6 +69,15 @@ FIELDS_FROM_JOB = (
     "cpu_freq_max",
     "cpu_freq_gov",
 )
+
+
+def container_of(job: wire.JobDescription, options: Options) -> str | None:
+    """Return the container field of a step's launch request."""
+    if not select_flurm_options(options):
+        return job.container
+    from flurm.client.fault_tolerance import step_container
+
+    return step_container(job)
 
 
 def parse_cpu_bind(options: Options, log: CommandLog) -> tuple[int, str | None]:
@@ -146,7 +158,7 @@ def build_task_argv(command: list[str], options: Options, tasks: int, log: Comma
         if missing := [task for task in range(tasks) if not multi_prog_command(text, task)]:
             raise log.make_error(f"Configuration file {command[0]} invalid, no record for task id {missing[0]}")
         return [command[0], text, *command[1:]]
-    if "bcast" in options or ("export" in options and "container" not in options):
+    if "bcast" in options or ("export" in options and not options.keys() & CONTAINER_OPTIONS):
         return [shutil.which(command[0]) or command[0], *command[1:]]
     return command
 

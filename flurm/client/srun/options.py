@@ -12,7 +12,13 @@ from flurm.client.job_fields.gpus import count_gpus, gres_gpu_entries
 from flurm.client.job_fields.task_layout import is_arbitrary
 from flurm.client.options import ParsedOptions, flag, optional_arg, recent, with_arg
 from flurm.client.sbatch.option_aliases import GRES_BINDING
-from flurm.client.sbatch.options import collect_options, inherited_options, options_from_env, resolve_options
+from flurm.client.sbatch.options import (
+    IMAGE_OPTIONS,
+    collect_options,
+    inherited_options,
+    options_from_env,
+    resolve_options,
+)
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.job_options import build_option_table
 from protocol.hostlist import HostlistError, expand
@@ -20,6 +26,7 @@ from protocol.hostlist import HostlistError, expand
 __all__ = ["OPTIONS", "STEP_WIDE_OPTIONS", "effective_options", "inherit_cpus_per_task"]
 
 _SRUN_OPTIONS = (
+    *IMAGE_OPTIONS,
     with_arg("accel_bind"),
     recent(flag("async")),
     optional_arg("bcast", env_var="SLURM_BCAST"),

@@ -64,6 +64,7 @@ _TYPES = {
     "weights": "string",
     "_absolute_path": "path",
     "_job_directory": "path",
+    "_container_runtime": "string",
     "_mail_address": "mail address",
     "_mail_server": "URL",
     "_notify_allow": "list",

@@ -196,6 +196,11 @@ def supports_code_snapshots(cluster: Cluster) -> bool:
     return cluster.machine_version >= 7
 
 
+def supports_container_images(cluster: Cluster) -> bool:
+    """Return whether a job can have a container image, and a node can report its container runtime."""
+    return cluster.machine_version >= 7
+
+
 def supports_outage_recovery(cluster: Cluster) -> bool:
     """Return whether commands can carry what the leader knows about runs that an outage or a dead node has ended."""
     return cluster.machine_version >= 7

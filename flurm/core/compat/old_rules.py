@@ -237,6 +237,7 @@ VERSION_5 = rule_table(
 VERSION_6 = rule_table(
     replace(quarantine.hold_time_s, v6.hold_time_s),
     replace(registration.displace_other_nodes, v6.displace_other_nodes),
+    replace(registration.has_changed_runtime, v6.has_changed_runtime),
     replace(lifecycle.can_hide_dead_node, v6.can_hide_dead_node),
     replace(last_step.record_end, v6.record_step_end),
     replace(configuration.is_removed, v6.is_removed),

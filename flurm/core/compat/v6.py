@@ -62,3 +62,8 @@ def sharing_limits(
     """Treat MaxCPUsPerSocket=0 as 1."""
     limited = partition if partition.max_cpus_per_socket else partition.with_(max_cpus_per_socket=1)
     return as_of(7, demand.sharing_limits)(cluster, request, limited, whole_nodes)
+
+
+def has_changed_runtime(cluster: Cluster, before: Node, node: Node) -> bool:
+    """Return False: no job needs a container runtime."""
+    return False

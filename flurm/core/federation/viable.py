@@ -30,6 +30,8 @@ def viable_clusters(
         local_kind = "a job with --notify"
     if spec.code is not None:
         local_kind = "a job with --sync"
+    if spec.image_options:
+        local_kind = "a job with --container-image"
     if local_kind and candidates and not local:
         return Rejected(Refusal.FED_NO_VALID_CLUSTERS, f"{local_kind} runs only on the cluster that it is submitted to")
     return (local if local and (local_kind or spec.immediate) else candidates) or Rejected(

@@ -91,10 +91,18 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         cluster = displace_other_nodes(cluster, node, command.now_s)
     outcome = _store_and_reconcile(cluster, before, node, command, has_powered_up)
     outcome = _complete_backdating(outcome, command)
+    if has_changed_runtime(outcome.cluster, joined.nodes[node.name], node):
+        outcome = outcome._replace(cluster=outcome.cluster.with_(daemons_version=outcome.cluster.daemons_version + 1))
     if node.lacks_supervision == joined.nodes[node.name].lacks_supervision:
         return outcome
     cluster, effects = handle_daemon_change(outcome.cluster, node.name, command.now_s)
     return outcome._replace(cluster=cluster, effects=(*outcome.effects, *effects))
+
+
+@versioned
+def has_changed_runtime(cluster: Cluster, before: Node, node: Node) -> bool:
+    """Return whether a registration changes which jobs with a container image a node can run."""
+    return node.image_support != before.image_support
 
 
 def _has_claimed_address(before: Node | None, node: Node, command: RegisterNode) -> bool:

@@ -311,7 +311,7 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
     next_priority: int = HIGHEST_PRIORITY
     version: int = 0
     daemons_version: int = 0
-    """Incremented when `Node.lacks_supervision` changes, which invalidates the caches of eligible nodes."""
+    """Incremented when `Node.lacks_supervision` or `image_support` changes, which invalidates cached eligible nodes."""
     shape_version: int = 0
     """Increases when the node configuration changes."""
     jobs_changed_s: int = 0

@@ -245,11 +245,19 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
     """The job's notification options. None without --notify, and before machine version 7."""
     code: CodeSnapshot | None = None
     """The code that the job runs. None without --sync, and before machine version 7."""
+    image_options: str | None = None
+    """The --container-* options, in shell syntax. Empty if only steps name an image. None before machine version 7."""
+
+    @property
+    def needs_runtime(self) -> bool:
+        """Whether the job may run only on nodes with a container runtime."""
+        return self.image_options is not None
 
     @property
     def needs_supervision(self) -> bool:
         """Whether the job may run only on nodes whose daemon enforces run options, such as --fence."""
-        return bool(self.fault_tolerance.fence or self.fault_tolerance.stall_timeout_s or self.code)
+        options = self.fault_tolerance
+        return bool(options.fence or options.stall_timeout_s or self.code or self.image_options)
 
     @property
     def has_implicit_time_limit(self) -> bool:

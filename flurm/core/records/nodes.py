@@ -51,6 +51,9 @@ class NodeFacts(Record, frozen=True):
     helper_features: tuple[str, ...] = ()
     active_helper_features: tuple[str, ...] = ()
     """The changeable features that the node's helper programs offer, and those that they report as active."""
+    runs_images: bool = False
+    runs_gpu_images: bool = False
+    """Whether the node has a container runtime, and whether that can use its GPUs. False before machine version 7."""
 
 
 class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
@@ -286,6 +289,11 @@ class Node(Record, frozen=True, metaclass=AcceptsOldFields):
     def lacks_supervision(self) -> bool:
         """Whether the node is known to run a daemon that cannot fence jobs or detect stalls."""
         return self.facts is not None and not self.facts.supervises_runs
+
+    @property
+    def image_support(self) -> tuple[bool, bool]:
+        """Whether the node runs container images without and with GPUs. One that has never registered is assumed to."""
+        return (True, True) if self.facts is None else (self.facts.runs_images, self.facts.runs_gpu_images)
 
     @property
     def is_booting_for_job(self) -> bool:

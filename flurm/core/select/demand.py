@@ -127,6 +127,8 @@ class Demand(msgspec.Struct, frozen=True):
     needs_idle_nodes: bool = False
     needs_supervision: bool = False
     """Whether the node daemons must implement --fence and --stall-timeout."""
+    needs_runtime: bool = False
+    """Whether the nodes must have a container runtime."""
 
     @property
     def exclusive_in(self) -> str | None:
@@ -362,6 +364,7 @@ def _base_demand(
         tasks_per_socket=0 if request.overcommit else (request.ntasks_per_socket or 0) * unit,
         tmp_disk_mib=request.tmp_disk_mib,
         needs_supervision=request.needs_supervision,
+        needs_runtime=request.needs_runtime,
         sockets=request.sockets_per_node or 0,
         cores_per_socket=request.cores_per_socket or 0,
         threads_per_core=request.threads_per_core or 0,

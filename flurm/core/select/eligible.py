@@ -4,6 +4,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.select import features
 from flurm.core.select.demand import Demand, demand_of, features_of
@@ -29,10 +30,15 @@ def eligible_for(layout: NodeLayout, demand: Demand, partition: Partition) -> in
             and (not partition.features_required or set(partition.features_required) <= set(features_of(node)))
             and _is_big_enough(demand, node)
             and not (demand.needs_supervision and node.lacks_supervision)
+            and (not demand.needs_runtime or node.image_support[_uses_gpus(demand)])
             and capacity_of(node) >= demand.min_node_cpus
         ):
             mask |= type_mask
     return mask & partition.node_mask & demand.allowed & ~demand.excluded
+
+
+def _uses_gpus(demand: Demand) -> bool:
+    return any(gres.name in (GPU, *SHARED_GRES) for gres in demand.gres)
 
 
 @lru_cache(maxsize=4)

@@ -426,7 +426,7 @@ def mask_of(indexes: Iterable[int]) -> int:
 _NODE_TYPE = attrgetter(
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib", "weight",
     "features", "active_features", "gres", "reported_gres", "system_cores", "system_memory_mib", "sleep",
-    "lacks_supervision",
+    "lacks_supervision", "image_support",
 )  # fmt: skip
 
 

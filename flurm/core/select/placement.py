@@ -53,6 +53,10 @@ NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jo
 TOO_FEW_CPUS = "CPU count per node can not be satisfied"
 NOT_CONNECTED = "No switch connects the nodes that the job needs (scontrol show topology)"
 NO_BLOCKS = "The nodes or segments that the job needs do not fit the blocks (scontrol show topology)"
+NEEDS_RUNTIME = (
+    "--container-image needs Podman or Apptainer, which does not work on enough of the suitable nodes; "
+    "`flurm doctor` on a node says what it lacks"
+)
 NEEDS_SUPERVISION = (
     "--fence and --stall-timeout need a current flurmd, and too many of the nodes run slurmd or an older flurmd"
 )
@@ -165,7 +169,9 @@ def _check_idle_fit(layout: NodeLayout, demand: Demand, partition: Partition) ->
     node_mask = partition.node_mask
     eligible = eligible_for(layout, demand, partition)
     if not fits_when_idle(demand, layout, eligible):
-        if demand.needs_supervision and _fits_without_supervision(demand, layout, partition):
+        if demand.needs_runtime and _fits_with_any_daemon(demand, layout, partition):
+            return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=NEEDS_RUNTIME)
+        if demand.needs_supervision and _fits_with_any_daemon(demand, layout, partition):
             return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=NEEDS_SUPERVISION)
         if demand.blocks and fits_when_idle(replace(demand, blocks=None), layout, eligible):
             return Infeasibility(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=NO_BLOCKS)
@@ -175,9 +181,9 @@ def _check_idle_fit(layout: NodeLayout, demand: Demand, partition: Partition) ->
     return None
 
 
-def _fits_without_supervision(demand: Demand, layout: NodeLayout, partition: Partition) -> bool:
+def _fits_with_any_daemon(demand: Demand, layout: NodeLayout, partition: Partition) -> bool:
     """Return whether a job would fit the idle partition if any node daemon would do."""
-    relaxed = replace(demand, needs_supervision=False)
+    relaxed = replace(demand, needs_supervision=False, needs_runtime=False)
     return fits_when_idle(relaxed, layout, eligible_for(layout, relaxed, partition))
 
 

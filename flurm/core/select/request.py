@@ -67,6 +67,7 @@ class ResourceRequest(NamedTuple):
     memory_is_default: bool
     takes_max_time: bool
     needs_supervision: bool
+    needs_runtime: bool
 
     @property
     def spreads(self) -> bool | None:

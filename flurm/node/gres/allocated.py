@@ -63,19 +63,25 @@ def compute_gres_access(
     }
     variables, notices = [dict(no_devices) for _ in tasks or [0]], [""] * len(tasks)
     device_files = {file for device in devices for file in device.files}
-    allowed: set[str] = set()
+    allocated: list[tuple[int, GresDevice]] = []
+    renumbered: list[dict[str, str]] = [{} for _ in variables]
     for allocation in _allocations(devices, states, node_index):
-        allowed |= {file for index in allocation.indexes for file in allocation.devices[index].files}
+        allocated += [(index, allocation.devices[index]) for index in allocation.indexes]
         bindings = _bind_tasks(allocation, tasks or [0], tres_bind, renumber=node_gres.constrains_devices)
         for local_id, (task_devices, notice) in enumerate(bindings):
             variables[local_id] |= _task_variables(
                 allocation, task_devices, global_ids_var, renumber=node_gres.constrains_devices
             )
+            ranks = {index: allocation.indexes.index(index) for index in task_devices}
+            renumbered[local_id] |= _task_variables(allocation, ranks, global_ids_var, renumber=True)
             if tasks and notice:
                 notices[local_id] = notice
     stale = _STALE_VARIABLES if device_files else _COUNT_VARIABLES
+    allowed = {file for _, device in allocated for file in device.files}
     denied = tuple(sorted(device_files - allowed)) if node_gres.constrains_devices else ()
-    return GresAccess(tuple(variables), (*stale, global_ids_var), denied, tuple(notices))
+    return GresAccess(
+        tuple(variables), (*stale, global_ids_var), denied, tuple(notices), tuple(allocated), tuple(renumbered)
+    )
 
 
 def _bind_tasks(

@@ -49,6 +49,11 @@ class GresDevice(msgspec.Struct, frozen=True):
     """The type that /proc gives, if NVML gives another. Releases up to 0.2.0 detected this one."""
 
     @property
+    def is_nvidia_gpu(self) -> bool:
+        """Whether programs reach the device through NVIDIA's driver."""
+        return "nvidia_gpu_env" in self.flags or any("/nvidia" in file for file in self.files)
+
+    @property
     def env_var_names(self) -> tuple[str, ...]:
         """The environment variables, such as CUDA_VISIBLE_DEVICES, that list this device."""
         names = tuple(ENV_VAR_BY_FLAG[flag] for flag in self.flags if flag in ENV_VAR_BY_FLAG)

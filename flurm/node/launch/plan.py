@@ -17,7 +17,8 @@ import msgspec
 from flurm.config.oci import load_oci_settings
 from flurm.node import scratch
 from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
-from flurm.node.launch import environment, filenames
+from flurm.node.images.detection import RuntimeSettings
+from flurm.node.launch import environment, filenames, image_plan
 from flurm.node.launch.plan_types import BatchPlan, CommonPlan, SiteSection
 from flurm.node.launch.spec import LaunchSpec, OpenMode
 from flurm.node.launch.srun_spec import SrunSpec
@@ -60,6 +61,7 @@ class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
     private_dirs: dict[str, str] = {}
     topology: dict[str, str] = {}
     """The topology variables for all tasks, if the node is in a switch tree."""
+    images: RuntimeSettings = RuntimeSettings()
 
 
 DEFAULT_STEPD_SETTINGS = StepdSettings()
@@ -144,13 +146,15 @@ def common_plan(
         "cgroup_root": cgroup_root,
         "programs": _site_section(programs),
     }
-    if spec.container:
-        plan["container"] = {"bundle": spec.container, "runtime": load_oci_settings(programs.conf_dir)}
-        plan["scratch"] = scratch.new_path()
     if spec.run:
         plan["run"] = spec.run
     if spec.spank:
         plan["spank"] = spec.spank
+    if image_plan.is_bundle(spec.container):
+        plan["container"] = {"bundle": spec.container, "runtime": load_oci_settings(programs.conf_dir)}
+        plan["scratch"] = scratch.new_path()
+    else:
+        image_plan.add_image(plan, spec, programs.images)
     return plan
 
 

@@ -9,7 +9,7 @@ key `NotRequired` and read it with `get`.
 Modules that run in a stepd import this one only under `TYPE_CHECKING`, to keep that process small.
 """
 
-from typing import NotRequired, TypedDict, final
+from typing import Any, NotRequired, TypedDict, final
 
 from flurm.config.plugstack import PluginLine
 
@@ -68,6 +68,31 @@ class RunOptions(TypedDict, total=False):
     gpu_tres: list[int]
     """The IDs of gres/gpumem and gres/gpuutil, if GPU usage is to be measured."""
     code: CodeSection
+    image: str
+    """The job's --container-* options, in shell syntax. Empty if only its steps name an image."""
+
+
+class ImageSection(TypedDict, total=False):
+    """A step's container image and the node's runtime (see `image_plan`)."""
+
+    fault: str
+    """Why the step cannot have its container. If it is set, no other key is."""
+    options: dict[str, Any]
+    """The values of `protocol.fault_tolerance.IMAGE_OPTIONS`."""
+    runtime: str
+    program: str
+    path: str
+    """The PATH for the runtime's helpers."""
+    cache: str
+    cache_mib: int
+    nvidia_gpus: list[str]
+    """The CDI names of the step's NVIDIA GPUs."""
+    device_files: list[str]
+    """The files of the step's other devices."""
+    task_variables: list[dict[str, str]]
+    """Each task's GRES variables in the container, if they differ from those on the host."""
+    step_directory: str
+    """The spool directory of the step that has the container. A stepd adds its own; another's stands alone."""
 
 
 class ContainerSection(TypedDict):
@@ -244,6 +269,7 @@ class CommonPlan(UserIdentity):
     """The launcher adds it if cgroups are in use."""
     programs: SiteSection
     container: NotRequired[ContainerSection]
+    image: NotRequired[ImageSection]
     spank: NotRequired[SpankSection]
     run: NotRequired[RunOptions]
     scratch: NotRequired[str | None]

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from flurm.node.gres.device import GresDevice
 from flurm.node.launch.plan_types import RunOptions, SpankSection
 from flurm.node.stepd.jobacct_gather import UsageSample
 
@@ -104,6 +105,10 @@ class GresAccess(msgspec.Struct, frozen=True):
     stale: tuple[str, ...] = ()
     denied: tuple[str, ...] = ()
     notices: tuple[str, ...] = ()
+    devices: tuple[tuple[int, GresDevice], ...] = ()
+    """The step's devices, each with its index among those of its GRES."""
+    renumbered: tuple[dict[str, str], ...] = ()
+    """Each task's variables for a container that has only the step's devices."""
 
     def drop_stale(self, environment: dict[str, str]) -> dict[str, str]:
         """Return the environment without the GRES variables that the step must not inherit."""

@@ -107,6 +107,8 @@ class Stepd:
     def run(self) -> None:
         """Start the tasks, wait for them and their epilogs, clean up and report the result."""
         self._listen()
+        if "runtime" in self.plan.get("image", ()):
+            self._start_keeper()
         self._start()
         while (
             self._awaiting_epilog or any(child.is_alive for child in self.tasks)
@@ -163,6 +165,19 @@ class Stepd:
         signal.signal(signal.SIGCHLD, lambda signum, frame: None)
         signal.signal(signal.SIGTERM, self._sigterm.on_signal)
         self.loop.watch(self.wakeup.fileno(), select.POLLIN, self._on_signal_wakeup)
+
+    def _start_keeper(self) -> None:
+        """Fork the process that sets up the step's container. If that fails, so do the tasks."""
+        from flurm.node.images.keeper import start_keeper  # Imported late to keep other steps' forks fast.
+
+        self._await_lease()
+        self.plan["image"]["step_directory"] = str(Path.cwd())
+        try:
+            self.terminator.keeper_pid = start_keeper(self.plan, self.cgroup, self.loop)
+        except OSError as error:
+            self.plan["image"] = {"fault": str(error)}
+        else:
+            self.terminator.helper_pids.add(self.terminator.keeper_pid)
 
     def _record_started(self, **extra: object) -> None:
         """Write the spool's `started` record, which identifies this stepd and its tasks."""
@@ -304,6 +319,8 @@ class Stepd:
         """Record a reaped child's exit. For a task, store its status and usage and queue its epilogs."""
         if pid == self.terminator.epilog_pid:
             self.terminator.epilog_pid = 0
+        if pid == self.terminator.keeper_pid:
+            self.terminator.keeper_pid = 0
         for child in self.tasks:
             if child.pid == pid and child.wait_status is None:
                 child.wait_status = wait_status
@@ -409,7 +426,7 @@ class Stepd:
         while (
             self._reap_children()
             and time.monotonic() < deadline_s
-            and {*self.terminator.all_pids()} - self.terminator.helper_pids
+            and {*self.terminator.pids_except_epilogs()} - self.terminator.helper_pids
         ):
             self._run_once(20)
 
@@ -445,6 +462,12 @@ class Stepd:
         if self.plan.get("container"):
             with contextlib.suppress(OSError):
                 helper_processes.fork_as_user(self.plan, self.cgroup, partial(containers.delete_containers, self.plan))
+            self._await_cleanup()
+        if "runtime" in self.plan.get("image", ()):
+            from flurm.node.images.keeper import remove_container
+
+            with contextlib.suppress(OSError):
+                helper_processes.fork_as_user(self.plan, self.cgroup, partial(remove_container, self.plan))
             self._await_cleanup()
         with contextlib.suppress(OSError):
             helper_processes.fork_as_user_unconfined(self.plan, partial(scratch.remove, self.plan))

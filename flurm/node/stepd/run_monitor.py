@@ -48,6 +48,7 @@ class RunMonitor:
     ) -> None:
         """Set up what the plan's run options ask for. `tasks` is the stepd's own list."""
         self._plan, self._clock, self._control, self._tasks = plan, clock, control, tasks
+        self._spool_dir = spool_dir
         self._options = options = plan.get("run", {})
         self._run = options.get("number", 0)
         self._cause: str | None = None
@@ -129,7 +130,9 @@ class RunMonitor:
             return f"{heartbeat} was not touched" if heartbeat else "no output was written"
         if now_s >= stall.due_s:
             stall.due_s = now_s + stall.interval_s
-            if not self._file_probe.is_running:
+            if spool.read_pulls(self._spool_dir, plan["job_id"]):
+                stall.on_progress(now_s)
+            elif not self._file_probe.is_running:
                 stall.on_probe_started(now_s)
                 self._file_probe.start(
                     partial(describe_watched_files, plan, self._tasks[0].pid),

@@ -13,12 +13,14 @@ from typing import TYPE_CHECKING
 
 from flurm.node.private_dirs import host_path
 from flurm.node.stepd.task_files import enter_directory
+from protocol.container_images import PULL_NOTICE
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import BatchPlan
 
 HEARTBEAT_VARIABLE = "FLURM_HEARTBEAT_FILE"
 MIN_INTERVAL_S, MAX_INTERVAL_S = 0.5, 30.0
+_TAIL_BYTES = 1024
 MIN_HANG_S = 10.0
 """The least time for which a probe must block before the run counts as stalled."""
 
@@ -34,6 +36,10 @@ class StallDetector:
         self.is_stalled = False
         self._files: object = None
         self._changed_s = self._probed_s = 0.0
+
+    def on_progress(self, now_s: float) -> None:
+        """Note progress that the watched files do not show, such as the pull of a container image."""
+        self._changed_s = now_s
 
     def on_probe_started(self, now_s: float) -> None:
         """Note that a probe is about to examine the files."""
@@ -54,10 +60,22 @@ def describe_watched_files(plan: BatchPlan, script_pid: int) -> list[object]:
     """Describe the heartbeat file, or else the output files. This may block, and must run as the user."""
     enter_directory(plan["work_dir"])
     if "heartbeat_file" in plan["run"]:
-        return [_describe(plan["environment"][HEARTBEAT_VARIABLE])]
+        pulls = [_last_pull_notice(host_path(plan, plan["stderr"] or plan["stdout"]))] if "image" in plan["run"] else []
+        return [_describe(plan["environment"][HEARTBEAT_VARIABLE]), *pulls]
     # The descriptors follow an output file that was renamed, or replaced with `exec >FILE`.
     paths = [host_path(plan, path) for path in (plan["stdout"], plan["stderr"]) if path]
     return [_describe(path) for path in (*paths, f"/proc/{script_pid}/fd/1", f"/proc/{script_pid}/fd/2")]
+
+
+def _last_pull_notice(path: str) -> bytes:
+    """Return the last line of an output file if it says that one of the job's nodes is pulling an image."""
+    with contextlib.suppress(OSError, ValueError):
+        if stat.S_ISREG(os.stat(path).st_mode):  # noqa: PTH116
+            with open(path, "rb") as file:
+                file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+                line = file.read(_TAIL_BYTES).rstrip().rpartition(b"\n")[2]
+            return line if PULL_NOTICE.encode() in line else b""
+    return b""
 
 
 def _describe(path: str) -> object:

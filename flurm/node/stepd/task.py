@@ -30,6 +30,7 @@ from flurm.node import containers, job_directory, scratch
 from flurm.node.bcast import resolve_bcast_path
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
+from flurm.node.images import entry
 from flurm.node.launch.multi_prog import multi_prog_command
 from flurm.node.login_env import LOGIN_STAGE, LOGIN_TIMEOUT_S, LoginEnvironmentError, login_environment
 from flurm.node.mem_bind import bind_memory
@@ -49,6 +50,7 @@ from flurm.node.stepd.terminal import set_controlling_terminal
 from flurm.node.tunnels import terminals
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.sockets import message_pair, receive_message, send_message
+from protocol.container_images import READY_NOTICE, START_FAILED, START_FAILED_TEXT
 from protocol.job_directory import UNPACK_FAILED
 
 if TYPE_CHECKING:
@@ -246,6 +248,8 @@ class _TaskSetup:
         argv = [*argv_prefix, resolve_bcast_path(command, plan["job_id"], plan["step"], plan["node"]), *arguments]
         if plan.get("container"):
             argv, environment = _wrap_in_container(plan, self.task_plan, argv, environment)
+        elif "image" in plan:
+            environment = _enter_image(plan, environment)
         self.program = find_program(argv[0], environment)
         limit_address_space(plan)
         # The user's program, as in Slurm.
@@ -283,6 +287,23 @@ def _wrap_in_container(
         return containers.prepare_container_command(plan, task_plan.get("id", 0), argv, environment)
     except (OSError, ValueError, re.error) as error:
         _exit_with_error(plan, f"container {plan['container']['bundle']}: {error}")
+
+
+def _enter_image(plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
+    """Move the task into its step's container and return its environment there, or exit with an error."""
+    section = plan["image"]
+    if (reason := section.get("fault")) is None:
+        try:
+            if "tunnel_server" not in plan:
+                return entry.enter(Path(section["step_directory"]), environment)
+            entry.await_container(Path(section["step_directory"]), environment)  # Only its sessions enter.
+            os.write(2, f"{READY_NOTICE}\n".encode())
+            return environment | {entry.STEP_VARIABLE: section["step_directory"]}
+        except (entry.ContainerError, OSError) as error:
+            reason = str(error)
+    if reason:  # Otherwise another task has reported it.
+        write_task_error(2, f"{START_FAILED_TEXT} on {plan['node']}: {reason}", message_prefix(plan))
+    os._exit(START_FAILED)
 
 
 def _exit_with_error(plan: StepPlan, text: str, status: int = 1) -> NoReturn:

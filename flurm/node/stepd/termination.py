@@ -39,6 +39,8 @@ class StepTerminator:
         Epilogs must also clean up after a terminated step, so they are spared for half of UnkillableStepTimeout after
         the other processes are killed.
         """
+        self.keeper_pid = 0
+        """The process that holds the step's container. It and its descendants must outlast the tasks."""
         self._cgroup = cgroup
         self._memory_mib = memory_limit_mib(plan, "memory_mib")
         self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_TIMEOUT_S))
@@ -73,9 +75,11 @@ class StepTerminator:
         return processes.descendants(os.getpid())
 
     def pids_except_epilogs(self) -> list[int]:
-        """Return the PIDs that receive signals sent to the step: all except task epilogs."""
+        """Return the PIDs that receive signals sent to the step: all except task epilogs and the container's keeper."""
         pids = self.all_pids()
-        spared = {self.epilog_pid, *processes.descendants(self.epilog_pid)} if self.epilog_pid else ()
+        spared = {
+            pid for root in (self.epilog_pid, self.keeper_pid) if root for pid in (root, *processes.descendants(root))
+        }
         return [pid for pid in pids if pid not in spared]
 
     def oom_kills(self) -> int:

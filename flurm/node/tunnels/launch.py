@@ -42,6 +42,8 @@ def prepare_added_step(plan: SrunPlan, batch_directory: Path) -> None:
         plan["environment"], plan["tasks"][0]["environment"] = batch["environment"], {}
         plan["login"], plan["work_dir"] = batch["login"], batch["work_dir"]
         plan["limits"], plan["umask"] = batch["limits"], batch["umask"]
+        if "runtime" in batch.get("image", ()):  # Sessions see the files of the script's container.
+            plan["image"] = {"step_directory": str(batch_directory.absolute())}
     plan["argv"] = _add_server(plan, None)
 
 

@@ -7,12 +7,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import sys
 from pathlib import Path
 from typing import NoReturn, TypedDict
 
+from flurm.node.images import entry
+
 SESSION_FILE = "session.json"
+_FILE_TRANSFER = re.compile(r"\S*(sftp-server\b|rsync --server |scp (-\w+ )*-\w*[tf] )")
+"""The commands that run outside a job's container, whose image rarely has them."""
 _ACCOUNT_VARIABLES = ("HOME", "USER", "LOGNAME", "SHELL", "PATH")
 _SSH_VARIABLES = ("TERM", "DISPLAY", "SSH_AUTH_SOCK", "SSH_CLIENT", "SSH_CONNECTION", "SSH_TTY")
 
@@ -33,6 +38,12 @@ def exec_in_job(session: Session, command: str | None, variables: dict[str, str]
     shell = shell or session["shell"]
     os.chdir(session["work_dir"])
     environment = session["environment"] | variables | {"PWD": session["work_dir"]}
+    if (step_directory := environment.pop(entry.STEP_VARIABLE, "")) and not _FILE_TRANSFER.match(command or ""):
+        try:
+            environment = entry.enter(Path(step_directory), environment)
+        except entry.ContainerError as error:
+            raise OSError(f"the job's container is not available. {error}") from None
+        shell = entry.login_shell(shell)
     for signum in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these.
         signal.signal(signum, signal.SIG_DFL)
     os.execve(shell, [shell] if command is None else [shell, "-c", command], environment)  # noqa: S606

@@ -22,7 +22,7 @@ from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.environment import exported_env, option_env
-from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_notify_options
+from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_flurm_options
 from flurm.client.sbatch.request import Script, build_base_description
 from flurm.core.compat import capabilities
 from flurm.web.auth import HttpUser, PersistentRpcError
@@ -32,6 +32,7 @@ from flurm.web.pages.request import PageRequest
 from protocol import hostlist
 from protocol.constants import JobFlag, MessageType
 from protocol.errors import EncodeError
+from protocol.fault_tolerance import IMAGE_OPTIONS
 from protocol.fault_tolerance import OPTIONS as FAULT_TOLERANCE_FIELDS
 from protocol.messages import JobDescription, SubmitResponse
 
@@ -74,7 +75,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     home = _home_directory(page.user) if page.user else ""
     return {
         "fields": FIELDS,
-        "fault_tolerance": FAULT_TOLERANCE_FIELDS,
+        "option_groups": {"Container": IMAGE_OPTIONS, "Fault tolerance": FAULT_TOLERANCE_FIELDS},
         "form": {},
         "partitions": partitions,
         "home": home,
@@ -142,7 +143,7 @@ def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
     work_dir = _expand_home(options.get("chdir") or "~", home)
     options["chdir"] = work_dir = work_dir if work_dir.startswith("/") else f"{home}/{work_dir}"
     job = build_base_description(options, Script(text, "script", []), shlex.join(["sbatch", *args]), now_s)
-    fault_tolerance.add_options(job, [*select_notify_options(options), *parsed])
+    fault_tolerance.add_options(job, [*select_flurm_options(options), *parsed])
     job.user_id, job.group_id, job.alloc_sid = user.uid, user.gid, 0
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
     variables = exported_env({}, options.get("export")) | option_env(options, job.name or "", tasks)
@@ -180,7 +181,7 @@ def _sbatch_args(form: Form) -> list[str]:
     except ValueError as error:
         raise CommandError(f"Additional sbatch options: {error}") from None
     args = [f"--{field.option}={value}" for field in FIELDS if (value := form.get(field.option, "").strip())]
-    for option in FAULT_TOLERANCE_FIELDS:
+    for option in (*IMAGE_OPTIONS, *FAULT_TOLERANCE_FIELDS):
         if value := form.get(option.name, "").strip():
             flags = {} if option.metavar else {"yes": f"--{option.name}", "no": f"--no-{option.name}"}
             args.append(flags.get(value, f"--{option.name}={value}"))

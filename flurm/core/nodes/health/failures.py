@@ -7,17 +7,19 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.node_health import NodeFailure
+from flurm.core.records.wait_status import split_wait_status
 
 MAX_FAILURES_PER_NODE = 16
 MAX_NODES_PER_FAILURE = 16
 """A wider run says little about any one node, so its failure is recorded for the first node only."""
+IMAGE_START_FAILED = 125
 FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure) - {RunCause.IDLE_GPUS}
 
 
 def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
     """Record a failed run on its nodes. After a success, mark the job's earlier failures on other nodes."""
     if run.cause in FAILURE_CAUSES:
-        return _record_failure(cluster, job, run)
+        return cluster if could_not_start_image(job, run) else _record_failure(cluster, job, run)
     if run.cause is RunCause.COMPLETED:
         for name in {name for earlier in job.runs for name in recorded_nodes(earlier)}.difference(run.nodes):
             cluster = update_failures(
@@ -27,6 +29,12 @@ def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
             for name in filter(cluster.node_failures.__contains__, run.nodes):
                 cluster = _count_success(cluster, name, job.spec.user_id)
     return cluster
+
+
+def could_not_start_image(job: Job, run: JobRun) -> bool:
+    """Return whether a run failed to pull or start its image, which says nothing about its nodes."""
+    has_status = run.cause is RunCause.EXIT and split_wait_status(run.exit_status) == (IMAGE_START_FAILED, 0)
+    return has_status and job.spec.needs_runtime
 
 
 def _count_success(cluster: Cluster, name: str, user_id: int) -> Cluster:

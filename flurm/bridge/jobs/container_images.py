@@ -1,0 +1,45 @@
+"""Resolution of a submitted job's `--container-*` options into `JobSpec.image_options`."""
+
+from __future__ import annotations
+
+import re
+
+from flurm.bridge.context import Context
+from flurm.core.compat import capabilities
+from flurm.core.effects import Rejected
+from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import JobSpec
+from protocol.container_images import NO_IMAGE
+from protocol.fault_tolerance import MAX_TEXT_CHARS, OptionValues, format_arguments
+from protocol.messages import JobDescription
+
+NEEDS_UPGRADE = "--container-image needs state machine version 7; upgrade all controllers first"
+_OPTION = "--container-image"
+
+
+def with_image(spec: JobSpec, options: OptionValues, record: JobDescription, context: Context) -> JobSpec | Rejected:
+    """Return the spec with the container options that the job requests, or a rejection."""
+    if options.get("container_image") == NO_IMAGE:
+        return spec
+    if not options:
+        return spec.with_(image_options="") if _starts_containers(record.script, context) else spec
+    if not capabilities.supports_container_images(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
+    if not options.keys() & {"container_image", "container_name"}:
+        return Rejected(Refusal.INVALID_ARGUMENT, f"{format_arguments(options)[:100]} needs --container-image")
+    if spec.container:
+        return Rejected(Refusal.INVALID_ARGUMENT, "--container and --container-image are mutually exclusive")
+    if len(text := format_arguments(options)) > MAX_TEXT_CHARS:
+        return Rejected(Refusal.INVALID_ARGUMENT, f"the container options are longer than {MAX_TEXT_CHARS} characters")
+    return spec.with_(image_options=text)
+
+
+def _starts_containers(script: str | None, context: Context) -> bool:
+    """Return whether a script names an image for its steps, so that its nodes should have a runtime.
+
+    This is a guess, so it applies neither under a site's slurm.conf nor if it would leave the job without nodes.
+    """
+    if context.config.slurm_conf is not None or not script or _OPTION not in script:
+        return False
+    lines = (line for line in script.splitlines() if _OPTION in line and not re.match(r"\s*#", line))
+    return any(lines) and any(node.facts and node.facts.runs_images for node in context.cluster.nodes.values())
