@@ -21,7 +21,7 @@ from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.waiting import wait_until
 
 MAX_UPLOAD_BYTES, MAX_START_S, MAX_SLOWDOWN = 1 << 20, 2.0, 2.0
-LAPTOP_USER = "dana"
+LAPTOP_USER, UPLOADS = "dana", 3
 _SENT_BYTES = "awk '/eth0:/ { print $10 }' /proc/net/dev"
 
 
@@ -51,7 +51,7 @@ def time_submission(laptop: Host, project: Path, edit: str) -> tuple[float, int]
 
 def measure(directory: Path, files: int, mib: int, runs: int) -> bool:
     """Print the results, and return whether they meet the targets."""
-    projects = [directory / f"project{number}" for number in range(1 + 2 * runs)]
+    projects = [directory / f"project{number}" for number in range(1 + UPLOADS)]
     for number, project in enumerate(projects):
         write_project(project, files, mib, number)
     (projects[0] / "train.py").chmod(0o666)

@@ -31,6 +31,8 @@ UPLOAD_PATH, DOWNLOAD_PATH = "/v1/code/chunks/upload", "/v1/code/chunks/download
 OWNER_HEADER = "x-flurm-owner"
 """The header in which a controller names the user whose snapshot it replicates."""
 
+_SPECIAL_NAMES = frozenset((b"", b".", b".."))
+
 ChunkDigest = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
@@ -77,7 +79,8 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
         """Return the size of each distinct chunk, by digest. Raises InvalidSnapshotError."""
         sizes: dict[bytes, int] = {}
         for file in self.files:
-            for digest, size in file.sized_chunks():
+            is_small = len(file.chunks) == 1  # Most files are, and a generator would triple the time.
+            for digest, size in ((file.chunks[0], file.size),) if is_small else file.sized_chunks():
                 if sizes.setdefault(digest, size) != size:
                     raise InvalidSnapshotError("the manifest gives one chunk two sizes")
         return sizes
@@ -129,8 +132,8 @@ def _check_tree(manifest: Manifest) -> None:
 def is_inner_path(path: bytes) -> bool:
     """Return whether a path is relative, normalized and short enough."""
     names = path.split(b"/")
-    is_normal = all(name not in (b"", b".", b"..") and len(name) <= MAX_NAME_BYTES for name in names)
-    return is_normal and len(path) <= MAX_PATH_BYTES and b"\0" not in path
+    is_short = len(path) <= MAX_NAME_BYTES or (len(path) <= MAX_PATH_BYTES and max(map(len, names)) <= MAX_NAME_BYTES)
+    return is_short and _SPECIAL_NAMES.isdisjoint(names) and b"\0" not in path
 
 
 def _is_inner_target(path: bytes, target: bytes) -> bool:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["copy_files", "forget", "load_record", "load_records", "record", "remove_tree", "save", "unpack_code"]
 
 RECORDS_DIR = "directories"
-_UNPACK_MODULE = "flurm.client.sync.unpack"
+_UNPACK_MODULE = "flurm.client.sync"
 
 
 def unpack_code(plan: StepPlan) -> str:

@@ -135,6 +135,11 @@ class CodeStore:
             raise SnapshotMissingError
         return packed, manifest
 
+    def read_packed_manifest(self, digest: str) -> bytes:
+        """Like `read_manifest`, but decode it only if some snapshot is incomplete. Its receiver checks it."""
+        row = self._database.execute("SELECT data FROM manifests WHERE digest = ?", (digest,)).fetchone()
+        return self.read_manifest(digest)[0] if row is None or self._awaited() else bytes(row[0])
+
     def read_chunks(self, digests: Iterable[bytes]) -> Iterator[bytes]:
         """Yield compressed chunks. Raises SnapshotMissingError."""
         for digest in digests:

@@ -76,17 +76,28 @@ class Snapshot:
         """Describe a file as it is now. Return None if it has vanished."""
         chunks, size = [], 0
         try:
-            with open(os.open(f"{self.tree.root}/{path}", _OPEN_FLAGS), "rb") as file:
-                info = os.fstat(file.fileno())
-                while size % CHUNK_BYTES == 0 and (data := file.read(min(CHUNK_BYTES, info.st_size - size))):
+            fd = os.open(f"{self.tree.root}/{path}", _OPEN_FLAGS)  # A file object would cost as much as the digest.
+            try:
+                info = os.fstat(fd)
+                while size % CHUNK_BYTES == 0 and (data := _read(fd, size, min(CHUNK_BYTES, info.st_size - size))):
                     chunks.append(hashlib.sha256(data).digest())
                     self._locations[chunks[-1]] = path, size, len(data)
                     size += len(data)
+            finally:
+                os.close(fd)
         except FileNotFoundError:
             return None
         except OSError as error:
             raise _unreadable(self.tree.root / path, error) from None
         return File(os.fsencode(path), size, bool(info.st_mode & stat.S_IXUSR), tuple(chunks))
+
+
+def _read(fd: int, offset: int, size: int) -> bytes:
+    """Read `size` bytes unless the file ends. A network file system may return less at a time."""
+    data = b""
+    while len(data) < size and (more := os.pread(fd, size - len(data), offset + len(data))):
+        data += more
+    return data
 
 
 def scan(root: Path, limits: Limits) -> Tree:

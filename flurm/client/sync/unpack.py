@@ -1,6 +1,6 @@
 """The program that downloads a snapshot into a job's directory. A node runs it as the job's user.
 
-    python -m flurm.client.sync.unpack DIGEST DIRECTORY RUN
+    python -m flurm.client.sync DIGEST DIRECTORY RUN
 
 The directory's marker file serves as a lock between the tasks and nodes that share the directory, and records the last
 run for which it was filled. A later run keeps what earlier runs wrote. It gets back only the files that are missing or
@@ -25,6 +25,7 @@ import msgspec
 
 from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.sync.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.storage.files import write_all
 from protocol import code_snapshots as wire
@@ -105,15 +106,15 @@ def unpack(source: Source, digest: str, directory: Path, run: int) -> None:
             # The job itself may have removed the marker, and its changes to other files must stay.
             if not previous and [path.name for path in directory.iterdir()] == [MARKER_NAME]:
                 os.write(marker, previous := _INCOMPLETE)
-            _write_tree(source, os.fsencode(directory), is_rerun=previous != _INCOMPLETE)
+            _write_tree(source, directory, is_rerun=previous != _INCOMPLETE)
             os.pwrite(marker, wanted, 0)
             os.ftruncate(marker, len(wanted))
     finally:
         os.close(marker)
 
 
-def _write_tree(source: Source, root: bytes, *, is_rerun: bool) -> None:
-    manifest, usable = source.manifest(), {b""}
+def _write_tree(source: Source, directory: Path, *, is_rerun: bool) -> None:
+    manifest, root, usable = source.manifest(), os.fsencode(directory), {b""}
     for path in manifest.directories:
         if _parent(path) in usable:
             with contextlib.suppress(FileExistsError):
@@ -121,24 +122,32 @@ def _write_tree(source: Source, root: bytes, *, is_rerun: bool) -> None:
             if stat.S_ISDIR(os.lstat(root + b"/" + path).st_mode):  # An earlier run may have replaced it with a link.
                 usable.add(path)
     files = [file for file in manifest.files if _parent(file.path) in usable and not (is_rerun and _exists(root, file))]
+    if (earlier := find_earlier_copy(directory, files)) is not None:
+        files = [file for file in files if not _create(root, file, partial(copy_if_unchanged, earlier))]
     chunks = source.chunks(files)
+
+    def download(file: File, fd: int) -> None:
+        for _ in file.chunks:
+            write_all(fd, next(chunks))
+
     for file in files:
-        path = root + b"/" + file.path
-        fd = os.open(
-            path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o777 if file.is_executable else 0o666
-        )
-        try:
-            for _ in file.chunks:
-                write_all(fd, next(chunks))
-        except BaseException:
-            os.ftruncate(fd, 0)  # The next run would keep a partial file.
-            raise
-        finally:
-            os.close(fd)
+        _create(root, file, download)
     for path, target in manifest.links:
         if _parent(path) in usable:
             with contextlib.suppress(FileExistsError):
                 os.symlink(target, root + b"/" + path)  # noqa: PTH211
+
+
+def _create(root: bytes, file: File, fill: Callable[[File, int], _T]) -> _T:
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
+    fd = os.open(root + b"/" + file.path, flags, 0o777 if file.is_executable else 0o666)
+    try:
+        return fill(file, fd)
+    except BaseException:
+        os.ftruncate(fd, 0)  # The next run would keep a partial file.
+        raise
+    finally:
+        os.close(fd)
 
 
 def _parent(path: bytes) -> bytes:
@@ -165,7 +174,3 @@ def main() -> int:
     else:
         return 0
     return 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())

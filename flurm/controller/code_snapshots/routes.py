@@ -103,7 +103,7 @@ async def commit(request: Request, caller: Caller) -> Response:
 async def get_manifest(request: Request, caller: Caller) -> Response:
     """Return the compressed manifest of a complete snapshot."""
     uid, digest = _owner(request, caller), _digest(request)
-    return _binary(await _with_store(request, uid, lambda store: store.read_manifest(digest)[0]))
+    return _binary(await _with_store(request, uid, lambda store: store.read_packed_manifest(digest)))
 
 
 async def download_chunks(request: Request, caller: Caller) -> Response:

@@ -381,7 +381,16 @@ def test_commands_do_not_use_the_standard_descriptors_directly():
     direct_use = re.compile(r"\b(write_all|os\.(write|read|isatty|get_terminal_size))\(|\bsys\.__std")
     root = Path(flurm.__file__).with_name("client")
     users = {str(path.relative_to(root)) for path in root.rglob("*.py") if direct_use.search(path.read_text())}
-    never_warm = ("salloc/", "sattach/", "srun/", "steps/streams.py", "steps/terminal.py", "sync/unpack.py")
+    never_warm = (
+        "salloc/",
+        "sattach/",
+        "srun/",
+        "steps/streams.py",
+        "steps/terminal.py",
+        "sync/unpack.py",
+        "sync/__main__.py",
+        "sync/earlier_copy.py",
+    )
     assert {name for name in users if not name.startswith(never_warm)} == {"caller.py"}
 
 

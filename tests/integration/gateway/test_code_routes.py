@@ -96,6 +96,20 @@ def test_later_run_keeps_what_the_job_wrote_and_gets_back_lost_files(tmp_path, g
     assert unpack_into(job, gateway, stored, run=1) == FILES | written
 
 
+def test_next_job_downloads_only_what_the_previous_directory_lacks(tmp_path, gateway):
+    files = {"same": b"1", "edited": b"2", "pipe": b"3", "large": b"4" * (wire.CHUNK_BYTES + 1)}
+    upload(gateway, snapshot := snapshot_of(tmp_path / "code", files))
+    unpack_into(previous := tmp_path / "job-1-abcdef", gateway, snapshot)
+    write_tree(previous, {"edited": "x", "large": files["large"][:-1] + b"x"})
+    (previous / "pipe").unlink()
+    os.mkfifo(previous / "pipe")
+    source, downloaded = Source(lambda: gateway, snapshot.digest), []
+    source.chunks = lambda wanted: downloaded.extend(wanted) or Source.chunks(source, wanted)
+    unpack(source, snapshot.digest, tmp_path / "job-2-abcdef", 0)
+    assert read_tree(tmp_path / "job-2-abcdef") == files
+    assert [file.path for file in downloaded] == [b"edited", b"large", b"pipe"]
+
+
 def test_job_that_removes_the_marker_keeps_its_changes(tmp_path, gateway, stored):
     unpack_into(directory := tmp_path / "job", gateway, stored)
     (directory / ".flurm-snapshot").unlink()
