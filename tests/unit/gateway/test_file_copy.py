@@ -8,14 +8,17 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.client.cp import job_directories
 from flurm.client.cp.transfer import Copier, Source
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, RpcError
 from flurm.flurmd import job_files
 from flurm.node import job_directory, output_records
 from flurm.portable.files import open_anonymous_file
 from flurm.util.file_copy import operations, pages
 from flurm.util.file_copy.pages import DIRECTORY, FILE, LINK, Entry
+from protocol.errno import Errno
 from protocol.job_files import format_address
+from protocol.messages import ForwardData
 from tests.support.code_snapshots import read_tree, write_tree
 
 LARGE = random.Random(0).randbytes(25_000)
@@ -207,6 +210,14 @@ def test_file_replaces_an_existing_link_and_not_its_target(laptop, tmp_path):
 def test_node_that_makes_no_progress_is_given_up(laptop):
     with pytest.raises(CommandError, match="the same page twice"):
         copy(HostileNode(cursor=["r"]), "r", laptop)
+
+
+def test_request_is_repeated_after_an_outage_of_the_gateways(monkeypatch):
+    outage = RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR, "no gateway is available")
+    responses = iter([outage, RpcError(Errno.ESLURMD_TOO_MANY_RPCS), ForwardData(data=b"{}\npage")])
+    monkeypatch.setattr(job_directories.NodeClient, "request", lambda *_: next(responses))
+    monkeypatch.setattr(job_directories, "RETRY_DELAY_S", 0)
+    assert job_directories.NodeEnd(None, "n1", "").execute({"do": "read"}, b"") == ({}, b"page")
 
 
 def test_node_serves_only_recorded_directories_and_only_reads_a_sites(tmp_path):
