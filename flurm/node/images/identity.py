@@ -61,9 +61,12 @@ def _create_user_namespace(uid: int, gid: int, path: str) -> int:
     """Return a new user namespace in which this process's IDs appear as `uid` and `gid`."""
     # Its first process must execute a program, because the maps of one that forbids tracing cannot be written.
     with subprocess.Popen(
-        ["cat"], env={"PATH": path}, stdin=subprocess.PIPE,  # noqa: S607
+        ["cat"], env={"PATH": path}, stdin=subprocess.PIPE, stdout=subprocess.PIPE,  # noqa: S607
         preexec_fn=partial(namespaces.unshare, namespaces.USER),  # There are no threads.
     ) as process:  # fmt: skip
+        assert process.stdin is not None and process.stdout is not None
+        os.write(process.stdin.fileno(), b".")
+        process.stdout.read(1)  # Popen returns before the kernel has completed the exec.
         Path(f"/proc/{process.pid}/uid_map").write_bytes(b"%d %d 1" % (uid, os.getuid()))
         Path(f"/proc/{process.pid}/gid_map").write_bytes(b"%d %d 1" % (gid, os.getgid()))
         return os.open(f"/proc/{process.pid}/ns/user", os.O_RDONLY)

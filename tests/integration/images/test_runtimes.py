@@ -379,8 +379,9 @@ def test_container_has_only_the_jobs_gpus(lab, runtime):
 @pytest.mark.deselect(when=lambda runtime, **_: runtime != "apptainer")
 def test_sif_file_runs(lab, runtime):
     program = ensure_conda_env("apptainer") / "bin/apptainer"
-    lab.check(f"PATH={program.parent}:$PATH apptainer -s build lab.sif docker-archive:{lab.write_archive('sif')}")
-    assert lab.check("flurm srun -w node1 --container-image lab.sif cat /etc/image") == "sif\n"
+    build = f"PATH={program.parent}:$PATH apptainer -s build lab.sif docker-archive:{lab.write_archive('sif')}"
+    lab.nodes[1].check(build, "alice")  # On node1, the simulated driver's mount keeps users from mounting /proc.
+    assert lab.check("flurm srun -w node2 --container-image lab.sif cat /etc/image") == "sif\n"
 
 
 @pytest.mark.deselect(when=lambda runtime, **_: runtime != "podman")

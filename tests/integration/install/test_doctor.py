@@ -70,7 +70,7 @@ def test_doctor_passes_and_creates_nothing_before_first_start(flurm, tmp_path):
     result = flurm("doctor")
     assert result.status == 0, result.out
     areas = {line.split()[1] for line in result.out.splitlines() if line.startswith(("ok", "note", "warning"))}
-    assert areas == {"config", "role", "machine", "cgroups", "names", "ports", "keys", "clocks", "cluster"}
+    assert areas == {"config", "role", "machine", "cgroups", "images", "names", "ports", "keys", "clocks", "cluster"}
     assert "no controller is running\n                 -> start one with `flurm start`\n" in result.out
     assert [path.name for path in tmp_path.iterdir()] == ["flurm.toml"]
 
