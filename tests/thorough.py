@@ -74,7 +74,7 @@ PARTS = {
         "the gateway, personal credentials and work from a laptop", 6, "gateway compat/slurm/test_tunnels.py"
     ),
     "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 4, "hosts"),
-    "images": SuitePart("jobs in container images, with rootless Podman, Apptainer and a registry", 5, "images"),
+    "images": SuitePart("jobs in container images, with rootless Podman, Apptainer and a registry", 10, "images"),
     "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
     "buffers": SuitePart("burst buffer scripts, compared with slurmctld and during failover", 2, "burst_buffer"),
