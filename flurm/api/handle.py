@@ -354,11 +354,11 @@ class Job:
         with translate_errors(self._controller, self):
             return job_monitor.single_batch_record(str(self), records)
 
-    def _open_output(self, stream: Stream) -> job_monitor.JobOutput:
+    def _open_output(self, stream: Stream, *, follows: bool = False) -> job_monitor.JobOutput:
         """Return a reader of one stream of all runs."""
         if stream not in job_output.STREAMS:
             raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(job_output.STREAMS)}")
-        return job_monitor.JobOutput(self._controller, log.warning, log.info, (stream,))
+        return job_monitor.JobOutput(self._controller, log.warning, log.info, (stream,), follows=follows)
 
     def _read_new_output(self, output: job_monitor.JobOutput, record: wire.JobInfo) -> Iterator[bytes]:
         """Yield the chunks that `output` has not read yet."""
@@ -405,7 +405,7 @@ class OutputFollower:
     def __init__(self, job: Job, stream: Stream) -> None:
         """Prepare to read a job's stdout or stderr line by line from its start, without fetching anything."""
         self.is_finished = False
-        self._job, self._output = job, job._open_output(stream)
+        self._job, self._output = job, job._open_output(stream, follows=True)
         self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         self._partial_line: list[str] = []
         """The chunks of an unfinished line, which may be very long."""

@@ -11,7 +11,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, BinaryIO
 
 from flurm.bridge import state_names
@@ -19,7 +19,14 @@ from flurm.client import federation, jobs
 from flurm.client.cancelled_array_tasks import ArrayTaskTracker
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_output import STREAMS, OutputReader, describe_unreachable, is_configuring, stream_path
+from flurm.client.job_output import (
+    STREAMS,
+    OutputReader,
+    describe_unreachable,
+    has_retries,
+    is_configuring,
+    stream_path,
+)
 from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
 from flurm.client.steps.wait_statuses import exit_status
 from flurm.core.records.enums import Reason
@@ -147,7 +154,7 @@ def show_output(
 
     With `tail`, only that many lines of the existing output are printed. Raises RpcError or CommandError.
     """
-    reader = JobOutput(controller, log, log, output=output, tail=tail)
+    reader = JobOutput(controller, log, log, output=output, tail=tail, follows=follow)
     last_reason, start_s = "", time.monotonic()
     for records_by_name in (
         _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
@@ -176,17 +183,26 @@ def show_output(
     return job
 
 
+class _OutdatedRecordError(Exception):
+    """A job has moved on to another run since the record with which its files were read."""
+
+    def __init__(self, job: wire.JobInfo) -> None:
+        super().__init__()
+        self.job = job
+
+
 class JobOutput:
     """An incremental reader of the output of all of a job's runs."""
 
     def __init__(
         self, controller: ControllerClient, log: Callable[[str], None], announce: Callable[[str], None],
         streams: Sequence[str] = STREAMS, output: OutputReader | None = None, tail: int | None = None,
+        *, follows: bool = False,
     ) -> None:  # fmt: skip
         """Prepare to read `streams`. `log` reports missing output, and `announce` introduces runs on separate disks."""
         self._controller, self._log, self._announce = controller, log, announce
         self._streams, self._output, self._tail = streams, output or OutputReader(controller), tail
-        self._requeues_seen = 0
+        self._follows, self._requeues_seen = follows, 0
         self._reported_node: str | None = None
 
     @cached_property
@@ -197,32 +213,58 @@ class JobOutput:
 
     def read_new(self, job: wire.JobInfo, *, is_last: bool) -> Iterator[tuple[str, bytes]]:
         """Yield each new chunk with its stream. After `is_last`, no call follows. Raises RpcError or CommandError."""
+        while True:
+            try:
+                yield from self._read_as_of(job, partial(self._confirm_run, job), is_last=is_last)
+                return
+            except _OutdatedRecordError as error:
+                job = error.job
+
+    def _confirm_run(self, job: wire.JobInfo) -> None:
+        """Raise unless a job is still at the same run. A later one may have added to a file that was just read."""
+        if jobs.is_finished(job) or not (job.restart_cnt or has_retries(job)):
+            return
+        name = jobs.format_job_id(job)
+        latest = single_batch_record(name, fetch_with_history(name, self._controller))
+        if latest.restart_cnt > job.restart_cnt or (_has_started(latest) and not _has_started(job)):
+            raise _OutdatedRecordError(latest)
+
+    def _read_as_of(
+        self, job: wire.JobInfo, confirm: Callable[[], None], *, is_last: bool
+    ) -> Iterator[tuple[str, bytes]]:
         is_preparing = _is_preparing_nodes(job)
         if job.restart_cnt or self._tail is not None:
-            has_started = bool(job.batch_host) and not (jobs.is_pending(job) or is_preparing)
-            if not (has_started and (yield from self._all_runs.catch_up(job))):
-                yield from self._read_previous_run(job, is_last=is_last)
+            has_started = _has_started(job)
+            if not (has_started and (yield from self._all_runs.catch_up(job, confirm))):
+                if has_started and self._follows:
+                    return  # The new run may be adding to an earlier run's file, at an offset that is not known yet.
+                yield from self._read_previous_run(job, confirm, is_last=is_last)
                 self._all_runs.keep_all_lines()
                 return
-        yield from self._read_run(job, must_exist=is_last and not is_preparing)
+        yield from self._read_run(job, confirm, must_exist=is_last and not is_preparing)
 
-    def _read_previous_run(self, job: wire.JobInfo, *, is_last: bool) -> Iterator[tuple[str, bytes]]:
+    def _read_previous_run(
+        self, job: wire.JobInfo, confirm: Callable[[], None], *, is_last: bool
+    ) -> Iterator[tuple[str, bytes]]:
         """Yield the output so far of a requeued job whose next run has not begun, once for each requeue."""
         if job.restart_cnt == self._requeues_seen:
             return
         if (previous := self._all_runs.last_ended_run(job)) is not None:
-            yield from self._all_runs.catch_up(previous)
+            yield from self._all_runs.catch_up(previous, confirm)
             try:
-                yield from self._read_run(previous, must_exist=True)
+                yield from self._read_run(previous, confirm, must_exist=True)
             except CommandError as error:
                 self._log(str(error))
         elif is_last and os.access(path := stream_path(job, "stdout"), os.F_OK):  # Slurm may not know the run's node.
             self._log(f"the job was requeued; the output of its previous run is in {path}")
         self._requeues_seen = job.restart_cnt
 
-    def _read_run(self, job: wire.JobInfo, *, must_exist: bool) -> Iterator[tuple[str, bytes]]:
+    def _read_run(
+        self, job: wire.JobInfo, confirm: Callable[[], None], *, must_exist: bool
+    ) -> Iterator[tuple[str, bytes]]:
         for stream in self._streams:
-            yield from ((stream, chunk) for chunk in self._output.read_new(job, stream, must_exist=must_exist))
+            chunks = self._output.read_new(job, stream, must_exist=must_exist, confirm=confirm)
+            yield from ((stream, chunk) for chunk in chunks)
         # A site has a shared file system, and may well keep its login hosts from reaching the nodes.
         node = self._output.unreachable_node if self._controller.config.slurm_conf is None else None
         if node is not None and node != self._reported_node:
@@ -286,6 +328,10 @@ def _show_or_explain(
     job = show_output(name, controller, log, follow=follow, tail=tail)
     if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
         log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
+
+
+def _has_started(job: wire.JobInfo) -> bool:
+    return bool(job.batch_host) and not (jobs.is_pending(job) or _is_preparing_nodes(job))
 
 
 def _is_preparing_nodes(job: wire.JobInfo) -> bool:

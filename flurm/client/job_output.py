@@ -12,7 +12,7 @@ import pwd
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -98,11 +98,13 @@ class OutputReader:
         )
         """Like `_positions`, for the content that preceded this run."""
 
-    def read_new(self, job: wire.JobInfo, stream: str, *, must_exist: bool) -> Iterator[bytes]:
+    def read_new(
+        self, job: wire.JobInfo, stream: str, *, must_exist: bool, confirm: Callable[[], None] = lambda: None
+    ) -> Iterator[bytes]:
         """Yield what the job has written to `stream` ("stdout" or "stderr") since the last call.
 
         Yields nothing for stderr if it shares the stdout file. A missing file raises CommandError if `must_exist` is
-        set.
+        set. `confirm` is called before a changed file takes effect, and may raise to prevent that.
         """
         if jobs.is_pending(job) or is_configuring(job) or stream not in job_streams(job):
             return
@@ -124,6 +126,8 @@ class OutputReader:
         while True:
             offset, tail = self._positions[stream]
             chunk, is_current = self._read_chunk(job, stream, offset, must_exist)
+            if chunk != tail:
+                confirm()
             if is_current and not chunk.startswith(tail):
                 self._positions[stream] = 0, b""
             elif len(chunk) > len(tail):

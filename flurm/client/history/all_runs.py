@@ -71,10 +71,11 @@ class AllRuns:
             return None
         return replace(job, job_state=JobState.FAILED, exit_code=0, restart_cnt=number, batch_host=hosts[number])
 
-    def catch_up(self, job: JobInfo) -> Generator[tuple[str, bytes], None, bool]:
+    def catch_up(self, job: JobInfo, confirm: Callable[[], None]) -> Generator[tuple[str, bytes], None, bool]:
         """Yield the stream and the chunks of what is left of the runs before that of `job`. Raises RpcError.
 
         Return False at once if the run has not opened its files yet, so that it is unknown which they are.
+        `confirm` is called when the files have been measured, and may raise to discard the results.
         """
         streams = [stream for stream in job_streams(job) if stream in self._streams]
         if self._output.run == job.restart_cnt or not streams:
@@ -88,10 +89,12 @@ class AllRuns:
             return False
         is_split = any(part.file != parts[0].file for parts in by_stream.values() for part in parts)
         spans: list[_Span] = []
+        ends = self._ends.copy()
         for stream, parts in by_stream.items() if is_split or self._tail is not None else ():
-            found = self._find_spans(source, runs, stream, parts if is_split else [parts[-1]._replace(start=0)])
+            found = self._find_spans(source, runs, stream, parts if is_split else [parts[-1]._replace(start=0)], ends)
             spans += found if self._tail is None else _keep_last_lines(found, self._tail)
-        self._tail, announced = None, self._output.run
+        confirm()
+        self._ends, self._tail, announced = ends, None, self._output.run
         for span in sorted(spans, key=lambda span: span.part.number):
             if is_split and span.part.number != announced:
                 self._announce(f"run {(announced := span.part.number) + 1} on {span.part.host}:")
@@ -117,17 +120,19 @@ class AllRuns:
             runs=known[job.job_id].runs if known and job.job_id in known else (),
         )  # fmt: skip
 
-    def _find_spans(self, source: ClientSource, runs: JobRuns, stream: str, parts: list[Part]) -> list[_Span]:
-        """Return the unread bytes of each run from the one that the reader is at."""
+    def _find_spans(
+        self, source: ClientSource, runs: JobRuns, stream: str, parts: list[Part], ends: dict[tuple[str, int], int]
+    ) -> list[_Span]:
+        """Return the unread bytes of each run from the one that the reader is at, and advance `ends` past them."""
         spans = []
         for part in (part for part in parts if part.number >= (self._output.run or 0)):
-            start = self._ends.get((stream, part.file), 0) if part.start is None else part.start
+            start = ends.get((stream, part.file), 0) if part.start is None else part.start
             if part.number == self._output.run:
                 start = self._output.offset(stream)
             read, size = _open(output_files.list_readers(source, runs, stream, parts, part), start)
             later_starts = [later.start for later in output_files.later_parts(parts, part) if later.start is not None]
             end = min([size, *later_starts])  # A later run that truncated the file has the start 0.
-            self._ends[stream, part.file] = max(start, end)
+            ends[stream, part.file] = max(start, end)
             spans.append(_Span(stream, part, read, start, end, output_files.shares_path(parts, part)))
         return spans
 

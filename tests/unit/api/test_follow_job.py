@@ -2,6 +2,7 @@
 
 import errno
 import os
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -11,6 +12,7 @@ from flurm.client import job_monitor, job_output
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.history import all_runs
+from flurm.client.history.output_files import Part
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
@@ -68,6 +70,23 @@ def test_follow_outlasts_an_outage_of_the_gateways_after_the_job_has_ended(scrip
     ended = replace(RUNNING, job_state=JobState.COMPLETE)
     job_monitor.show_output("7", scripted_controller(ended, ended), messages.append, follow=True)
     assert (capsys.readouterr().out, messages) == ("last line", [])
+
+
+def test_runs_that_overtake_the_polls_are_printed_once_and_in_order(scripted_controller, monkeypatch, capsys):
+    files = {"n0": b"0\n2\n", "n1": b"1\n3\n"}
+
+    def find_parts(source, job, stream, hosts):
+        return [Part(run, f"n{run % 2}", Path("out"), run % 2, run // 2 * 2) for run in sorted(hosts)]
+
+    def read(nodes, node, kind, request):
+        return wire.ForwardData(data=files[node][job_output.JobOutputRequest.from_address(request.address).offset :])
+
+    monkeypatch.setattr(all_runs.output_files, "find_parts", find_parts)
+    monkeypatch.setattr(all_runs.output_files, "batch_hosts", lambda _: {run: f"n{run % 2}" for run in range(4)})
+    monkeypatch.setattr(job_output.NodeClient, "request", read)
+    outdated, ended = replace(RUNNING, restart_cnt=1), replace(RUNNING, restart_cnt=3, job_state=JobState.COMPLETE)
+    job_monitor.show_output("7", scripted_controller(outdated, ended, ended), len, follow=True)
+    assert capsys.readouterr().out.split() == ["0", "1", "2", "3"]
 
 
 def test_pending_reason_none_is_not_printed(scripted_controller):

@@ -53,7 +53,7 @@ def controller(monkeypatch):
     monkeypatch.setattr(
         job_output.OutputReader,
         "read_new",
-        lambda _, job, stream, must_exist: [b"%d\n" % job.job_id] * (stream == "stdout"),
+        lambda _, job, stream, must_exist, confirm: [b"%d\n" % job.job_id] * (stream == "stdout"),
     )
     monkeypatch.setattr(
         controller, "fetch", lambda _, __, job: wire.WillRunResponse(job_submit_user_msg=f"of {job.job_id}")
@@ -154,7 +154,7 @@ def test_why_continues_after_unknown_or_inaccessible_job(controller, monkeypatch
 
 
 def test_missing_task_output_does_not_hide_later_tasks(controller, monkeypatch, capsys):
-    def fake_read_output(_, job, stream, must_exist):
+    def fake_read_output(_, job, stream, must_exist, confirm):
         if job.array_task_id == 1:
             raise CommandError("gone")
         return [b"there"]

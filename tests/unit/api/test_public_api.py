@@ -278,7 +278,7 @@ def test_follow_joins_many_chunks_in_linear_time(monkeypatch):
     job, chunks = flurm.Job(None, 7), [b"a\nb", *[b"x" * 1000] * 20_000, b"\xc3", b"\xa4\n\nc"]
     monkeypatch.setattr(job, "_fetch_batch_record", lambda: wire.JobInfo(job_state=JobState.COMPLETE))
     monkeypatch.setattr(job, "_read_new_output", lambda *_: chunks)
-    monkeypatch.setattr(job, "_open_output", lambda _: None)
+    monkeypatch.setattr(job, "_open_output", lambda *_, **__: None)
     start_s = time.process_time()
     assert [(len(line), line[-2:]) for line in job.follow()] == [(2, "a\n"), (20_000_003, "ä\n"), (1, "\n"), (1, "c")]
     assert time.process_time() - start_s < 2
