@@ -19,7 +19,7 @@ MARKER = "/etc/image"
 FOREIGN_FILE = "/var/owned-by-33"
 ENVIRONMENT = ("PATH=/opt/tools:/usr/bin:/bin", "FROM_IMAGE=yes", "SHARED=image")
 _TOOLS = "sh bash cat chown dd df env grep head id ls mkdir nproc printenv rm sleep sort stat touch true wc"
-_MODULES = ("*.py", "encodings/*.py", "collections/*.py", "re/*.py", "lib-dynload/_socket*")
+_MODULES = ("*.py", "encodings/*.py", "collections/*.py", "re/*.py", "lib-dynload/resource*")
 """Enough of the standard library for the tests, whose time depends on the size of the image."""
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
