@@ -158,5 +158,6 @@ nav:
           - decisions/045-code-snapshots.md
           - decisions/046-retained-jobs.md
           - decisions/047-tunnels.md
+          - decisions/049-container-images.md
           - decisions/050-forwarded-workers.md
   - Changelog: changelog.md
