@@ -27,6 +27,8 @@ from flurm.portable.syscalls import call_libc
 
 _POLL_S = 0.1
 _REPLACED = "replaced-"
+NAMED = "name-"
+"""The start of a named container's key."""
 _NEW_STEP_S = 60.0
 """A younger step directory may not have been locked yet."""
 
@@ -87,7 +89,10 @@ class Cache:
             yield
 
     def evict(self) -> set[str]:
-        """Delete the least recently used entries beyond the limit, under `locked`. Return the IDs that remain."""
+        """Delete the least recently used entries beyond the limit, under `locked`. Return the IDs that remain.
+
+        Named containers go last, because unlike images they cannot be pulled again.
+        """
         paths = sorted(self._entries.iterdir(), key=lambda path: path.stat().st_mtime_ns)
         entries = {path: spool.read_record(self._entries, path.name) or {} for path in paths}
         sizes = {e["id"]: e["bytes"] or _disk_usage(self.roots / e["id"]) for e in entries.values() if e}
@@ -95,7 +100,7 @@ class Cache:
         def remaining() -> set[str]:
             return {entry["id"] for entry in entries.values() if entry}
 
-        for path in sorted(paths, key=lambda path: not path.name.startswith(_REPLACED)):
+        for path in sorted(paths, key=lambda path: (not path.name.startswith(_REPLACED), path.name.startswith(NAMED))):
             if path.name.startswith(_REPLACED) or 0 < self._limit_bytes < sum(sizes[id_] for id_ in remaining()):
                 with path.open() as file:
                     if _try_lock(file.fileno()):

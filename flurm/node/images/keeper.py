@@ -24,7 +24,7 @@ from flurm.node.cgroups import Cgroup
 from flurm.node.event_loop import EventLoop
 from flurm.node.images import entry, identity
 from flurm.node.images.apptainer import Apptainer
-from flurm.node.images.cache import Cache, Entry
+from flurm.node.images.cache import NAMED, Cache, Entry
 from flurm.node.images.detection import APPTAINER, PODMAN
 from flurm.node.images.driver import Driver
 from flurm.node.images.entry import ContainerError
@@ -194,7 +194,7 @@ class _Keeper:
 
     def _named_container(self, name: str, cwd: str) -> Entry:
         """Return the user's container with this name, which is created from the image if it does not exist."""
-        cache, key = self._driver.cache, f"name-{name}"
+        cache, key = self._driver.cache, NAMED + name
         if existing := cache.use(key):
             return existing
         if "container_image" not in self._options:
