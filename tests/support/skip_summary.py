@@ -3,8 +3,8 @@
 from collections import Counter
 
 ADVICE = (
-    "To enable them, run as root on Debian 12: `make slurm` installs the packages, and `make roots` adds Slurm 24.11 "
-    "and 26.05. `pytest -rs` names each test."
+    "Most skipped tests need root on Debian 12, where `make slurm` installs the packages and `make roots` adds Slurm "
+    "24.11 and 26.05. `pytest -rs` names each test."
 )
 
 
