@@ -235,7 +235,7 @@ class Join:
     def _check_host(self, current: Config) -> None:
         written = TomlSource.read(current.source).table
         allowed = (HOST_KEYS - {"munge_key", "embedded_node"}) | {secret[0] for secret in find_secrets(written)}
-        if [key.lower() for key in current.slurm] == ["srunportrange"]:  # This host may forward only some ports.
+        if [key.lower() for key in written.get("slurm", ())] == ["srunportrange"]:  # It may forward only some ports.
             allowed |= {"slurm"}
         if extra := sorted(written.keys() - allowed):
             raise JoinError(f"{current.source} sets {', '.join(extra)}, which the cluster provides; move the file away")

@@ -12,6 +12,7 @@ import pytest
 
 from flurm.cli import main as cli
 from flurm.cli.command_catalog import describe_command
+from flurm.cli.group import COMMAND_GROUPS, FOLDED_GROUP
 from flurm.client.help import COMMAND_INFO
 from flurm.client.main import _extract_config_option
 from protocol import native
@@ -152,7 +153,8 @@ def test_help_summaries_are_not_truncated(flurm, monkeypatch):
         assert help_text.startswith("Usage:flurm")
         for name in subcommands:
             assert entry.subcommands[name].endswith(".") and not entry.subcommands[name].endswith("...")
-            assert "".join(entry.subcommands[name].split()) in help_text
+            is_folded = not entry.path and name in COMMAND_GROUPS[FOLDED_GROUP]
+            assert is_folded or "".join(entry.subcommands[name].split()) in help_text
         pending += [(*entry.path, name) for name in subcommands]
 
 
