@@ -21,6 +21,7 @@ import msgspec
 import structlog
 
 from flurm.controller import messages as m
+from flurm.controller.environment import ControllerEnvironment
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.policies import Policy, run_policy
 from flurm.util.os_errors import describe_error
@@ -60,7 +61,7 @@ class State(msgspec.Struct):
     plans: int = 0
 
 
-class SchedulerPlugin(GenServer[object]):
+class SchedulerPlugin(GenServer[ControllerEnvironment]):
     """An actor that runs one scheduling policy for the scheduler engine."""
 
     vsn = 1
@@ -73,6 +74,7 @@ class SchedulerPlugin(GenServer[object]):
         """Make a policy run in short cycles if it can, without any earlier results, and return it."""
         if isinstance(policy, Policy):  # A plugin may also be any other class with a `plan` method.
             policy.limit_cycle_time(self.system.monotonic_s)
+            policy.give_way_to_events(lambda: self.system.env.published.cluster)
         return policy
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:

@@ -11,6 +11,7 @@ cycles, so one plan covers only part of the queue.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import ClassVar, cast
 
 import msgspec
@@ -62,6 +63,11 @@ class Policy:
                 clock, reads_whole_queue=self._has_site_factor, cpu_clock=time.thread_time
             )
         self.use_controller_defaults()
+
+    def give_way_to_events(self, latest_state: Callable[[], Cluster]) -> None:
+        """End a short cycle early if a job is submitted or ends meanwhile. Call this after `limit_cycle_time`."""
+        if isinstance(self._planner, IncrementalPlanner):
+            self._planner.latest_state = latest_state
 
     def plan_lazily(self) -> None:
         """Decide as in the controller, but without a time budget or pending reasons. Workload replays call this."""

@@ -102,7 +102,7 @@ class Progress(NamedTuple):
     is_sweeping: bool = False
     finished_sweep: SweepReport | None = None
     budget_s: float = 0.0
-    """The time budget of the cycle, which also bounds the cooldown after it."""
+    """The time budget of the cycle, which also bounds the cooldown after it. It is 0 if an event has interrupted it."""
 
 
 class Plan(msgspec.Struct, frozen=True):

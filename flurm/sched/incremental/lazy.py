@@ -9,7 +9,7 @@ searched for.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Container
 from functools import cached_property
 
 from flurm.core.policy.active_job_index import ActiveJobIndex
@@ -130,7 +130,7 @@ class _LazyState(_PlannerState):
     """The entries whose reservations a search would only confirm, as long as `_inputs` stay the same."""
     _inputs: tuple[object, ...] = ()
 
-    def run_cycle(self, clock: Clock, cpu_clock: Clock, budget_s: float) -> Plan:
+    def run_cycle(self, clock: Clock, cpu_clock: Clock, budget_s: float, is_outdated: Callable[[], bool]) -> Plan:
         """Sweep the queue up to the last job that could start, and return the decisions without pending reasons."""
         index, sweep, table = self._index, self._sweep, self._index.table
         cycle, candidates = _LazyCycle(self.cache, self.basis[1], index), [*index.groups.values()]

@@ -13,7 +13,8 @@ not assume that its plans are applied. Nothing here is replicated: a new leader 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from math import inf
 from operator import attrgetter
 
@@ -51,7 +52,7 @@ but it waits too while no core is free.
 """
 STREAK_PAUSE_S, MAX_DEFERRAL_S = 0.05, 1.0
 MAX_EARLY_ENDS = 3
-"""Only this many cycles in a row end early for their starts, or a stream of starts would prevent all other work."""
+"""Only this many cycles in a row end early, or a stream of starts and events would prevent all other work."""
 BUSY_S = 1.0
 """For this long after a start, the sweep pauses longer, so that fewer events wait for one of its slices."""
 MAX_REPORTED_JOBS = 2000
@@ -79,10 +80,13 @@ class IncrementalPlanner:
         self._cpu_clock = cpu_clock or (lambda: 0.0)
         self._clock, self._reads_whole_queue = clock, reads_whole_queue
         self._state: _PlannerState | None = None
+        self.latest_state: Callable[[], Cluster] | None = None
+        """Returns the controller's current state, so that a cycle can give way to a submission or a job's end."""
 
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
         """Run one cycle. The arguments are as for `flurm.sched.plan.plan`, and `Plan.progress` tells what remains."""
         state, self._state = self._state, None  # A failure must not leave half-updated results.
+        is_outdated = partial(_has_event, self.latest_state, self.latest_state()) if self.latest_state else bool
         order = order if isinstance(order, tuple | PackedOrder) else tuple(order)
         basis = Ranking.of(cluster), depth, isinstance(order, StandardOrder)
         if state is None or state.basis != basis or now_s < state.cache.now_s:
@@ -91,12 +95,17 @@ class IncrementalPlanner:
             state.follow(cluster, order, now_s)
         is_slow = self._reads_whole_queue or not isinstance(order, StandardOrder)
         budget_s = BUDGET_S + (BUDGET_PER_JOB_S * len(order) if is_slow else 0)
-        result = state.run_cycle(self._clock, self._cpu_clock, budget_s)
+        result = state.run_cycle(self._clock, self._cpu_clock, budget_s, is_outdated)
         self._state = state
         return result
 
     def _state_class(self) -> type[_PlannerState]:
         return _PlannerState
+
+
+def _has_event(latest_state: Callable[[], Cluster], before: Cluster) -> bool:
+    latest = latest_state()
+    return latest.nodes is not before.nodes or latest.pending is not before.pending
 
 
 class _PlannerState:
@@ -215,7 +224,7 @@ class _PlannerState:
     def _is_listed(self, group: JobGroup) -> bool:
         return group.partitions in self._work and group in self._work[group.partitions].worklist.next_entries
 
-    def run_cycle(self, clock: Clock, cpu_clock: Clock, budget_s: float) -> Plan:
+    def run_cycle(self, clock: Clock, cpu_clock: Clock, budget_s: float, is_outdated: Callable[[], bool]) -> Plan:
         """Do as much of the unfinished work as the time budget allows, and return the decisions."""
         start_s, index, sweep = clock(), self._index, self._sweep
         cycle = SchedulingCycle(self.cache, self.basis[1], index)
@@ -236,6 +245,7 @@ class _PlannerState:
             walk_budget_s,
             may_end_early=not is_short and self._early_ends < MAX_EARLY_ENDS,
             ends_when_full=is_streaming and not has_slice,
+            is_outdated=is_outdated,
         )
         self._revisit, self._early_ends = walk.revisit, self._early_ends + 1 if walk.has_ended_early else 0
         if walk.postponed:
@@ -257,7 +267,10 @@ class _PlannerState:
         if (deferred_s := self._user_time.due_s) is not None:
             resume_s = deferred_s if resume_s is None else min(resume_s, deferred_s)
         progress = Progress(
-            None if resume_s is None else max(0.0, resume_s - end_s), sweep.is_running, report, budget_s
+            None if resume_s is None else max(0.0, resume_s - end_s),
+            sweep.is_running,
+            report,
+            0.0 if walk.is_interrupted else budget_s,
         )
         return replace(self._last_plan, progress=progress)
 

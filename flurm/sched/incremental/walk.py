@@ -45,7 +45,7 @@ class QueueWalk:
         self._cycle, self._work, self._sweep, self._waiting, self._effort = cycle, work, sweep, waiting, effort
         self._heap: list[tuple[Any, tuple[str, ...], QueueEntry]] = []
         self._stopped_nodes, self._user_time = 0, user_time
-        self.has_ended_early = self.has_filled_cluster = False
+        self.has_ended_early = self.is_interrupted = self.has_filled_cluster = False
         self.revisit: dict[JobGroup, None] = {}
         """The groups with decisions that hold for this cycle only."""
         self.postponed: list[JobGroup] = []
@@ -62,12 +62,14 @@ class QueueWalk:
             heappush(self._heap, (entry.key, partitions, entry))
 
     def run(
-        self, clock: Clock, cpu_clock: Clock, budget_s: float, *, may_end_early: bool, ends_when_full: bool
-    ) -> None:
+        self, clock: Clock, cpu_clock: Clock, budget_s: float, *, may_end_early: bool, ends_when_full: bool,
+        is_outdated: Callable[[], bool] = bool,
+    ) -> None:  # fmt: skip
         """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`.
 
         With `may_end_early`, decided starts wait only for the quick pass of their own partitions, and only while that
-        finds more. With `ends_when_full`, the walk ends at the start that takes the cluster's last free core.
+        finds more. A walk without starts then also gives way to the event that has made its state outdated. With
+        `ends_when_full`, the walk ends at the start that takes the cluster's last free core.
         """
         cycle, spent_s, total_s = self._cycle, defaultdict[tuple[str, ...], float](float), 0.0
         start_count, last_start_s = 0, inf
@@ -92,6 +94,9 @@ class QueueWalk:
             is_other_work = start_count > 0 and (work is None or work is not visited)
             if may_end_early and (is_other_work or start_s - last_start_s > START_DELAY_SHARE * budget_s):
                 self.has_ended_early = True
+                break
+            if may_end_early and not start_count and cycle.considered and is_outdated():
+                self.has_ended_early = self.is_interrupted = True
                 break
             visited = work
             user_id, start_cpu_s = entry.job.spec.user_id, cpu_clock()

@@ -140,6 +140,18 @@ def test_decided_start_waits_for_no_evaluation_in_other_partitions():
     assert ([start.job_id for start in plan.starts], plan.considered) == ([first], 1)
 
 
+def test_cycle_gives_way_to_a_submission_but_not_to_a_stream_of_them():
+    site = SchedulingSite()
+    site.run(4, 600)
+    for minutes in range(10, 110):
+        site.submit(4, minutes)
+    driver = IncrementalDriver(site, step_s=0.0003)
+    driver.policy.give_way_to_events(lambda: site.submit(requested_priority=0) and site.cluster)
+    *interrupted, complete = [driver.plan() for _ in range(planner.MAX_EARLY_ENDS + 1)]
+    assert {(plan.considered, plan.progress.budget_s) for plan in interrupted} == {(1, 0)}
+    assert complete.considered > 20
+
+
 def test_new_jobs_are_protected_before_the_next_sweep():
     site = SchedulingSite()
     site.run(2, 600, required_nodes="n1"), site.run(1, 5, required_nodes="n2")
