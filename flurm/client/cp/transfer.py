@@ -56,7 +56,7 @@ class Reply(msgspec.Struct):
 
 @dataclass
 class Totals:
-    """What a command has copied so far, and how many things it could not."""
+    """The files and bytes that a command has copied so far, and the number of its failures."""
 
     files: int = 0
     size: int = 0

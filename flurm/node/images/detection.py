@@ -47,9 +47,9 @@ class Runtime(NamedTuple):
     kind: str = ""
     program: str = ""
     problems: tuple[Problem, ...] = ()
-    """What keeps it from running any image."""
+    """The problems that keep the runtime from running any image."""
     gpu_problem: Problem | None = None
-    """What keeps it from passing the node's GPUs to a container."""
+    """The problem that keeps the runtime from passing the node's GPUs to a container."""
 
 
 def find_runtime(settings: RuntimeSettings) -> Runtime:

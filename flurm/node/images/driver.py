@@ -1,4 +1,4 @@
-"""What the keeper needs from a container runtime, and the code that the runtimes share."""
+"""The keeper's interface to a container runtime, and the code that the runtimes share."""
 
 from __future__ import annotations
 

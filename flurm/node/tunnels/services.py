@@ -83,7 +83,7 @@ class Jupyter:
         self._socket, self._log = directory / "jupyter.sock", directory / "jupyter.log"
         self.token = os.urandom(24).hex()
         self.pid = 0
-        """The server's process. Whoever reaps it resets this."""
+        """The Jupyter server's PID, which the tunnel server resets to 0 when it reaps the process."""
 
     def start(self) -> None:
         """Start Jupyter unless it runs. Raises OSError."""

@@ -1,4 +1,4 @@
-"""What the tests of `flurm ssh`, `flurm forward` and `flurm dev` need on the hosts of a `Network`."""
+"""Programs and helpers for the tests of `flurm ssh`, `flurm forward` and `flurm dev` on the hosts of a `Network`."""
 
 from __future__ import annotations
 

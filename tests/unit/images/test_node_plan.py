@@ -1,4 +1,4 @@
-"""What a node makes of a step's container options and devices."""
+"""The launch plan that a node derives from a step's container options and devices."""
 
 from pathlib import Path
 from types import SimpleNamespace
