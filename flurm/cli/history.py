@@ -42,7 +42,7 @@ class Entry(NamedTuple):
     """The highest one that a script has exited with."""
     restarts: int
     gpus: int
-    """Those of the job, or of each task."""
+    """The number of GPUs of the job, or of each task of an array."""
     nodes: str
     submit_s: int
     end_s: int | None

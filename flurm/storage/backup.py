@@ -85,7 +85,7 @@ class Manifest(msgspec.Struct, frozen=True):
     missing: tuple[str, ...] = ()
     """Blobs that the state refers to, but that could not be read when the backup was taken."""
     missing_code: tuple[str, ...] = ()
-    """The same for the code snapshots of unfinished jobs."""
+    """Code snapshots of unfinished jobs that could not be read when the backup was taken."""
     files: dict[str, str] = {}
     format: int = FORMAT
 

@@ -43,7 +43,7 @@ def rotate(cluster: Cluster, command: RotateKeys) -> Outcome:
     if is_rotating(cluster, command.now_s):
         return rejected(cluster, Refusal.UNSPECIFIED, ROTATING)
     hosts = Map({host.id: host for host in command.recipients})
-    if cluster.personal_credentials:  # Whoever had the old key could have issued one for any user.
+    if cluster.personal_credentials:  # Anyone with the old key could have issued one for any user.
         cluster = cluster.with_(personal_credentials=Map())
     return Outcome(cluster.with_(hosts=hosts, key_rotation=command.rotation, join_tokens=Map()))
 

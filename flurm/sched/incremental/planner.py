@@ -86,7 +86,9 @@ class IncrementalPlanner:
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
         """Run one cycle. The arguments are as for `flurm.sched.plan.plan`, and `Plan.progress` tells what remains."""
         state, self._state = self._state, None  # A failure must not leave half-updated results.
-        is_outdated = partial(_has_event, self.latest_state, self.latest_state()) if self.latest_state else bool
+        is_outdated = (
+            partial(_has_event, self.latest_state, self.latest_state()) if self.latest_state else lambda: False
+        )
         order = order if isinstance(order, tuple | PackedOrder) else tuple(order)
         basis = Ranking.of(cluster), depth, isinstance(order, StandardOrder)
         if state is None or state.basis != basis or now_s < state.cache.now_s:
@@ -104,6 +106,7 @@ class IncrementalPlanner:
 
 
 def _has_event(latest_state: Callable[[], Cluster], before: Cluster) -> bool:
+    """Return whether a node or the set of pending jobs has changed since the state `before`."""
     latest = latest_state()
     return latest.nodes is not before.nodes or latest.pending is not before.pending
 

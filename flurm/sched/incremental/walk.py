@@ -63,7 +63,7 @@ class QueueWalk:
 
     def run(
         self, clock: Clock, cpu_clock: Clock, budget_s: float, *, may_end_early: bool, ends_when_full: bool,
-        is_outdated: Callable[[], bool] = bool,
+        is_outdated: Callable[[], bool],
     ) -> None:  # fmt: skip
         """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`.
 

@@ -1,4 +1,4 @@
-"""What a snapshot takes from a directory, and which manifests are refused."""
+"""Tests of the files that a snapshot includes, and of the validation of manifests."""
 
 import os
 import random

@@ -1,4 +1,4 @@
-"""Who may issue, redeem, list and revoke personal credentials, and when they end."""
+"""Tests of the permissions for personal credentials, and of their lifetime."""
 
 import json
 
