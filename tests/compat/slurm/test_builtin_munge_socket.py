@@ -44,7 +44,7 @@ def test_unprivileged_user_starts_flurm_and_uses_slurm_clients(release):
         assert "Submitted batch job 1" in client("sbatch -o out --wrap 'id -un'")
         assert wait_for_output(sandbox, "/mnt/alice/out") == "alice\n"
         client("sbatch --wait --wrap true")
-        assert client("squeue -h -t all -o '%i %u %T'").splitlines() == ["1 alice COMPLETED", "2 alice COMPLETED"]
+        assert client("squeue -h -t all -S i -o '%i %u %T'").splitlines() == ["1 alice COMPLETED", "2 alice COMPLETED"]
         assert client("sacct -nPX -S now-1hour -o jobid,user,state") == "1|alice|COMPLETED\n2|alice|COMPLETED\n"
         assert sandbox.run([FLURM, "stop"], user="alice").exit == 0
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shutil
 import signal
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 
 from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
+from tests.support.deletion import delete_while_in_use
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -72,7 +72,7 @@ def test_signals_harmless_to_slurm_daemons_do_not_stop_flurm(cluster, tmp_path):
 @thorough_only
 def test_removed_log_directory_is_recreated(cluster, tmp_path):
     config, controller, node = cluster
-    shutil.rmtree(tmp_path / "log")
+    delete_while_in_use(tmp_path / "log")
     os.kill(node, signal.SIGKILL)
     assert is_alive(wait_until(lambda: node_pid(tmp_path), 30))
     assert "embedded node daemon exited" in (tmp_path / "log" / "flurm.log").read_text()

@@ -26,6 +26,7 @@ from flurm.node.launch.spec import (
     WaitingStep,
 )
 from flurm.portable.machine import boot_id
+from tests.support.deletion import delete_while_in_use
 from tests.support.node.harness import (
     TIMEOUT_S,
     LauncherHarness,
@@ -403,7 +404,7 @@ def test_deleted_spool_affects_neither_job_result_nor_next_launch(node):
     gate = node.fifo("go")
     node.launcher.launch(batch_spec(1, "cat go; exit 3", node.work))
     with gate.open("w"):  # Once this opens, the shell has read its script.
-        shutil.rmtree(node.spool)
+        delete_while_in_use(node.spool)
     assert node.wait_for(StepEnded, 1).wait_status == 3 << 8
     node.launcher.purge(1)
     assert node.run(2, "true").wait_status == 0
