@@ -27,6 +27,7 @@ from flurm.config import Config, ConfigError, load
 from flurm.config.machine import detect_machine
 from flurm.config.managed import rules
 from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig, read_cache
+from flurm.config.managed.newer_keys import find_version_7_settings
 from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.toml_source import TomlSource
 from flurm.controller.environment import ControllerSystem
@@ -44,21 +45,6 @@ from flurm.util.supervised_threads import ServiceThread
 from protocol.hostlist import expand, fold, sort_hostnames
 
 WATCH_INTERVAL_S, RETRY_DELAY_S = 0.2, 5.0
-_VERSION_7_KEYS = (
-    "fair_sharing",
-    "proportional_defaults",
-    "gpu_health_check",
-    "avoid_occupied_gpus",
-    "architecture_features",
-    "idle_gpu_timeout",
-    "job_retention",
-    "max_job_share",
-    "max_retries",
-    "retries_keeping_priority",
-    "oidc_user_map",
-    "oidc_allowed_groups",
-    "oidc_groups_claim",
-)
 
 log = structlog.get_logger(__name__)
 
@@ -136,9 +122,9 @@ class ManagedConfig:
                 raise _refusal(f"{key} cannot be changed after the cluster was created")
         if after.topologies and not capabilities.supports_named_topologies(cluster):
             raise _refusal("topology_yaml needs state machine version 6; finish upgrading all controllers first")
-        for key in () if capabilities.supports_new_cluster_settings(cluster) else _VERSION_7_KEYS:
-            if getattr(before, key) != getattr(after, key):
-                raise _refusal(f"{key} needs state machine version 7; finish upgrading all controllers first")
+        added = find_version_7_settings(revision.text) - find_version_7_settings(current.text)
+        if added and not capabilities.supports_new_cluster_settings(cluster):
+            raise _refusal(f"{min(added)} needs state machine version 7; finish upgrading all controllers first")
         _check_declared_nodes(running, config, cluster)
         command, warnings = self._build_command(config, revision, cluster)
         warnings += _check_outcome(cluster, command, force=force)

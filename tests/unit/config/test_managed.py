@@ -111,6 +111,26 @@ def test_change_is_refused_under_machine_version_4():
         ManagedConfig(system, None, threading.Event()).change(ConfigRevision(1, "#"), dry_run=False, force=True)
 
 
+@pytest.mark.old_machine_version
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "fair_sharing = false",
+        "gateway_port = 6814",
+        "notify_allow = ['slack']",
+        "[[flurm.partitions]]\nname = 'debug'\nmax_cpus_per_socket = 0",
+        "[[flurm.webhooks]]\nname = 'a'\nurl = 'https://a.test/'\nsecret_file = '/k'\nevents = ['job.gpus_idle']",
+    ],
+)
+def test_setting_that_release_0_2_0_cannot_read_is_refused_under_machine_version_6(lines, monkeypatch):
+    published = SimpleNamespace(cluster=Cluster(machine_version=6), members=Configuration())
+    system = SimpleNamespace(env=SimpleNamespace(config=node_config(DEFAULT_TEXT), published=published))
+    monkeypatch.setattr(ManagedConfig, "_load", lambda _, cluster: node_config(cluster.text))
+    revision = ConfigRevision(1, f"{DEFAULT_TEXT}{lines}\n")
+    with pytest.raises(ConfigError, match="needs state machine version 7"):
+        ManagedConfig(system, None, threading.Event()).change(revision, dry_run=False, force=True)
+
+
 def test_new_leader_repeats_only_recent_notifications():
     cluster = Cluster(config_history=(ConfigRevision(1, DEFAULT_TEXT, time_s=100),))
     assert [may_have_stale_nodes(cluster, now_s) for now_s in (101, 200)] == [True, False]
