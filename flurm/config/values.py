@@ -127,7 +127,9 @@ def _parse_time_s(value: object, unit: str) -> int:
     """Parse a Slurm time string into seconds, reading a bare number in `unit`, "minutes" or "seconds"."""
     if isinstance(value, str):
         with suppress(ValueError):
-            return parse_seconds(value, bare_unit_s=60 if unit == "minutes" else 1)
+            # Release 0.2.0 accepted the digits of any script, and a configuration that it stored must still load.
+            text = re.sub(r"\d", lambda digit: str(int(digit[0])), value)
+            return parse_seconds(text, bare_unit_s=60 if unit == "minutes" else 1)
     raise ValueError(f'expected {unit}, "[days-]hours:minutes:seconds" or "unlimited"')
 
 

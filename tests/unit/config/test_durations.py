@@ -25,10 +25,20 @@ def test_leading_zeros_are_ignored(parse: Callable[[str], int]) -> None:
 
 
 @pytest.mark.parametrize("parse", PARSERS)
-@pytest.mark.parametrize("text", ["", "1:2:3:4", "1:", " 1", "1_0", "\N{ARABIC-INDIC DIGIT THREE}"])
+@pytest.mark.parametrize("text", ["", "1:2:3:4", "1:", " 1", "1_0"])
 def test_malformed_duration_is_rejected(parse: Callable[[str], int], text: str) -> None:
     with pytest.raises(ValueError):
         parse(text)
+
+
+@pytest.mark.parametrize("parse", [parse_seconds, parse_minutes_s])
+def test_job_options_take_only_ascii_digits(parse: Callable[[str], int]) -> None:
+    with pytest.raises(ValueError):
+        parse("\N{ARABIC-INDIC DIGIT THREE}")
+
+
+def test_configuration_of_release_0_2_0_with_other_digits_still_loads() -> None:
+    assert values.duration_s("\N{FULLWIDTH DIGIT THREE}:\N{ARABIC-INDIC DIGIT FIVE}") == 185
 
 
 def test_unit_applies_only_to_a_bare_number() -> None:
