@@ -37,9 +37,12 @@ def with_image(spec: JobSpec, options: OptionValues, record: JobDescription, con
 def _starts_containers(script: str | None, context: Context) -> bool:
     """Return whether a script names an image for its steps, so that its nodes should have a runtime.
 
-    This is a guess, so it applies neither under a site's slurm.conf nor if it would leave the job without nodes.
+    This is a guess, so it applies neither under a site's slurm.conf nor if it would leave the job without nodes. An
+    upgraded cluster may have a runtime by chance, and places its scripts as before until `container_runtime` names one.
     """
     if context.config.slurm_conf is not None or not script or _OPTION not in script:
+        return False
+    if context.cluster.is_upgraded and context.config.container_runtime == "auto":
         return False
     lines = (line for line in script.splitlines() if _OPTION in line and not re.match(r"\s*#", line))
     return any(lines) and any(node.facts and node.facts.runs_images for node in context.cluster.nodes.values())
