@@ -30,6 +30,7 @@ from tests.support.transcripts import ROOT
 from tests.support.waiting import wait_until
 
 TIMEOUT_S = 240
+PROGRAMS = Path(sys.executable).parent
 HOST_USERS = USERS | {"carol": 1003, "dana": 1500}
 """carol exists only on the hosts of a `GpuLab`, and dana only on a laptop."""
 needs_hosts = pytest.mark.skipif(skip_reason("22.05") is not None, reason=skip_reason("22.05") or "")
@@ -82,8 +83,8 @@ class JoinCommands(NamedTuple):
 class Host:
     """One host. Its files survive `power_off` and `boot`."""
 
-    def __init__(self, sandbox: Sandbox, name: str, number: int, has_slurm: bool = True) -> None:
-        self._hidden_commands = "" if has_slurm else " ".join(CLIENT_COMMANDS)
+    def __init__(self, sandbox: Sandbox, name: str, number: int, has_slurm: bool, programs: Path) -> None:
+        self._hidden_commands, self._programs = "" if has_slurm else " ".join(CLIENT_COMMANDS), programs
         self.name, self.address = name, f"10.0.0.{number}"
         self._sandbox, self._number, self._disk = sandbox, number, f"{CLUSTER_DIR}/host{number}"
         self.boot()
@@ -137,17 +138,17 @@ class Host:
         return [
             "nsenter", "--target", self._pid, "--uts", "--mount", "--net", "--pid", f"--setuid={uid}",
             f"--setgid={uid}", "env", "-C", home, f"HOME={home}", f"USER={user}", f"LOGNAME={user}",
-            f"PATH={Path(sys.executable).parent}:/usr/local/bin:{PATH}", "bash", "-ec", command,
+            f"PATH={self._programs}:/usr/local/bin:{PATH}", "bash", "-ec", command,
         ]  # fmt: skip
 
 
 class Network:
     """A context manager for hosts on the network 10.0.0.0/24. It prints their logs when it ends."""
 
-    def __init__(self, *visible: Path, has_slurm: bool = True) -> None:
-        """Create the network. All users can reach the paths in `visible`, as well as FLURM itself."""
+    def __init__(self, *visible: Path, has_slurm: bool = True, programs: Path = PROGRAMS) -> None:
+        """Create the network. All users can reach the paths in `visible`. Hosts run the FLURM in `programs`."""
         self.hosts: list[Host] = []
-        self._has_slurm = has_slurm
+        self._has_slurm, self._programs = has_slurm, programs
         self.sandbox = Sandbox(munged=False)
         self.sandbox.expose_paths(ROOT, Path(sys.prefix), Path(sys.base_prefix), *visible)
         add_bridge(self.sandbox, "10.0.0.254")
@@ -162,5 +163,5 @@ class Network:
 
     def add(self, name: str) -> Host:
         """Boot a new host with the next address, starting at 10.0.0.1."""
-        self.hosts.append(Host(self.sandbox, name, len(self.hosts) + 1, self._has_slurm))
+        self.hosts.append(Host(self.sandbox, name, len(self.hosts) + 1, self._has_slurm, self._programs))
         return self.hosts[-1]

@@ -49,6 +49,16 @@ def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
     return directory
 
 
+def extract_commit(commit: str, directory: Path, *paths: str) -> None:
+    """Write a commit's files, or those below `paths`, into `directory`. Skip the test if git history lacks it."""
+    command = ["git", "-C", str(CURRENT_SOURCE), "archive", commit, *paths]
+    archive = subprocess.run(command, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"release {commit} is not in the history here: {archive.stderr.decode().strip()}")
+    directory.mkdir(exist_ok=True)
+    subprocess.run(["tar", "x", "--no-same-permissions", "-C", str(directory)], input=archive.stdout, check=True)
+
+
 def _ensure_compiled_release(commit: str) -> Path:
     """Return the cached source of a release. Compiling it is slow, so that happens once for each host."""
     release = TRIXIE.directory().parent.with_name("releases") / f"{commit}.{sys.implementation.cache_tag}"
@@ -56,11 +66,7 @@ def _ensure_compiled_release(commit: str) -> Path:
     with (release / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (release / "ready").exists():
-            command = ["git", "-C", str(CURRENT_SOURCE), "archive", commit, *PACKAGES]
-            archive = subprocess.run(command, capture_output=True, check=False)
-            if archive.returncode:
-                pytest.skip(f"release {commit} is not in the history here: {archive.stderr.decode().strip()}")
-            subprocess.run(["tar", "x", "-C", str(release)], input=archive.stdout, check=True)
+            extract_commit(commit, release, *PACKAGES)
             subprocess.run([sys.executable, "-m", "compileall", "-qf", release], check=True)
             (release / "ready").touch()
     return release

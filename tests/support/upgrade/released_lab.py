@@ -1,0 +1,77 @@
+"""A lab that release 0.2.0 has set up with its own `flurm init` and `flurm join`, from an installation by pip.
+
+The controllers are ctl1, ctl2 and ctl3. The node gpu1 has four simulated GPUs and Podman, and cpu1 has neither. All
+hosts share one virtual environment, which at first has only 0.2.0 and its dependencies. This needs a package index.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus
+from tests.support.hosts.network import TIMEOUT_S, Host, Network
+from tests.support.upgrade.releases import CURRENT_SOURCE, RELEASE_0_2_0, extract_commit
+from tests.support.waiting import wait_until
+
+_NODE = """
+mkdir -p {disk}/{{lib,spool}} /etc/flurm
+for name in lib spool; do mount --bind {disk}/$name /var/$name; done
+printf '[flurm.slurmd]\\ncpus = 16\\nmemory = 16000\\n' > /etc/flurm/flurm.toml
+"""
+_WITH_PODMAN = "mount -t cgroup2 -o ro cgroup2 /sys/fs/cgroup; mknod -m 666 /dev/full c 1 7"
+_WITHOUT_RUNTIME = "mount --bind /dev/null /usr/bin/podman"
+
+
+class Installations:
+    """A virtual environment with 0.2.0, and beside it the directory `release` with the current code."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.programs, self.release = directory, directory / "venv/bin", directory / "release"
+        directory.chmod(0o755)
+        extract_commit(RELEASE_0_2_0, directory / "source")
+        subprocess.run([sys.executable, "-m", "venv", self.programs.parent], check=True)
+        self._pip("install", directory / "source")
+        self._pip("wheel", "--no-deps", "--wheel-dir", directory, CURRENT_SOURCE)
+        (self._wheel,) = directory.glob("*.whl")
+        self._pip("install", "--target", self.release, self._wheel)
+
+    def install_current(self) -> None:
+        """Replace 0.2.0 in the virtual environment."""
+        self._pip("install", self._wheel)
+
+    def _pip(self, *arguments: object) -> None:
+        subprocess.run([self.programs / "pip", "--quiet", *map(str, arguments)], check=True, umask=0o022)
+
+
+class ReleasedLab:
+    """The hosts of the lab. Commands run on cpu1, which is also the login host."""
+
+    def __init__(self, network: Network, directory: Path) -> None:
+        self.controllers = [network.add(name) for name in ("ctl1", "ctl2", "ctl3")]
+        self.nodes = self.gpu_node, self.login = network.add("gpu1"), network.add("cpu1")
+        join = self.controllers[0].init()
+        for controller in self.controllers[1:]:
+            controller.check(join.controller)
+        for node in self.nodes:
+            node.check(_NODE.format(disk=directory / node.name))
+        install_gpus(self.gpu_node, *range(4))
+        self.gpu_node.check(f"{_WITH_PODMAN}; {WITH_LIBRARIES} {join.node}")
+        self.login.check(f"{_WITHOUT_RUNTIME}; {join.node}")
+
+    def check(self, command: str, user: str = "root") -> str:
+        """Run a shell command that must succeed, and return its output."""
+        return self.login.check(command, user)
+
+    def wait_for(self, condition: str, user: str = "root", host: Host | None = None) -> None:
+        """Repeat a shell command until it succeeds."""
+        try:
+            wait_until(lambda: (host or self.login).run(condition, user).exit == 0, TIMEOUT_S)
+        except AssertionError as error:
+            raise AssertionError(f"{condition}: {(host or self.login).run(condition, user)}") from error
+
+    def status(self) -> dict:
+        """Return the output of `flurm cluster status`."""
+        return json.loads(self.controllers[0].check("flurm cluster status --json"))
