@@ -7,6 +7,7 @@ from typing import get_args
 import pytest
 
 from flurm.core import apply, commands, versions
+from flurm.core.compat import dispatch, old_rules
 from flurm.core.effects import Rejected
 from flurm.core.outcome import Outcome
 from tests.support.upgrade.frozen import (
@@ -17,7 +18,7 @@ from tests.support.upgrade.frozen import (
     schema,
     unfrozen_versions,
 )
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 pytestmark = pytest.mark.old_machine_version
 
@@ -51,6 +52,26 @@ def test_corpus_has_every_command_accepted_and_rejected():
         kinds = [kind for kind in kinds if ["class", f"commands.{kind.__name__}"] in frozen]
     expected = {(kind, False) for kind in kinds} | {(kind, True) for kind in kinds if "Rejected" in kind.__doc__}
     assert expected - recorded == set()
+
+
+@thorough_only
+def test_corpus_sets_every_field_that_its_version_added():
+    previous, newest = (schema.read(directory_of(version)) for version in frozen_versions()[-2:])
+    added = schema.added_fields(previous, newest)
+    assert added
+    assert added - corpus.fields_in_use(load_logs(frozen_versions()[-1])) == set()
+
+
+@thorough_only
+@pytest.mark.timeout(600)
+@pytest.mark.deselect(when=lambda rule: rule[0].startswith("flurm.core.select."))  # The leader logs their results.
+@pytest.mark.parametrize("rule", old_rules.OLD_RULES[frozen_versions()[-1] - 1], ids=lambda rule: rule[1])
+def test_corpus_detects_the_return_to_a_rule_of_the_previous_version(rule, monkeypatch):
+    version = frozen_versions()[-1]
+    old, as_of = old_rules.OLD_RULES[version - 1][rule], dispatch.as_of
+    monkeypatch.setattr(dispatch, "NEWEST_VERSION", versions.NEWEST_VERSION + 1)  # The newest one skips `as_of`.
+    monkeypatch.setattr(dispatch, "as_of", lambda n, f: old if (f.__module__, f.__name__) == rule else as_of(n, f))
+    assert any(corpus.first_difference(log, version) for log in load_logs(version))
 
 
 def test_changed_rule_is_detected(monkeypatch):

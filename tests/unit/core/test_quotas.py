@@ -243,3 +243,19 @@ def test_qos_does_not_evade_quotas_when_preemption_is_off():
 def test_python_keyword_has_both_forms():
     options = [to_sbatch_options({"preemptible": value}) for value in (True, False)]
     assert options == [[("preemptible", None)], [("no_preemptible", None)]]
+
+
+@pytest.mark.parametrize(
+    ("scope", "name", "tres", "text"),
+    [("per-user", "", "gres/fpga", "does not track gres/fpga"), ("account", "gone", "cpu", "there is no account gone")],
+)
+def test_quota_for_something_that_no_longer_exists_is_rejected(lab, scope, name, tres, text):
+    assert text in lab.do(c.SetQuota(ROOT, scope, name, {tres: 1}, now_s=lab.now_s)).text
+
+
+def test_deleted_user_gets_the_same_association_back(lab):
+    row = lab.cluster.registry.association(lab.config.cluster_name, "default", "alice")
+    rows = row.with_(deleted=True), lab.cluster.registry.users["alice"].with_(default_accounts={})
+    assert lab.do(c.ChangeRegistry(lab.cluster.registry.version, rows, now_s=lab.now_s)) == Done()
+    lab.sbatch(ALICE)
+    assert lab.cluster.registry.association(lab.config.cluster_name, "default", "alice") == row

@@ -145,3 +145,13 @@ def test_earlier_successes_do_not_protect_a_node_that_has_gone_bad():
     for user in (ALICE, BOB, BOB):
         world.fail_then_succeed(user)
     assert world.drained() == ["n1"]
+
+
+def test_retried_job_keeps_a_priority_that_an_administrator_has_set():
+    world = world_with(retries_keeping_priority=0)
+    job = world.submit(fault_tolerance=FaultTolerance(retries=1))
+    world.update(job, ROOT, priority=77)
+    assert world.schedule() == [job]
+    world.do(c.LaunchDone(now_s=world.now_s, job_id=job, restarts=0))
+    world.end(job, EXIT_3)
+    assert (world.job(job).retries_used, world.job(job).priority) == (1, 77)

@@ -11,7 +11,7 @@ from flurm.bridge.handler_results import ManagerCall
 from flurm.config.records import Config
 from flurm.core import personal_credentials as rules
 from flurm.core.apply import apply
-from flurm.core.commands import RotateKeys
+from flurm.core.commands import RedeemLoginCode, RotateKeys
 from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import KeyRotation
 from flurm.core.restore import prepare_restored_state
@@ -183,3 +183,18 @@ def test_restoring_a_backup_revives_no_credential():
     lab.revoke(ALICE)
     assert not prepare_restored_state(backup, lab.cluster).personal_credentials
     assert not prepare_restored_state(backup).personal_credentials
+
+
+def test_no_code_is_issued_while_the_keys_are_replaced():
+    lab = Lab()
+    rotation = KeyRotation("old", "new", lab.now_s, lab.now_s + 10, lab.now_s + 20)
+    lab.cluster = apply(lab.cluster, RotateKeys(ROOT, rotation, (), now_s=lab.now_s)).cluster
+    assert "keys are being replaced" in lab.issue(ALICE).text
+
+
+def test_secret_of_another_credential_cannot_be_taken_over():
+    lab = Lab()
+    lab.log_in(ALICE)
+    lab.issue(BOB)
+    command = RedeemLoginCode(BOB, digest_of("code"), digest_of("secret"), "laptop", DAY_S, now_s=lab.now_s)
+    assert "already in use" in apply(lab.cluster, command).reply.text

@@ -13,7 +13,9 @@ from tests.support.upgrade.frozen import capture, corpus, directory_of, installa
 SOURCES = (
     "core", "sched", "scheduling", "bridge", "federation", "power", "burst_buffer", "resources",
     "accounting/test_events.py", "accounting/test_raw_usage_reset.py", "accounting/test_sacct_pending_jobs.py",
-    "web/test_login.py",
+    "web/test_login.py", "accounting/test_retained_jobs.py", "controller/test_notification_events.py",
+    "gateway/test_code_directories.py", "gateway/test_personal_credentials.py", "hosts/test_keys.py",
+    "images/test_placement.py",
 )  # fmt: skip
 """The tests whose commands become the corpus, in any of the `SUITES`."""
 SUITES = ("unit", "integration", "compat", "simulation")

@@ -5,6 +5,8 @@ the current state and whose result is then discarded. Probes reach rejections th
 that is repeated, that comes from a user without rights, or that names jobs and nodes which do not exist yet.
 """
 
+import enum
+import functools
 import hashlib
 import lzma
 import socket
@@ -14,6 +16,7 @@ from pathlib import Path
 
 import msgpack
 import msgspec
+from immutables import Map
 
 from flurm.core import commands, snapshot, versions
 from flurm.core.apply import apply
@@ -82,6 +85,27 @@ def first_difference(log: Log, version: int) -> str | None:
     if replayed.migrated_digest != log.migrated_digest:
         return f"{log.source}: the switch to version {version} gives another state"
     return None
+
+
+def fields_in_use(logs: Iterable[Log]) -> set[str]:
+    """Return, as `Class.name`, the enum members and the fields off their default in commands and final states."""
+    found, fields_of = set(), functools.cache(msgspec.structs.fields)
+
+    def visit(value: object) -> None:
+        if isinstance(value, enum.Enum):
+            found.add(f"{type(value).__name__}.{value.name}")
+        elif isinstance(value, msgspec.Struct):
+            for field in fields_of(type(value)):
+                if (item := getattr(value, field.name)) != field.default:
+                    found.add(f"{type(value).__name__}.{field.encode_name}")
+                    visit(item)
+        elif isinstance(value, tuple | dict | Map):
+            for item in value if isinstance(value, tuple) else value.values():
+                visit(item)
+
+    for log in logs:
+        visit((snapshot.load(log.last_snapshot), *(commands.decode(step.command) for step in log.steps)))
+    return found
 
 
 def record(captured: Path, directory: Path) -> None:

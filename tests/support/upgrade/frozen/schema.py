@@ -5,6 +5,7 @@ class can be renamed if it keeps its tag with `tag="OldName"`.
 """
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import get_args, get_origin, get_type_hints
@@ -121,6 +122,12 @@ def incompatibilities(written: dict, reader: dict, roots=None) -> list[str]:
         for root in roots or written["roots"]
         for problem in compare_types(root, written["roots"][root], reader["roots"].get(root, ["Union"]))
     ]
+
+
+def added_fields(previous: dict, newest: dict) -> set[str]:
+    """Return the fields and enum members that the existing types of commands and state gained, as `Class.name`."""
+    problems = incompatibilities(newest, previous, MACHINE_ROOTS)
+    return {match[1] for problem in problems if (match := re.fullmatch(r"\w+\.(\w+\.\w+) is unknown", problem))}
 
 
 def read(directory: Path) -> dict:
