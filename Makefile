@@ -91,7 +91,7 @@ compose: | $(READY)  # Podman and Docker Compose
 images:  # rootless Podman and a registry
 	@.ci/setup-debian podman crun conmon catatonit uidmap docker-registry
 
-thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
+thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)
