@@ -26,6 +26,7 @@ _RESOURCE_ERRORS = (
     Errno.ESLURM_TOO_MANY_REQUESTED_CPUS,
 )
 _GPU_COUNT = re.compile(r"(?:^|,)gpu(?::[^:,(]+)*:(\d+)(?=[,(]|$)")
+_GPU_TYPE = re.compile(r"(?:^|,)gpu:([^:,(]+):\d")
 
 
 def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
@@ -83,7 +84,9 @@ def _describe_capacity(controller: ControllerClient) -> str:
     gpus = _format_count(max(sum(map(int, _GPU_COUNT.findall(node.gres or ""))) for node in nodes), "GPU")
     size = f"{cpus}, {max(node.real_memory for node in nodes)} MiB of memory and {gpus}"
     subject = "1 node with" if len(nodes) == 1 else f"{len(nodes)} nodes, each with at most"
-    return f"The cluster has {subject} {size}; see `flurm nodes list`."
+    types = sorted({name for node in nodes for name in _GPU_TYPE.findall(node.gres or "")})
+    listed = f" Its GPU types, for --gpus TYPE:COUNT, are {', '.join(types)}." if types else ""
+    return f"The cluster has {subject} {size}; see `flurm nodes list`.{listed}"
 
 
 def _format_count(number: int, noun: str) -> str:

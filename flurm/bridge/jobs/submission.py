@@ -22,6 +22,7 @@ from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, script_from_desc, split_fields
 from flurm.bridge.jobs.job_desc import has_ordinary_texts, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
+from flurm.bridge.jobs.one_node import with_one_node
 from flurm.bridge.jobs.owner import authorize_owner
 from flurm.bridge.jobs.partition_access import client_host_for_display, filter_allowed_partitions
 from flurm.bridge.jobs.request_shapes import translate_once
@@ -91,7 +92,7 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
     environment = _encode("\0".join([item for item in record.environment if item is not None]))
     (script_digest, environment_digest), new_blobs = context.prepare_blobs([text, environment])
     spec, script = request
-    return SubmitJob(
+    command = SubmitJob(
         now_s=context.now_s,
         spec=spec,
         script=script.with_(digest=script_digest, size=len(text), environment_digest=environment_digest),
@@ -103,6 +104,7 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
         strict=slurm_versions.rejects_unsatisfiable_jobs(context.version),
         allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
+    return with_one_node(context.cluster, command)
 
 
 def parse_array_request(record: JobDescription, context: Context) -> ArrayRequest | Rejected | None:
@@ -175,7 +177,7 @@ def build_scriptless_submit(record: JobDescription, context: Context) -> SubmitJ
     if isinstance(dependencies, Rejected):
         return dependencies
     spec, script = request
-    return SubmitJob(
+    command = SubmitJob(
         _with_cpus_for_tasks_per_node(spec) if slurm_versions.fills_nodes_with_tasks(context.version) else spec,
         script,
         now_s=context.now_s,
@@ -185,6 +187,7 @@ def build_scriptless_submit(record: JobDescription, context: Context) -> SubmitJ
         strict=slurm_versions.rejects_unsatisfiable_jobs(context.version),
         allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
+    return with_one_node(context.cluster, command)
 
 
 def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec, Script] | Rejected:

@@ -25,6 +25,7 @@ from flurm.bridge.jobs.architecture_warning import architecture_warnings
 from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import is_het_request, join_plugin_messages, plugin_targets
+from flurm.bridge.jobs.one_node import several_nodes_warnings
 from flurm.bridge.jobs.stepmgr import reroute_to_stepmgr, stepmgr_to_forward_to
 from flurm.bridge.replies import ResponseForm, errno_of_unavailable
 from flurm.bridge.requests import RejectingHandler, RpcSpec, ServedBy, authorize_rpc, lookup_rpc
@@ -448,6 +449,8 @@ class RpcService:
                 rpc_request.warnings = tuple(submission_warnings(context.cluster, rpc_request.record, command))
             if context.cluster.settings.architecture_features:
                 rpc_request.warnings += tuple(architecture_warnings(context.cluster, command))
+            if command.spec.tres_per_job:
+                rpc_request.warnings += tuple(several_nodes_warnings(context.cluster, command))
         return (yield from self._reply_to_command(reply, rpc_request, context, system))
 
     def _reply_to_command(

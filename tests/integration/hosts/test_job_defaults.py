@@ -44,6 +44,18 @@ def test_flurm_run_gets_a_share(lab):
     assert lab.controller.check("flurm run --gpus 4 printenv SLURM_CPUS_ON_NODE", "alice") == "32\n"
 
 
+def test_gpus_come_from_one_node_unless_none_has_enough(lab):
+    assert lab.controller.check("srun --gpus 3 printenv SLURM_JOB_NUM_NODES", "alice") == "1\n"
+    output = lab.controller.check("scontrol show job $(sbatch --parsable -H --gpus 2 --wrap true)", "alice")
+    assert "NumNodes=1-1" in output
+    output = lab.controller.check("sbatch -H --gpus 5 --wrap true 2>&1; scancel --me", "alice")
+    assert "no node is large enough" in output
+
+
+def test_unknown_gpu_type_is_answered_with_the_known_ones(lab):
+    assert "are nvidia_test." in lab.controller.run("flurm submit --gpus a100:1 true", "alice").stderr
+
+
 def test_step_overlaps_one_that_has_the_whole_job(lab):
     script = """
         srun sh -c 'touch began.$SLURM_JOB_ID; until [ -e ended.$SLURM_JOB_ID ]; do sleep 0.1; done' &
