@@ -5,13 +5,16 @@ such nodes as excluded, but only for a bounded time and only if it could run wit
 still takes other nodes first if they are free.
 
 A job with a code snapshot has its checkpoints in a directory on its nodes. It therefore keeps off all other nodes,
-unless its own were at fault or can no longer run it.
+unless its own were at fault or can no longer run it. If it has lost a node other than the first, it keeps that one as
+its first node, because rank 0 usually writes the checkpoints.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from flurm.core.nodes.health.avoidance import MAX_PERIOD_S, PROBATION_S
 from flurm.core.nodes.health.failures import FAILURE_CAUSES
@@ -51,6 +54,28 @@ def directory_nodes(cluster: Cluster, job: Job, now_s: int) -> int:
     return 0 if avoided_nodes(cluster, job, now_s).for_user.keys() & last.nodes else _mask_of(cluster, last.nodes)
 
 
+def surviving_first_node(cluster: Cluster, job: Job, now_s: int) -> str | None:
+    """Return the first node of a run that lost another node, if the job has its directory there and may return."""
+    if (code := job.spec.code) is None or code.is_on_shared_storage or not job.runs:
+        return None
+    if (last := job.runs[-1]).cause is not RunCause.NODE_FAILURE:
+        return None
+    if not last.failed_nodes or (first := last.nodes[0]) in last.failed_nodes:
+        return None
+    return first if first in cluster.nodes and first not in avoided_nodes(cluster, job, now_s).for_user else None
+
+
+def with_first_node(cluster: Cluster, job: Job, shape: JobShape, idle: IdleCluster, now_s: int) -> JobShape:
+    """Return a shape whose first node is the `surviving_first_node`, or `shape` if the job cannot run like that."""
+    if (name := surviving_first_node(cluster, job, now_s)) is None or shape.static_reason is not None:
+        return shape
+    first = 1 << cluster.nodes[name].index
+    narrowed = shape.excluding(first - 1)  # A job's nodes are in index order.
+    narrowed.demand = replace(shape.demand, required=shape.demand.required | first)
+    usable = _usable_nodes(narrowed, idle, now_s)
+    return narrowed if not narrowed.demand.required & ~usable and idle.fits(narrowed.demand, usable) else shape
+
+
 def nodes_of_runs(cluster: Cluster, runs: Iterable[JobRun]) -> int:
     """Return the mask of the nodes that may have caused these runs to fail."""
     return _mask_of(cluster, (name for run in runs for name in run.failed_nodes or run.nodes))
@@ -80,9 +105,7 @@ def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleClus
     # The components of a heterogeneous job could each fit without the nodes, and yet not fit together.
     if not (for_job or for_user or previous) or job.het_components or shape.static_reason is not None:
         return 0, 0
-    usable = shape.eligible & idle.usable
-    for other in shape.constraints.overlapping(now_s, now_s + shape.duration_s):
-        usable &= ~other.nodes
+    usable = _usable_nodes(shape, idle, now_s)
     if previous and idle.fits(shape.demand, usable & previous):
         return shape.eligible & ~previous, 0
     suspect, failed = _mask_of(cluster, for_user) & usable, _mask_of(cluster, for_job)
@@ -94,6 +117,14 @@ def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleClus
         if wider != excluded and idle.fits(shape.demand, usable & ~wider):
             excluded = wider
     return excluded, min([*for_job.values(), *for_user.values()], default=0)
+
+
+def _usable_nodes(shape: JobShape, idle: IdleCluster, now_s: int) -> int:
+    """Return the mask of a shape's nodes that are in service and not reserved for others."""
+    usable = shape.eligible & idle.usable
+    for other in shape.constraints.overlapping(now_s, now_s + shape.duration_s):
+        usable &= ~other.nodes
+    return usable
 
 
 def _mask_of(cluster: Cluster, names: Iterable[str]) -> int:

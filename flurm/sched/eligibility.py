@@ -90,6 +90,7 @@ class EligibilityChecker:
         if spec.time_min_min:
             shape = self.shorten_to_limits(spec, shape, context)
         if job.runs or spec.user_id in self._cluster.avoided_nodes:
+            shape = avoidance.with_first_node(self._cluster, job, shape, self._backfill.idle, self._now_s)
             nodes, change_s = avoidance.nodes_to_exclude(self._cluster, job, shape, self._backfill.idle, self._now_s)
             shape = self.avoiding(shape, nodes)
             self.wakes_s.add(change_s)

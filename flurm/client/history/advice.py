@@ -36,6 +36,8 @@ def advise_on_runs(job: JobRuns, runs: Sequence[RunInfo]) -> Iterator[str]:
     for run in {run.cause: run for run in runs}.values():
         if text := _advise_on_cause(job, run):
             yield text
+    if text := _advise_on_moved_directory(job):
+        yield text
     last, limit_mib = runs[-1], job.memory_per_node_mib
     if last.cause != RunCause.OUT_OF_MEMORY and limit_mib and (last.peak_mem_mib or 0) >= NEAR_LIMIT * limit_mib:
         yield f"Peak memory was {last.peak_mem_mib:,} MiB, and the limit is {limit_mib:,} MiB per node. Raise --mem."
@@ -60,7 +62,7 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
         case RunCause.IDLE_GPUS:
             return "The cluster ends jobs with idle GPUs (idle_gpu_timeout). Do long CPU work in a job without GPUs."
         case RunCause.NODE_FAILURE if not job.retries:
-            return "The job lost a node. With checkpoints and --retries, it can continue on other nodes."
+            return "The job lost a node. With checkpoints on shared storage and --retries, it can continue elsewhere."
         case RunCause.LAUNCH_FAILURE:
             return "The node could not start the job. Ask an administrator to check the node's log and its Prolog."
         case RunCause.EXIT if job.runs[-1].exit_status == Errno.ESLURMD_IO_ERROR:
@@ -68,6 +70,19 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
         case RunCause.EXIT if text := _advise_on_files(job, run):
             return text
     return _BY_EXIT_CODE.get(run.exit_code or 0, "")
+
+
+def _advise_on_moved_directory(job: JobRuns) -> str:
+    """Return where the files of earlier runs are, if a job with a code snapshot has changed its first node, or ""."""
+    if not find_job_directory(job.work_dir or "", job.display_id):
+        return ""
+    first_nodes = [run.nodes[0] for run in job.runs if run.nodes] + ([job.running_on] if job.running_on else [])
+    if not (earlier := [name for name in first_nodes if name != first_nodes[-1]]):
+        return ""
+    return (
+        f"The job moved from {earlier[-1]} to {first_nodes[-1]}. Unless they share its directory, the earlier files "
+        f"stayed behind: `flurm cp --node {earlier[-1]} {job.display_id}:FILE .` fetches one."
+    )
 
 
 def _advise_on_files(job: JobRuns, run: RunInfo) -> str:

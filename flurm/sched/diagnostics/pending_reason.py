@@ -31,7 +31,7 @@ from flurm.core.select.node_names import NodeListError, compress, expand
 from flurm.core.select.placement import resource_request_of
 from flurm.core.select.request import takes_whole_nodes
 from flurm.sched.budget import DEFERRED_REASON
-from flurm.sched.diagnostics.why_avoidance import describe_avoidance
+from flurm.sched.diagnostics.why_avoidance import describe_avoidance, describe_first_node
 from flurm.sched.diagnostics.why_cleanup import describe_others_cleanup, describe_own_cleanup, nodes_in_cleanup
 from flurm.sched.diagnostics.why_quota import describe_quota
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
@@ -43,6 +43,8 @@ MAX_JOBS_COUNTED = 1000
 """Bounds the queue scan, because a web page asks about hundreds of jobs at once."""
 MAX_RELATIVE_S = 600
 """Times further away than this are shown as a date."""
+NOMINAL_LIMIT_S = 30 * 86400
+"""The default `max_time_limit`, which every job without --time gets on a cluster from `flurm init`."""
 _TOO_FEW_NODES = (Reason.BAD_CONSTRAINTS, Reason.PARTITION_CONFIG, Reason.PARTITION_NODE_LIMIT)
 _WAITS_FOR_NODES = (Reason.NONE, Reason.PRIORITY, Reason.RESOURCES, Reason.NODE_NOT_AVAIL)
 
@@ -60,6 +62,8 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
         if pending.avoided and (avoided := describe_avoidance(cluster, job, pending.avoided, now_s)):
             lacks_nodes = pending.reason is Reason.RESOURCES and job.spec.code is None
             text = f"is waiting for other nodes: {avoided}" if lacks_nodes else f"{text}; {avoided}"
+        if pending.reason in _WAITS_FOR_NODES and (first_node := describe_first_node(cluster, job, now_s)):
+            text += f"; {first_node}"
         partition = cluster.partitions.get(pending.partition or job.partition)
         cleaning = nodes_in_cleanup(cluster, job, partition) if partition and pending.reason in _WAITS_FOR_NODES else []
         if cleaning:
@@ -116,9 +120,14 @@ def _is_behind_unlimited_job(cluster: Cluster, job: Job, pending: PendingReason,
     partition = cluster.partitions.get(pending.partition or job.partition)
     nodes = pending.nodes & partition.node_mask if partition else 0  # Nodes may have been removed since.
     running = (cluster.jobs[other] for node in cluster.nodes_in(nodes) for other in node.jobs)
-    return any(has_unlimited_time(other) and other.end_s <= pending.start_s for other in running) or (
+    return any(_has_unknown_end(other) and other.end_s <= pending.start_s for other in running) or (
         pending.start_s >= now_s + YEAR_S and not pending.reservation
     )
+
+
+def _has_unknown_end(job: Job) -> bool:
+    """Return whether a running job has no time limit, or only a maximum that says nothing about its end."""
+    return has_unlimited_time(job) or (job.spec.takes_max_time and job.end_s - job.start_s >= NOMINAL_LIMIT_S)
 
 
 def _is_blocked_by_floating(cluster: Cluster, pending: PendingReason) -> bool:

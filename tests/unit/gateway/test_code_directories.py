@@ -5,8 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.bridge.run_records import JobRuns
+from flurm.client.history.advice import advise_on_runs
+from flurm.client.history.output import RunOutput
+from flurm.client.history.query import _to_run_info
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
+from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import CodeSnapshot
 from flurm.flurmd.allocation_check import JobPhase, query_job_phase
 from flurm.flurmd.job_directories import sweep
@@ -76,6 +81,71 @@ def test_retry_waits_for_its_busy_node_while_that_can_run_it(change):
         world.update(job, excluded_nodes="n1")
     plan(world, planner)
     assert world.job(job).node_names == ("n1" if change == "free" else "n2",)
+
+
+def lose_node(world, name):
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names=name, state="down", reason="lost"))
+
+
+def running_on_n2_and_n3(nodes=4, code=CODE):
+    """Return a world in which the other nodes have become free since a job started on these two."""
+    world = QuarantineWorld(nodes=nodes, is_on=False)
+    other = world.start(user=BOB, required_nodes="n1")
+    job = world.start(
+        fault_tolerance=TWO_RETRIES, code=code, job_dir=PATTERN, work_dir=PATTERN, min_nodes=2, min_cpus=2, num_tasks=2
+    )
+    assert world.job(job).node_names == ("n2", "n3")
+    world.end(other)
+    return world, job
+
+
+@pytest.mark.parametrize(
+    ("nodes", "code", "lost", "expected"),
+    [
+        (4, CODE, "n3", ("n2", "n4")),
+        (4, CODE, "n2", ("n3", "n4")),
+        (3, CODE, "n3", ("n1", "n2")),
+        (4, CODE.with_(is_on_shared_storage=True), "n3", ("n1", "n2")),
+    ],
+    ids=["keeps it", "first node lost", "no later node", "shared storage"],
+)
+def test_retry_after_a_node_failure_keeps_its_first_node_if_it_can(nodes, code, lost, expected):
+    world, job = running_on_n2_and_n3(nodes, code)
+    lose_node(world, lost)
+    world.finish_epilogs(job)
+    world.tick(2)
+    plan(world, IncrementalPlanner(lambda: 0.0))
+    assert world.job(job).node_names == expected
+
+
+@pytest.mark.parametrize("change", ["free", "down", "exclude"])
+def test_retry_waits_for_its_busy_first_node_while_that_can_run_it(change):
+    (world, job), planner = running_on_n2_and_n3(nodes=5), IncrementalPlanner(lambda: 0.0)
+    lose_node(world, "n3")
+    world.finish_epilogs(job)
+    world.update(job, begin_s=world.now_s + 5)
+    other = world.start(user=BOB, required_nodes="n2")
+    world.tick(600)
+    plan(world, planner)
+    assert "it keeps n2 as its first node" in explain_job(world.cluster, job, world.now_s).sentences[1]
+    if change == "free":
+        world.end(other)
+    elif change == "down":
+        lose_node(world, "n2")
+    else:
+        world.update(job, excluded_nodes="n2")
+    plan(world, planner)
+    assert world.state(job) is JobState.RUNNING and (world.job(job).batch_host == "n2") == (change == "free")
+
+
+@pytest.mark.parametrize(("running_on", "has_moved"), [("n2", True), ("n1", False), (None, False)])
+def test_advice_says_where_the_files_of_an_earlier_run_stayed(running_on, has_moved):
+    run = JobRun(0, RunCause.NODE_FAILURE, 0, 9, ("n1", "n2"), failed_nodes=("n1",))
+    job = JobRuns(
+        job_id=7, user_id=1, group_id=1, runs=(run,), running_on=running_on, work_dir="/home/a/job-7-abcdef", retries=1
+    )
+    texts = list(advise_on_runs(job, [_to_run_info(job, run, RunOutput())]))
+    assert ["`flurm cp --node n1 7:FILE .`" in text for text in texts] == [True] * has_moved
 
 
 class Node:
