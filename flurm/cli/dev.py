@@ -13,7 +13,7 @@ from flurm.cli import forward, job_commands, job_hints
 from flurm.cli.group import config_option
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.fault_tolerance import has_image
 from flurm.client.formatting import format_duration
 from flurm.client.job_output import OutputReader, job_streams
@@ -23,14 +23,17 @@ from flurm.client.tunnels import openssh, targets, websocket
 from flurm.console.sanitize import sanitize_text
 from flurm.util.output_errors import INTERRUPTED
 from protocol import fault_tolerance, tunnels
-from protocol.constants import NO_VAL
+from protocol.constants import NO_VAL, MessageType
 from protocol.container_images import PULL_NOTICE, READY_NOTICE
-from protocol.messages import JobDescription, JobInfo
+from protocol.messages import JobDescription, JobInfo, TopJob
 
 DEFAULT_IDLE = "1h"
+TOP_INTERVAL_S = 20
+"""How often a waiting job is moved to the top again, because the owner's older jobs gain priority sooner."""
 _OWN_OPTIONS = (recent(with_arg("idle")), recent(flag("jupyter")), recent(with_arg("port")))
 """Click sees these only before the first job option that has a value."""
 _REFUSED_OPTIONS = ("array", "input", "container", "stall_timeout", "heartbeat_file")
+_REQUEUE_OPTIONS = ("requeue", "retries", "preemptible", "qos")
 
 
 @click.command("dev", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
@@ -74,6 +77,9 @@ def command(config_path: Path | None, idle: str, jupyter: bool, local_port: int 
         options = [option for option in parsed if option[0] not in ("idle", "jupyter", "port")]
         if given.keys() & {"container_image", "container_name"}:  # Editors keep their files there.
             options.insert(0, ("container_mount_home", None))
+        # After a node failure, a requeued job would hold GPUs for nobody, in a directory without the user's files.
+        if given.keys().isdisjoint(_REQUEUE_OPTIONS):
+            options.insert(0, ("no_requeue", None))
         script = Script(tunnels.dev_script(idle_s), targets.DEV_NAME, [])
         request = job_commands.build_script_job(script, options, words, controller)
         _check_request(request, idle_s)
@@ -118,7 +124,17 @@ def _check_request(request: JobDescription, idle_s: int) -> None:
 def _wait_for_start(job_id: int, request: JobDescription, controller: ControllerClient) -> JobInfo:
     for hint in job_hints.after_submission(job_id, request, controller):
         job_commands.print_notice(hint)
-    job = job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice)
+    due_s = time.monotonic()
+
+    def move_to_top() -> None:
+        """Put the job ahead of its owner's other jobs, or it would wait for the whole of a sweep that fills a quota."""
+        nonlocal due_s
+        if controller.config.slurm_conf is None and time.monotonic() >= due_s:
+            due_s = time.monotonic() + TOP_INTERVAL_S
+            with contextlib.suppress(RpcError):  # The cluster may not allow it, or the job has just started.
+                controller.request(MessageType.REQUEST_TOP_JOB, TopJob(job_id_str=str(job_id)))
+
+    job = job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice, move_to_top)
     if has_image(request):
         _wait_for_container(job_id, controller)
     return job

@@ -112,14 +112,24 @@ def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[
                     yield job
 
 
-def wait_for_start(name: str, controller: ControllerClient, log: Callable[[str], None]) -> wire.JobInfo:
-    """Wait until a job's script can run or the job has ended, log why it is pending, and return its record."""
+def wait_for_start(
+    name: str,
+    controller: ControllerClient,
+    log: Callable[[str], None],
+    while_waiting: Callable[[], None] = lambda: None,
+) -> wire.JobInfo:
+    """Wait until a job's script can run or the job has ended, log why it is pending, and return its record.
+
+    `while_waiting` is called after each poll that finds the job pending.
+    """
     last_reason, start_s = "None", time.monotonic()
     for records_by_name in _poll_jobs([name], controller, log):
         job = records_by_name[name][0]
         if not (jobs.is_pending(job) or _is_preparing_nodes(job)):
             break
-        reason = jobs.format_reason(job) if jobs.is_pending(job) else "its nodes are being prepared"
+        if jobs.is_pending(job):
+            while_waiting()
+        reason = _describe_reason(name, job) if jobs.is_pending(job) else "its nodes are being prepared"
         if reason not in (last_reason, "None") and time.monotonic() > start_s + PENDING_NOTICE_DELAY_S:
             log(f"job {name} is pending: {(last_reason := reason)}")
     return job
@@ -163,7 +173,7 @@ def show_output(
         is_last = jobs.is_finished(job) or not follow
         is_preparing = _is_preparing_nodes(job)
         if (is_preparing or jobs.is_pending(job)) and (is_last or time.monotonic() > start_s + PENDING_NOTICE_DELAY_S):
-            reason = "its nodes are being prepared" if is_preparing else jobs.format_reason(job)
+            reason = "its nodes are being prepared" if is_preparing else _describe_reason(name, job)
             has_reason = reason != "None"  # The scheduler may not have evaluated the job yet.
             if reason != last_reason and (has_reason or not follow):
                 is_stuck = follow and jobs.reason_name(job.state_reason) in _STUCK_REASONS
@@ -328,6 +338,14 @@ def _show_or_explain(
     job = show_output(name, controller, log, follow=follow, tail=tail)
     if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
         log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
+
+
+def _describe_reason(name: str, job: wire.JobInfo) -> str:
+    """Return a job's pending reason. The code of a limit, such as QOSMaxGRESPerUser, tells most users nothing."""
+    reason = jobs.format_reason(job)
+    if reason.startswith(("QOS", "Assoc")) and reason not in _STUCK_REASONS:
+        return f"{reason} (a quota or limit, which `flurm why {name}` explains)"
+    return reason
 
 
 def _has_started(job: wire.JobInfo) -> bool:

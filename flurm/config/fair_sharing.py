@@ -13,6 +13,7 @@ SLURM_DEFAULTS = {
     "PriorityWeightFairShare": "100000",
     "PriorityWeightAge": "1000",
     "PriorityCalcPeriod": "1",
+    "SchedulerParameters": "enable_user_top",
 }
 """The defaults of [flurm.slurm]."""
 _PREEMPTION = {"preempt_type": "preempt/qos", "preempt_mode": "REQUEUE"}

@@ -299,6 +299,23 @@ def test_busy_or_unmeasured_gpu_is_not_idle(lab, host):
     host.check(f"flurm wait {job}", "alice")
 
 
+def test_dev_job_passes_its_owners_sweep_that_fills_the_quota(host):
+    host.check("flurm quota set --per-user gpus=1")
+    try:
+        sweep = host.check("flurm submit --parsable --gpus 1 --array 1-3 sleep 999", "alice").strip()
+        with in_background(host, "alice", "exec flurm dev -w node1 --gpus 1") as dev:
+            dev.wait_for("QOSMaxGRESPerUser .a quota")
+            host.check(f"flurm cancel {sweep}_1", "alice")
+            dev.wait_for("is running on node1")
+    finally:
+        host.check("flurm quota unset --per-user")
+
+
+@pytest.mark.parametrize(("options", "requeue"), [("", 0), ("--preemptible", 1), ("--retries 1", 1), ("--requeue", 1)])
+def test_dev_job_is_requeued_only_on_request(host, options, requeue):
+    assert f"Requeue={requeue} " in host.check(f"flurm show {start_dev(host, options)}", "alice")
+
+
 def test_default_stall_timeout_does_not_end_a_dev_job(host):
     host.check("flurm config set partition_defaults.debug.stall_timeout=2s")
     try:

@@ -255,3 +255,9 @@ def test_appended_output_is_returned_exactly_once(scripted_controller, monkeypat
     output = job_output.OutputReader(controller, wire.JobDescription(**files))
     polls = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
     assert [poll_output(*poll) for poll in polls] == [b"", b"a", b"", b"b", b"another disk"]
+
+
+def test_wait_for_a_quota_names_the_command_that_explains_it(scripted_controller):
+    messages, job = [], replace(pending_job(0), state_desc="QOSMaxGRESPerUser")
+    job_monitor.wait_for_start("7", scripted_controller(job, job, RUNNING), messages.append)
+    assert messages == ["job 7 is pending: QOSMaxGRESPerUser (a quota or limit, which `flurm why 7` explains)"]

@@ -12,6 +12,8 @@ from flurm.core.policy.usage import raw_usage
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Account, Association
 from flurm.sched.diagnostics.stranded import describe_lockout, describe_stranded_jobs
+from protocol.constants import MessageType
+from protocol.messages import TopJob
 from tests.support.bridge.request_helpers import make_job_description
 from tests.support.core.shared_lab import CAROL, NAMELESS, SharedLab, load_lab_config
 from tests.support.core.world import ALICE, BOB
@@ -165,3 +167,20 @@ def test_nothing_is_enforced_before_users_can_be_added():
 def test_manual_lists_the_defaults():
     rows = [f"| `{key}` | `{value}` |" for key, value in (SLURM_DEFAULTS | preemption_defaults({})).items()]
     assert "\n".join(rows) in read_section("docs/user-guide/sharing-gpus.md", "Upgraded clusters")
+
+
+def test_user_can_put_a_job_ahead_of_their_own_sweep():
+    lab = SharedLab()
+    lab.set_quota("per-user", gpus=1)
+    lab.sbatch(ALICE, array_inx="1-3")
+    (running,), urgent = lab.cycle(), lab.sbatch(ALICE)
+    lab.send(MessageType.REQUEST_TOP_JOB, TopJob(job_id_str=str(urgent)), ALICE)
+    lab.end(running)
+    assert lab.cycle() == [urgent]
+
+
+def test_start_is_unknown_behind_a_job_that_only_has_the_nominal_time_limit():
+    lab = SharedLab(default_time_limit="UNLIMITED")
+    lab.sbatch(ALICE, 8)
+    lab.cycle()
+    assert "its start time is unknown" in lab.why(lab.sbatch(ALICE))
