@@ -2,7 +2,7 @@
 
 Chunks are shared only among the snapshots of one user, so an upload reveals nothing about other users' files and never
 waits for their transactions. Adding a manifest reserves the space of its chunks, and only reserved chunks are accepted.
-Every change is synced before its method returns.
+Every change is synced before its method returns. The next upload or copy of a snapshot replaces its corrupt parts.
 """
 
 from __future__ import annotations
@@ -49,6 +49,13 @@ class SnapshotMissingError(StorageError):
 
     def __init__(self) -> None:
         super().__init__("the code snapshot is not stored")
+
+
+class CorruptSnapshotError(StorageError):
+    """A stored chunk or manifest does not match its digest."""
+
+    def __init__(self, path: Path, cause: InvalidSnapshotError) -> None:
+        super().__init__(f"{path} is corrupt: {cause}")
 
 
 class QuotaExceededError(StorageError):
@@ -111,6 +118,7 @@ class CodeStore:
                         f"{format_size(quota_bytes)} (sync_quota); it counts those of your unfinished jobs and those "
                         f"of the last {GRACE_S // 60} minutes"
                     )
+            execute("UPDATE manifests SET data = ?1 WHERE digest = ?2 AND data IS NOT ?1", (packed, digest))
             awaited = self._awaited()
         return [chunk for chunk in sizes if chunk in awaited]
 
@@ -141,11 +149,18 @@ class CodeStore:
         return self.read_manifest(digest)[0] if row is None or self._awaited() else bytes(row[0])
 
     def read_chunks(self, digests: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield compressed chunks. Raises SnapshotMissingError."""
+        """Yield compressed chunks. Raises SnapshotMissingError, or CorruptSnapshotError after discarding one."""
         for digest in digests:
             row = self._database.execute("SELECT data FROM contents WHERE digest = ?", (digest,)).fetchone()
             if row is None:
                 raise SnapshotMissingError
+            try:
+                wire.open_chunk(digest, row[0])
+            except InvalidSnapshotError as error:
+                with self._transaction():
+                    self._database.execute("DELETE FROM contents WHERE digest = ?", (digest,))
+                    self._database.execute("UPDATE chunks SET stored = 0 WHERE digest = ?", (digest,))
+                raise CorruptSnapshotError(self._path, error) from error
             yield row[0]
 
     def mark_used(self, digests: Iterable[str], now_s: int) -> None:
@@ -176,12 +191,28 @@ class CodeStore:
         return used
 
     def _delete(self, digest: str) -> None:
-        chunks, execute = self._load_manifest(digest)[1].chunk_sizes(), self._database.execute
-        self._database.executemany("UPDATE chunks SET uses = uses - 1 WHERE digest = ?", ((each,) for each in chunks))
+        execute = self._database.execute
+        try:
+            self._count_uses(digest, -1)
+        except CorruptSnapshotError:  # Its chunks are unknown, so count the uses of all chunks again.
+            execute("UPDATE chunks SET uses = 0")
+            for (other,) in execute("SELECT digest FROM snapshots").fetchall():
+                try:
+                    self._count_uses(other, 1)
+                except CorruptSnapshotError:
+                    self._delete_manifest(other)
+        self._delete_manifest(digest)
         execute("DELETE FROM contents WHERE digest IN (SELECT digest FROM chunks WHERE uses = 0)")
         execute("DELETE FROM chunks WHERE uses = 0")
-        execute("DELETE FROM manifests WHERE digest = ?", (digest,))
-        execute("DELETE FROM snapshots WHERE digest = ?", (digest,))
+
+    def _count_uses(self, digest: str, change: int) -> None:
+        with contextlib.suppress(SnapshotMissingError):  # It was deleted along with another corrupt one.
+            rows = ((change, chunk) for chunk in self._load_manifest(digest)[1].chunk_sizes())
+            self._database.executemany("UPDATE chunks SET uses = uses + ? WHERE digest = ?", rows)
+
+    def _delete_manifest(self, digest: str) -> None:
+        self._database.execute("DELETE FROM manifests WHERE digest = ?", (digest,))
+        self._database.execute("DELETE FROM snapshots WHERE digest = ?", (digest,))
 
     def _load_manifest(self, digest: str) -> tuple[bytes, Manifest]:
         row = self._database.execute("SELECT data FROM manifests WHERE digest = ?", (digest,)).fetchone()
@@ -190,7 +221,7 @@ class CodeStore:
         try:
             return row[0], wire.decode_manifest(digest, row[0])
         except InvalidSnapshotError as error:
-            raise StorageError(f"{self._path} is corrupt: {error}") from error
+            raise CorruptSnapshotError(self._path, error) from error
 
     def _unused_since(self, time_s: int) -> list[str]:
         rows = self._database.execute("SELECT digest FROM snapshots WHERE used_s < ? ORDER BY used_s", (time_s,))

@@ -130,3 +130,29 @@ def test_backup_reports_a_corrupt_snapshot_and_keeps_the_others(tmp_path, state,
         database.execute("UPDATE contents SET data = ?", (wire.compress(b"other"),))
     assert take_backup().missing_code == (f"code/{BOB}/{snapshots[2].digest}",)
     assert restored(tmp_path, snapshots) == [True, False, False]
+
+
+def corrupt(state, statement, *values):
+    with contextlib.closing(sqlite3.connect(state / "code" / f"{ALICE}.db")) as database, database:
+        database.execute(statement, (wire.compress(b"other"), *values))
+
+
+@pytest.mark.parametrize("table", ["contents", "manifests"])
+def test_next_upload_repairs_a_corrupt_snapshot(state, tmp_path, table):
+    store_snapshot(state, ALICE, snapshot := snapshot_of(tmp_path / "project", {"train.py": "pass"}), 0)
+    corrupt(state, f"UPDATE {table} SET data = ?")
+    with pytest.raises(StorageError, match="is corrupt"):
+        has(state, snapshot)
+    store_snapshot(state, ALICE, snapshot, 0)
+    assert has(state, snapshot)
+
+
+def test_corrupt_manifests_expire_and_leave_the_chunks_of_other_snapshots(state, snapshots, tmp_path):
+    for snapshot, used_s in zip(snapshots, (0, 0, 100), strict=True):
+        store_snapshot(state, ALICE, snapshot, used_s)
+    corrupt(state, "UPDATE manifests SET data = ? WHERE digest != ?", snapshots[2].digest)
+    store_snapshot(tmp_path / "other", ALICE, snapshots[2], 100)
+    with open_store(state, ALICE) as store, open_store(tmp_path / "other", ALICE) as intact:
+        store.delete_expired(code_store.RETENTION_S + 1)
+        assert store.used_bytes() == intact.used_bytes()
+    assert [has(state, snapshot) for snapshot in snapshots] == [False, False, True]
