@@ -162,6 +162,7 @@ def _node_line(settings: FlurmdSettings, hardware: Hardware) -> str:
         "RealMemory": hardware.real_memory_mib,
         "Port": settings.port,
         "Feature": ",".join(settings.features),
+        "Weight": "" if settings.weight == 1 else settings.weight,  # NodeName=DEFAULT may give another default.
     }
     pairs = (
         f"{key}={value}" for key, value in defaults.items() if value != "" and not settings.join_keys & {key, f"{key}s"}

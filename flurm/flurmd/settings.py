@@ -70,6 +70,7 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     swap_percent: float | None = 0.0
     private_dirs: dict[str, str] = {}
     partitions: tuple[str, ...] = ()
+    weight: int = 1
     trusted_uids: frozenset[int] = frozenset({0})
     kill_wait_s: int = 30
     job_directory_s: int = 0
@@ -160,6 +161,7 @@ def build_flurmd_settings(
         tmp_fs=config.node_tmp_fs(name, hostname),
         features=slurmd.features,
         partitions=slurmd.partitions,
+        weight=slurmd.weight,
         trusted_uids=frozenset({0, own_uid, *_lookup_uid(config.slurm_user)}),
         kill_wait_s=config.kill_wait,
         job_directory_s=config.job_directory_days * 86400,

@@ -99,6 +99,10 @@ class Join:
         planned.check_unit()
         planned.check_installation()
         inspection = self._inspect()
+        has_own_port = "slurmd_port" in TomlSource.read(current.source).table.get("slurmd", {})
+        if has_own_port and self._claims.role == NODE and inspection.enrols_hosts:
+            self._request = msgspec.structs.replace(self._request, slurmd_port=current.slurmd.slurmd_port)
+            inspection = self._inspect()
         saved = files.SavedFiles(path, current)
         check_munge_socket(current, self._claims.role)
         any_address = "::" if ":" in inspection.address else ""

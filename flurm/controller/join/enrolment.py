@@ -185,6 +185,8 @@ class Enrolment:
         own_ports = {"slurmctld_port": config.slurmctld_port}
         own_ports |= {"raft_port": config.raft_port} if claims.role == CONTROLLER else {}
         host_ports, port_range = listening_ports(config, claims.role), config.srun_port_range or ""
+        if claims.role == NODE and request.slurmd_port:
+            host_ports["slurmd_port"] = request.slurmd_port
         own_srun_ports = self._srun_ports.open(port_range) if port_range and claims.role == NODE else ()
         return Inspection(
             time.time(),

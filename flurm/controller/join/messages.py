@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import ssl
 import time
+from typing import Annotated
 
 import msgspec
 
@@ -48,6 +49,8 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """The address that a controller advertises. The default is the source address of the connection."""
     srun_ports: tuple[int, ...] = ()
     """The ports of SrunPortRange on which the host listens. Set only if the leader has sent that range."""
+    slurmd_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
+    """A node's port, if its own file sets one. Set only if the leader `enrols_hosts`."""
     public_key: bytes = b""
     """The credential of a node or login host. Set only if the leader `enrols_hosts`."""
     host_id: str = ""

@@ -262,6 +262,14 @@ def test_node_joins_the_partitions_that_its_file_names_and_its_architecture_is_a
         assert controller.check("srun -C riscv64 hostname 2>&1 | grep -v 'srun: job'", "alice") == "node2\n"
 
 
+def test_node_joins_with_the_port_and_weight_of_its_own_file():
+    with Network(has_slurm=False) as network:
+        controller, node = network.add("ctl"), network.add("node1")
+        node.check("mkdir /etc/flurm; echo 'flurm.slurmd = {slurmd_port = 7818, weight = 7}' > /etc/flurm/flurm.toml")
+        node.check(f"ip rule add ipproto tcp sport 6818 prohibit; {controller.init().node}")
+        assert controller.check("sinfo -hN -o %N:%w; srun hostname", "alice").split() == ["node1:7", "node1"]
+
+
 def test_new_controller_is_warned_about_its_closed_gateway_port():
     with Network() as network:
         controller, second = network.add("ctl1"), network.add("ctl2")
