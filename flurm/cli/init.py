@@ -39,11 +39,17 @@ TOKEN_USES = {NODE: 1000, CONTROLLER: 6}
     help="Address at which other hosts reach this one (default: slurmctld_host, or that of the default route).",
 )
 @click.option("--cluster-name", metavar="NAME", help="Name of a new cluster (default: cluster).")
+@click.option(
+    "--with-node",
+    is_flag=True,
+    help="Make this host a compute node too. Root on any host that joins can then read the controller's keys.",
+)
 @foreground_option
 @preparation.no_changes_option
 def command(
-    config_path: Path | None, advertise: str | None, cluster_name: str | None, foreground: bool, no_host_changes: bool
-) -> None:
+    config_path: Path | None, advertise: str | None, cluster_name: str | None, with_node: bool, foreground: bool,
+    no_host_changes: bool,
+) -> None:  # fmt: skip
     """Start a cluster that other hosts can join, with this host as its first controller.
 
     If this host has a single-machine cluster, it is converted with its jobs, history and settings. The command prints
@@ -58,10 +64,11 @@ def command(
       flurm init --advertise 10.0.0.1
     """
     with files.changing_host(config_path) as (path, current):
-        _check_request(current, advertise, cluster_name)
+        _check_request(current, cluster_name, with_node)
+        is_new = current.host_role is None and not has_controller_state(current)
         if current.host_role is None:
             address = advertise or _default_address(current)
-            service = _create_cluster(path, current, address, cluster_name, foreground, not no_host_changes)
+            service = _create_cluster(path, current, address, cluster_name, with_node, foreground, not no_host_changes)
             _warn_about_other_clusters(service.config)
         else:
             Service(current, foreground).check_installation()
@@ -78,11 +85,11 @@ def command(
             service.wait_until_ready(lambda: requests.find_controller_obstacle(service.config))
         preparation.finish(service.config, no_host_changes)
         if not is_restart:
-            _print_join_commands(service.config)
+            _print_join_commands(service.config, is_new)
     service.finish()
 
 
-def _check_request(current: Config, advertise: str | None, cluster_name: str | None) -> None:
+def _check_request(current: Config, cluster_name: str | None, with_node: bool) -> None:
     name, has_state = current.cluster_name, has_controller_state(current)
     if current.host_role not in (None, CONTROLLER):
         problem = f"this host has joined cluster {name}, but not as a controller; run this command on a controller"
@@ -90,6 +97,8 @@ def _check_request(current: Config, advertise: str | None, cluster_name: str | N
         problem = f"this host already has the cluster {name}, which cannot be renamed; omit --cluster-name"
     elif has_state and (owner := Path(current.state_dir, "raft").stat().st_uid) != os.geteuid():
         problem = f"the cluster in {current.state_dir} runs as uid {owner}, and only that user can convert it"
+    elif with_node and current.host_role and not current.embedded_node:
+        problem = "--with-node works only for a new cluster; `flurm leave --force` discards this controller"
     elif current.auth_type != "munge":
         problem = f"joining hosts receive the MUNGE key, but auth_type is {current.auth_type}; set it to munge"
     elif current.host_role is None and (
@@ -114,8 +123,9 @@ def _default_address(current: Config) -> str:
 
 
 def _create_cluster(
-    path: Path, current: Config, address: str, cluster_name: str | None, foreground: bool, changes_host: bool
-) -> Service:
+    path: Path, current: Config, address: str, cluster_name: str | None, with_node: bool, foreground: bool,
+    changes_host: bool,
+) -> Service:  # fmt: skip
     """Write the host's files and start the controller. On failure, return to the previous files and controller."""
     network.check_advertised(address)
     planned = Service(replace(current, host_role=CONTROLLER), foreground)
@@ -123,8 +133,8 @@ def _create_cluster(
     planned.check_installation()
     directory, previous = files.tls_directory(current), Service(current)
     was_running, converts = previous.pid is not None, has_controller_state(current)
-    # A new controller runs no jobs, because any holder of the MUNGE key can run a job as root.
-    host = {"slurmctld_host": address, "embedded_node": current.embedded_node and converts}
+    # A new controller runs no jobs by default, because any holder of the MUNGE key can run a job as root.
+    host = {"slurmctld_host": address, "embedded_node": with_node or (current.embedded_node and converts)}
     name = cluster_name or current.cluster_name
     shared = {"join_port": current.join_port or JOIN_PORT, "cluster_name": name}
     shared["gateway_port"] = current.gateway_port or DEFAULT_GATEWAY_PORT
@@ -176,10 +186,12 @@ def _warn_about_other_clusters(config: Config) -> None:
         )
 
 
-def _print_join_commands(config: Config) -> None:
+def _print_join_commands(config: Config, is_new: bool) -> None:
     click.echo(f"{config.member_name} is a controller of cluster {config.cluster_name}, at {config.slurmctld_host}.")
     if not config.embedded_node:
         click.echo("A controller runs no jobs, so the cluster needs at least one compute node.")
+        if is_new:
+            click.echo("To run jobs on this host too, start over now: `flurm leave --force; flurm init --with-node`.")
     for role, hosts in ((NODE, "compute node"), (CONTROLLER, "further controller (three in all tolerate one failure)")):
         token = requests.call_console(config, f"join_tokens.create({TOKEN_TTL_S}, {TOKEN_USES[role]}, {role!r})")
         click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")

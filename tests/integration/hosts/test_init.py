@@ -45,6 +45,19 @@ def test_single_machine_is_converted_with_its_jobs_and_history():
         assert second.check("sacct -nXPo state", "alice").split() == ["COMPLETED"] * 4
 
 
+def test_first_host_can_also_be_a_compute_node():
+    with Network(has_slurm=False) as network:
+        first, node = network.add("first"), network.add("node1")
+        assert "`flurm leave --force; flurm init --with-node`" in first.check("flurm init")
+        assert "start over" not in first.check("flurm init")
+        assert "only for a new cluster" in first.run("flurm init --with-node").stderr
+        output = first.check("flurm leave --force; flurm init --with-node 2>&1")
+        assert "this controller also runs jobs" in output
+        node.check(JoinCommands.parse(output).node)
+        first.check("flurm init --with-node; flurm quota set --per-user cpus=100")
+        assert sorted(node.check("srun -N2 hostname", "alice").split()) == ["first", "node1"]
+
+
 def test_containers_join_at_once_and_restart_with_a_revoked_token():
     with Network() as network:
         first, *others = (network.add(name) for name in ("ctl1", "ctl2", "ctl3"))
