@@ -24,8 +24,8 @@ _ENROL = "run `flurm nodes token create --role ROLE` here, and `flurm join TOKEN
 def command(config_path: Path | None, exclude: tuple[str, ...], ca: bool, yes: bool) -> None:
     """Replace the MUNGE and JWT keys on all hosts of a joined cluster.
 
-    Running jobs continue. All user tokens, web logins and join tokens end, and root's pending jobs and crontabs are
-    held. Hosts that are excluded, offline or not enrolled do not get the keys, and are listed.
+    Running jobs continue. All user tokens, web and laptop logins and join tokens end, and root's pending jobs and
+    crontabs are held. Hosts that are excluded, offline or not enrolled do not get the keys, and are listed.
 
     \b
     Example:
@@ -38,6 +38,8 @@ def command(config_path: Path | None, exclude: tuple[str, ...], ca: bool, yes: b
         click.echo(f"These nodes have no credential and will be cut off: {names}. To enrol one first, {_ENROL}.")
     if running := [str(job["job"]) for job in plan["root_jobs"] if job["state"] in ("RUNNING", "SUSPENDED")]:
         click.echo(f"These running jobs of root can read the new keys: {', '.join(running)}. Cancel any unknown one.")
+    if config.remote_access:
+        click.echo("All laptop logins and their tunnels end. Each user must run `flurm login --laptop` again.")
     if not yes:
         click.confirm("Replace the keys?", abort=True)
     _call(config, f"keys.rotate({[host['fingerprint'] for host in plan['hosts']]!r}, {ca})")

@@ -10,6 +10,7 @@ import click
 from flurm.cli import job_commands, job_hints
 from flurm.cli.group import config_option
 from flurm.client import job_monitor, job_output, jobs
+from flurm.client.errors import NotConfiguredError
 from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
 
@@ -47,7 +48,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             if isinstance(interruption, BrokenPipeError):
                 raise
             return INTERRUPTED
-        except OSError:
+        except (OSError, NotConfiguredError):  # The latter means that a laptop's login has ended.
             job_commands.print_notice(
                 f"stopped following job {job_id}, which was not cancelled; `flurm logs {job_id}` shows its output"
             )

@@ -80,7 +80,7 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
     result: dict[str, Any] = {
         "cluster": controller.config.cluster_name,
         "user_view": True,
-        "controllers": [f"{bracket_ipv6(host)}:{port}" for host, port in controller.addresses],
+        "controllers": _list_controllers(controller),
         "jobs": {"running": counts[JobState.RUNNING], "pending": counts[JobState.PENDING]},
     }
     if (nodes := _visible_nodes(controller)) is not None:
@@ -88,6 +88,12 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
     return result
+
+
+def _list_controllers(controller: ControllerClient) -> list[str]:
+    if controller.is_remote_login:  # The controller in the login's URL may be long gone.
+        return list(controller.gateway().endpoints)
+    return [f"{bracket_ipv6(host)}:{port}" for host, port in controller.addresses]
 
 
 def format_status(result: dict[str, Any]) -> str:

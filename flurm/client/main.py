@@ -51,7 +51,8 @@ def run(name: str, argv: list[str], **keywords: bool) -> int:
     controller = _LazyController()
     status = _run(name, argv, controller, keywords)
     if status and controller.client is not None and controller.client.session and controller.client.is_unreachable:
-        print(f"No gateway is responding at {', '.join(controller.client.gateway().endpoints)}.", file=sys.stderr)
+        silence = f"No gateway is responding at {', '.join(controller.client.gateway().endpoints)}."
+        print(controller.client.session.certificate_problem or silence, file=sys.stderr)
     elif (
         status
         and (hint := terminal_hint(_NO_CONTROLLER_HINT))

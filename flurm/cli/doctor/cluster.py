@@ -110,7 +110,7 @@ def _check_reachability(context: DoctorContext) -> Iterator[Finding]:
         if ping.error and ping.address in tls_failures:
             yield (warning if context.is_served else failure)(tls_failures[ping.address], _CERTIFICATES)
         elif not (awaited and ping.address == local_address):
-            yield _check_ping(ping, context.is_served)
+            yield _check_ping(ping, context.is_served, has_joined=bool(context.config.host_role))
     if len(context.pings) > 1 and not context.is_served and not awaited:
         yield note(
             "a running controller also refuses clients while it cannot reach a majority of the controllers",
@@ -130,7 +130,7 @@ def _tls_failures(context: DoctorContext) -> dict[str, str]:
     }
 
 
-def _check_ping(ping: PingResult, others_serve: bool) -> Finding:
+def _check_ping(ping: PingResult, others_serve: bool, *, has_joined: bool) -> Finding:
     """Return the finding for one controller's ping. An outage is only a warning if others are serving."""
     make_finding = warning if others_serve else failure
     if ping.error is None:
@@ -139,6 +139,8 @@ def _check_ping(ping: PingResult, others_serve: bool) -> Finding:
         return make_finding(f"no controller answers at {ping.address}", _FIREWALL)
     if ping.error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
         advice = "install the same key on both hosts, and check that their clocks agree"
+        if has_joined:
+            advice = "check this host's clock; if it missed a change of keys, run `flurm join` here with a new token"
         return failure(f"the controller at {ping.address} refuses this host's credentials", advice)
     return make_finding(
         f"the controller at {ping.address} returned an error: {ping.error}",

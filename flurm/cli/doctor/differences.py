@@ -14,7 +14,8 @@ from protocol.hostlist import fold_sorted
 Reports = Mapping[str, Report]
 _USER_ADVICE = "give each user the same UID and groups on all hosts, for example with LDAP"
 _MOUNT_ADVICE = (
-    "mount the same file system at that path on all hosts; jobs read their input and write their output there"
+    "mount the same file system at that path on all hosts, or submit jobs with --sync and fetch their results with "
+    "`flurm cp`"
 )
 _VERSIONS = (
     ("flurm", "FLURM", warning, "install the same release on all hosts; see docs/administration/upgrading.md"),

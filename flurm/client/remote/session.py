@@ -59,6 +59,8 @@ class Session:
     def __init__(self, login: store.StoredLogin) -> None:
         """Prepare to connect. Raises NotConfiguredError."""
         self.login, self.uid = login, login.account.uid
+        self.certificate_problem = ""
+        """The explanation, if the latest failure came from a certificate that the stored CA has not signed."""
         try:
             self.gateway: GatewayClient = _RememberingClient(login)
         except GatewayError as error:
@@ -115,6 +117,7 @@ class Session:
         text = f"cluster {self.login.name}: {error}"
         if isinstance(error, GatewayUnreachableError):
             advice = f"; if the cluster's CA was replaced, {self._login_advice}" if error.is_untrusted else ""
+            self.certificate_problem = advice and text + advice
             failure = RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, text + advice)
         elif error.status == 429:
             failure = RpcError(errno.EAGAIN if error.was_sent else Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF)

@@ -40,7 +40,8 @@ def verify_personal_credential(system: ControllerSystem, digest: str) -> Caller:
     env = system.env
     found = personal_credentials.find(_current_state(system), digest, env.clock.time(), is_code=False)
     if found is None:
-        raise HttpError(401, "your login has expired or was revoked; run `flurm login URL` again")
+        advice = "run `flurm login --laptop` on a host of the cluster, and then the printed command here"
+        raise HttpError(401, f"your login has expired or was revoked; {advice}")
     ids = name_service.uid_and_gid(found.user_name)
     if ids is None or ids[0] != found.user_id or not env.authority.is_user_allowed(found.user_id):
         raise HttpError(401, f"the account {found.user_name} has been removed or changed, or may not use this cluster")

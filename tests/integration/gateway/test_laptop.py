@@ -9,6 +9,7 @@ import pytest
 from tests.support.hosts.gpu_lab import GpuLab
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts.sessions import in_background
 from tests.support.install.fake_macos import create_macos_python
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
@@ -139,6 +140,17 @@ def test_plain_login_prints_the_link_and_a_command_for_the_laptop(lab):
     assert re.search(r"flurm login https://10.0.0.1:6814 --code \w{48}\n", result.stderr)
 
 
+def test_run_says_that_its_job_continues_when_the_login_ends(lab, laptop):
+    log_in(laptop, lab.nodes["gpu1"], "carol", "--name brief")
+    with in_background(laptop, USER, "exec flurm run 'echo started; sleep 999'") as run:
+        run.wait_for("started")
+        lab.controller.check("flurm remote revoke --user carol")
+        run.wait_for("which was not cancelled.*\n.*`flurm login --laptop` on a host")
+    assert lab.jobs() == ["RUNNING"]
+    lab.cancel_all_jobs()
+    laptop.check("flurm logout; flurm remote use lab", USER)
+
+
 def test_login_works_only_while_remote_access_is_on(lab, laptop):
     lab.controller.check("flurm remote disable")
     wait_until(lambda: "remote access is off" in laptop.run("flurm queue", USER).stderr, TIMEOUT_S)
@@ -155,5 +167,6 @@ def test_commands_continue_after_the_loss_of_the_controller_that_they_use(lab, l
     wait_until(lambda: laptop.check("cat run.out", USER) == "before\n", TIMEOUT_S)
     lab.controller.power_off()
     assert laptop.check("flurm run echo new", USER) == "new\n"
+    assert re.search("controllers.*,.*,", laptop.check("flurm status", USER))
     lab.check("touch go", "alice")
     wait_until(lambda: laptop.check("cat run.out", USER) == "before\nafter\ndone\n", TIMEOUT_S)

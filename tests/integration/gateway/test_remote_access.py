@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from flurm.bridge import name_service
 from flurm.cli.login import command as login_command
-from flurm.client import users
+from flurm.client import connection, main, users
 from flurm.client.connection import client_for_login
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.remote import codes, log_in, store
@@ -140,6 +140,13 @@ def test_code_is_not_sent_to_a_server_with_another_ca(application, tmp_path):
     # A CA certificate is public, so any server can present the right one in its greeting.
     with pytest.raises(CommandError, match="certificate is not valid for this cluster"):
         log_in.redeem(contact._replace(greeting=msgspec.structs.replace(contact.greeting, authority=other)), code, None)
+
+
+def test_queue_says_to_log_in_again_after_the_ca_was_replaced(alice, tmp_path, monkeypatch, capsys):
+    outdated = msgspec.structs.replace(alice, authority=SiteCertificate(tmp_path).ca.read_text())
+    monkeypatch.setattr(connection, "client_from_config", lambda _: client_for_login(outdated))
+    assert main.run("squeue", []) == 1
+    assert "if the cluster's CA was replaced, run `flurm login" in capsys.readouterr().err
 
 
 def test_job_belongs_to_the_user_of_the_credential(application, alice):

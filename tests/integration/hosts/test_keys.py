@@ -61,6 +61,7 @@ def test_rotation_keeps_jobs_running_and_shuts_out_the_old_keys():
         offline.check("flurmd")
         wait_for(offline, "grep -q 'was offline or excluded' /var/log/flurm/flurmd.log")
         assert digest(offline) == old
+        assert "run `flurm join` here with a new token" in offline.run("flurm status").stdout
         offline.check(controller.init().node)
         assert offline.check("srun -w offline hostname", "alice") == "offline\n"
 
