@@ -319,7 +319,7 @@ def test_dev_job_is_requeued_only_on_request(host, options, requeue):
 def test_default_stall_timeout_does_not_end_a_dev_job(host):
     host.check("flurm config set partition_defaults.debug.stall_timeout=2s")
     try:
-        job = start_dev(host, "-c1 --mem 100M")
+        job = start_dev(host, "-c1 --mem 100M --requeue")
         silent = start_job(host, "-c1 --mem 100M --retries 0 --stall-timeout 4s sleep 999")
         assert host.run(f"flurm wait {silent}", "alice").exit
         assert "--stall-timeout=2s" in host.check(f"flurm show {job}", "alice")
