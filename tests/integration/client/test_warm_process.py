@@ -22,6 +22,7 @@ from protocol.messages import SubmitResponse
 from tests.support.client.command_comparison import QueryHarness
 from tests.support.client.launchers import TIMEOUT_S, Launchers, needs_launcher
 from tests.support.controller.in_process import running_controller
+from tests.support.open_files import list_open_files
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -99,11 +100,7 @@ def test_commands_share_one_worker_that_holds_nothing_of_its_callers(site):
 
 
 def open_file_kinds(pid):
-    return {os.path.realpath(path).removeprefix(f"/proc/{pid}/fd/").partition(":")[0] for path in fd_paths(pid)}
-
-
-def fd_paths(pid):
-    return [path for path in Path(f"/proc/{pid}/fd").iterdir() if path.exists()]
+    return {target.partition(":")[0] for target in list_open_files(pid)}
 
 
 def test_job_inherits_what_it_would_from_a_fresh_process(site):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import psutil
@@ -11,6 +10,7 @@ import pytest
 import flurm
 from tests.support.faults.daemons import Daemons, is_running
 from tests.support.faults.load import SubmitLoad
+from tests.support.open_files import list_open_files
 from tests.support.upgrade.next_release import CHANGED_RECORD, MOVED_MODULES, make_release
 from tests.thorough import thorough_only
 
@@ -43,7 +43,7 @@ def listening_sockets(pid):
     inodes = {row[9] for row in tables["tcp"] if row[3] == "0A"} | {
         row[6] for row in tables["unix"] if row[3] == "00010000"
     }
-    targets = (os.path.realpath(path).rpartition("[")[2][:-1] for path in Path(f"/proc/{pid}/fd").iterdir())
+    targets = (target.rpartition("[")[2][:-1] for target in list_open_files(pid))
     return sorted(inode for inode in targets if inode in inodes)
 
 
