@@ -26,7 +26,7 @@ OLDEST, CURRENT = supported_range()
 NEXT = CURRENT + 1
 NEW_MACHINE = {
     "flurm/core/versions.py": (
-        (f"{CURRENT}: MachineVersion()", f"{CURRENT}: MachineVersion(), {NEXT}: MachineVersion(migrate=_note)"),
+        (f"    {CURRENT}: ", f"    {NEXT}: MachineVersion(migrate=_note),\n    {CURRENT}: "),
         (
             "class MachineVersion(",
             'def _note(cluster: Cluster) -> Cluster:\n    return cluster.with_(fingerprint="next")\n\n\n'
