@@ -621,19 +621,25 @@ def _inherit_parent_paths(modules: dict[str, Any]) -> None:
     A package that was first imported after an upgrade otherwise knows only that release's directory.
     """
     for name, package in sorted(modules.items()):
-        parent, _, basename = name.rpartition(".")
-        if _is_package(package) and parent in modules:
-            directories = (Path(entry, basename) for entry in modules[parent].__path__)
-            package.__path__ = [
-                *dict.fromkeys([*package.__path__, *(str(entry) for entry in directories if entry.is_dir())])
-            ]
+        if _is_package(package):
+            package.__path__ = _with_parent_paths(name, modules)
+
+
+def _with_parent_paths(name: str, modules: dict[str, Any]) -> list[str]:
+    """Return a package's `__path__`, followed by its directories under its parent's."""
+    parent, _, basename = name.rpartition(".")
+    directories = (Path(entry, basename) for entry in getattr(modules.get(parent), "__path__", ()))
+    return [*dict.fromkeys([*modules[name].__path__, *(str(entry) for entry in directories if entry.is_dir())])]
 
 
 def _remove_import_paths(generation: Generation) -> None:
     """Remove a loaded release's directories from the `__path__` of every loaded package."""
     if generation.directory is None:
         return
-    for module in list(sys.modules.values()):
+    modules = sys.modules.copy()
+    for name, module in sorted(modules.items()):
         path = getattr(module, "__path__", None)
         if path is not None and any(Path(entry).is_relative_to(generation.directory) for entry in path):
+            # A package that was first imported during the rollback's preparation would be left with no directory.
+            path = _with_parent_paths(name, modules)
             module.__path__ = [entry for entry in path if not Path(entry).is_relative_to(generation.directory)]

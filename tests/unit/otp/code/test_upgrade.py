@@ -414,6 +414,23 @@ def test_rollback_reverts_package_first_imported_after_upgrade(app):
         assert importlib.import_module(f"{app.name}.{name}").WORD == "old"
 
 
+def test_package_first_imported_during_a_rollback_still_finds_its_modules(app, monkeypatch):
+    for release_dir, word in ((app.installed, "old"), (app.directory / "2", "new")):
+        (release_dir / app.name / "outer/inner").mkdir(parents=True)
+        for file in ("__init__", "inner/__init__", "inner/late"):
+            (release_dir / app.name / "outer" / f"{file}.py").write_text(f"WORD = {word!r}\n")
+    app.upgrader.upgrade(app.release("2"))
+    prepare = app.upgrader.loader.prepare
+
+    def import_and_prepare(*args, **options):
+        importlib.import_module(f"{app.name}.outer.inner")
+        return prepare(*args, **options)
+
+    monkeypatch.setattr(app.upgrader.loader, "prepare", import_and_prepare)
+    app.upgrader.rollback()
+    assert importlib.import_module(f"{app.name}.outer.inner.late").WORD == "old"
+
+
 def test_upgrade_does_not_query_state_of_initializing_process(app):
     source = COUNTER + "\n    def runs_code_of(self, state):\n        return (type(state.count).__module__,)\n"
     app.write(app.installed, asking=source.replace("return Ok(State())", "args['busy']()\n        return Ok(State())"))
