@@ -75,8 +75,13 @@ def require_live_step(system: ControllerSystem, job_id: int, step_id: int) -> No
     cluster = system.env.published.known_cluster
     steps = cluster.steps.get(job_id) if cluster else None
     if steps and steps.next_id > step_id and all(step.id != step_id for step in (*steps.running, *steps.queued)):
-        advice = f"see `sacct -j {job_id}`, and run `flurm doctor` on its node"
-        raise HttpError(424, f"step {job_id}.{step_id}, which serves connections to the job, has failed; {advice}")
+        raise failed_step(job_id, step_id)
+
+
+def failed_step(job_id: int, step_id: int) -> HttpError:
+    """Return the error for a step that was added to a job and ended without serving the connection."""
+    advice = f"see `sacct -j {job_id}`, and run `flurm doctor` on its node"
+    return HttpError(424, f"step {job_id}.{step_id}, which serves connections to the job, has failed; {advice}")
 
 
 def _find_running_job(system: ControllerSystem, caller: Caller, job_id: int) -> tuple[Job, str]:

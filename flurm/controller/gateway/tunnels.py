@@ -84,9 +84,9 @@ async def open_tunnel(websocket: WebSocket, caller: Caller) -> AsyncIterator[Tun
         raise HttpError(400, "expected an Ed25519 public key")
     request = msgspec.json.encode(tunnels.TunnelRequest(service=service, key=key))
     with _counted(caller.uid):
-        node, stream = await _reach_server(websocket, caller, int(job), request)
+        stream, if_closed = await _reach_server(websocket, caller, int(job), request)
         async with stream:
-            yield await _await_greeting(stream, node, job)
+            yield await _await_greeting(stream, if_closed)
 
 
 @contextlib.contextmanager
@@ -106,8 +106,13 @@ def _counted(uid: int) -> Iterator[None]:
             del _open_by_uid[uid], _step_locks[uid]
 
 
-async def _reach_server(websocket: WebSocket, caller: Caller, job_id: int, request: bytes) -> tuple[str, SocketStream]:
-    """Return the job's node and a connection to its tunnel server, which is started if necessary. Raises HttpError."""
+async def _reach_server(
+    websocket: WebSocket, caller: Caller, job_id: int, request: bytes
+) -> tuple[SocketStream, HttpError]:
+    """Connect to a job's tunnel server, which is started if necessary. Raises HttpError.
+
+    Returns the connection, and the error to raise if it closes before the server's greeting.
+    """
     start_s, delay_s, has_lock = anyio.current_time(), RETRY_DELAY_S, False
     step_id: int | None = None
     async with contextlib.AsyncExitStack() as stack:
@@ -119,7 +124,10 @@ async def _reach_server(websocket: WebSocket, caller: Caller, job_id: int, reque
                     raise
             else:
                 if not isinstance(result := await _ask_node(signed), int):
-                    return signed.node, result
+                    if step_id is not None:  # A new step accepts connections before its server has started.
+                        return result, job_access.failed_step(job_id, step_id)
+                    text = f"job {job_id} on node {signed.node} closed the tunnel; it may be ending"
+                    return result, HttpError(502, text)
                 if result == tunnels.NO_SERVER and not has_lock:
                     await stack.enter_async_context(_step_locks[caller.uid])
                     has_lock = True
@@ -164,7 +172,7 @@ def _set_reset_on_close(stream: SocketStream, resets: bool) -> None:
     _socket_of(stream).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
-async def _await_greeting(stream: SocketStream, node: str, job: str) -> Tunnel:
+async def _await_greeting(stream: SocketStream, if_closed: HttpError) -> Tunnel:
     """Let the tunnel server start the service. Raises HttpError."""
     reader = BufferedByteReceiveStream(stream)
     try:
@@ -175,7 +183,7 @@ async def _await_greeting(stream: SocketStream, node: str, job: str) -> Tunnel:
             line = await reader.receive_until(b"\n", tunnels.MAX_GREETING_BYTES)
         greeting = msgspec.json.decode(line, type=tunnels.Greeting)
     except (*_STREAM_ERRORS, msgspec.DecodeError, UnicodeError, RecursionError):
-        raise HttpError(502, f"job {job} on node {node} closed the tunnel; it may be ending") from None
+        raise if_closed from None
     if "error" in greeting:
         raise HttpError(424, greeting["error"])
     return Tunnel(stream, reader, line)
