@@ -6,6 +6,7 @@ import http.client
 import json
 import re
 import time
+from collections import defaultdict
 from typing import Any
 
 import pytest
@@ -18,8 +19,9 @@ from tests.thorough import THOROUGH, thorough_only
 HANDLERS = 8
 KILL_INTERVAL_S = 1.0
 RECOVERY_TIMEOUT_S = 10.0
+INTENSITY, PERIOD_S = 10, 60
+"""The documented limit on a supervisor's restarts, within which the kills must stay."""
 
-# This stays within the documented intensity of 10 restarts in 60 s: at most six in flurm_core_sup and four in the root.
 VICTIMS = (
     *supervision_tree.WORKERS,
     *(name for name in reversed(supervision_tree.SUPERVISORS) if name != supervision_tree.ROOT),
@@ -62,14 +64,18 @@ class ActorKiller:
         self.cluster = cluster
         self.mode = mode
         self._next_s = time.monotonic()
+        self._restarts_s: defaultdict[str, list[float]] = defaultdict(list)
 
     def kill(self, name: str) -> set[str]:
-        """Kill a process at the next one-second tick and return the names of all replaced processes."""
+        """Kill a process at the next tick that its supervisor tolerates, and return the names of all replaced ones."""
         self._next_s += KILL_INTERVAL_S
+        if len(restarts_s := self._restarts_s[supervision_tree.PARENT[name]]) >= INTENSITY:
+            self._next_s = max(self._next_s, restarts_s[-INTENSITY] + PERIOD_S + KILL_INTERVAL_S)
         before = self.wait_for_complete_tree()
         time.sleep(max(self._next_s - time.monotonic(), 0))  # the kill rate is part of the test
         assert self.cluster.fetch_json(f"/control/kill/{name}?how={self.mode}", "POST")["killed"] == name
         self.cluster.wait_until(f"{name} is restarted", lambda: self._is_replaced(name, before), RECOVERY_TIMEOUT_S)
+        restarts_s.append(time.monotonic())
         after = self.wait_for_complete_tree()
         return {name for name, pid in after.pids.items() if before.pids.get(name) != pid}
 

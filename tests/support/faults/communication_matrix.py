@@ -84,6 +84,7 @@ NON_ACTOR_PAIRS = {
     ("timer or thread", "flurm_storage_checker"): ASYNC,
     ("timer or thread", "flurm_replica_feeder"): SYNC,
     ("timer or thread", "flurm_gateway_keeper"): SYNC,
+    ("timer or thread", "flurm_code_keeper"): ASYNC,
 }
 
 
