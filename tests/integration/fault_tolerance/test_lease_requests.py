@@ -57,7 +57,7 @@ def flurmd():
 @thorough_only
 def test_users_may_not_prompt_a_node_to_renew(flurmd):
     codes = [send(flurmd.port, flurmd.signer.key, to_message(None), uid).return_code for uid in (NOBODY, os.getuid())]
-    assert codes == [Errno.ESLURM_INVALID_JOB_ID, 0]
+    assert codes == [Errno.ESLURM_USER_ID_MISSING, 0]
 
 
 @thorough_only
