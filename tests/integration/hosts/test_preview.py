@@ -146,11 +146,10 @@ def test_preempted_job_is_replayed_once_in_the_partition_that_its_node_asked_to_
         join = controller.init().node
         controller.check("flurm config set partitions.big.max_time=60")
         controller.check("flurm sacctmgr -i modify qos preemptible set GraceTime=1")
-        node.check(r"mkdir -p /etc/flurm; printf '[flurm.slurmd]\ncpus = 1\n' > /etc/flurm/flurm.toml")
+        settings = '[flurm.slurmd]\ncpus = 1\npartitions = ["big"]'
+        node.check(f"mkdir -p /etc/flurm; echo '{settings}' > /etc/flurm/flurm.toml")
         node.check(join)
-        node.check("""sed -i '/^cpus/a partitions = ["big"]' /etc/flurm/flurm.toml""")
-        node.spawn("flurmd --foreground --replace", "/run/flurmd.log")
-        wait_until(lambda: "node1" in node.run("flurm sinfo -h -p big -t idle -o %N").stdout, TIMEOUT_S / 4)
+        wait_until(lambda: "node1" in node.check("flurm sinfo -h -p big -t idle -o %N"), TIMEOUT_S / 4)
         job_id = node.check("flurm submit --parsable --partition big --preemptible sleep 15", "alice").strip()
         wait_until(lambda: node.check("flurm squeue -h -t R"))
         node.check("flurm run --partition big sleep 1", "bob")
