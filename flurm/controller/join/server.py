@@ -226,7 +226,9 @@ class JoinServer:
         Retries of the same attempt count once.
         """
         now_s = int(time.time())
-        if is_rotating(self._system.env.published.cluster, now_s):
+        if (cluster := self._system.env.published.known_cluster) is None:
+            return JoinResponse(error="the controller is starting", retry=True)
+        if is_rotating(cluster, now_s):
             return JoinResponse(error=ROTATING)
         command = UseJoinToken(now_s=now_s, request_id=f"join/{token}/{request.attempt}", id=token, node=request.node)
         return self._commit(command) or JoinResponse(munge_key=self.munge_key)
