@@ -16,7 +16,6 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
@@ -28,6 +27,7 @@ from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.sync.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.storage.files import write_all
+from flurm.util.threads import create_thread_pool
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
 from protocol.job_directory import MARKER_NAME, marker_text
@@ -54,7 +54,7 @@ class Source:
 
     def chunks(self, files: list[File]) -> Iterator[bytes]:
         """Yield the chunks of files in order, while the next batch is downloaded. Raises CommandError."""
-        with ThreadPoolExecutor(1) as pool:
+        with create_thread_pool("downloads code", 1) as pool:
             current = None
             for batch in wire.batches(chunk for file in files for chunk in file.sized_chunks()):
                 following = pool.submit(self._fetch, partial(_download_chunks, batch))

@@ -12,7 +12,6 @@ import os
 import signal
 import socket
 import sys
-import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -25,6 +24,7 @@ from flurm.node.tunnels.services import Jupyter, ServiceError, Sshd, connect_to_
 from flurm.node.tunnels.session import Session
 from flurm.portable import kernel
 from flurm.util.keepalive import enable_keepalive
+from flurm.util.threads import background_thread
 from protocol import tunnels
 from protocol.tunnels import Greeting, TunnelRequest
 
@@ -155,7 +155,7 @@ def _relay(connect: Callable[[], socket.socket], greeting: Greeting, connection:
     service = connect()
     service.setblocking(True)
     _greet(connection, greeting)
-    replies = threading.Thread(target=_copy, args=(service, connection), daemon=True)
+    replies = background_thread("copies a service's replies", lambda: _copy(service, connection))
     replies.start()
     _copy(connection, service)
     # A silent service must not keep the job active after the client has gone.

@@ -13,7 +13,7 @@ import traceback
 import weakref
 from collections import deque
 from collections.abc import Callable, MutableMapping
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 
@@ -36,7 +36,7 @@ from flurm.otp.isolation.channel import (
 )
 from flurm.otp.messages import NoReply, Ok, Reply, Stop
 from flurm.otp.specs import resolve_start
-from flurm.util.threads import background_thread
+from flurm.util.threads import background_thread, create_thread_pool
 
 MAX_THREADS: Final = 256
 RETIREMENT_TIMEOUT_S: Final = 60.0
@@ -84,7 +84,7 @@ class RemoteSystem:
     def __init__(self, parent: Parent, system: Handle) -> None:
         """Stand for the parent's actor system."""
         self._perform = partial(parent.perform, system)
-        self.threads = ThreadPoolExecutor(MAX_THREADS)
+        self.threads = create_thread_pool("runs background work", MAX_THREADS)
 
     def beside(self, function: Callable[[], Any], purpose: str = "runs background work") -> None:
         """Run `function` on a thread of this OS process, as soon as one of MAX_THREADS is free."""
