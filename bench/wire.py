@@ -31,12 +31,14 @@ from immutables import Map
 from bench import c_encoder, sched_pass
 from bench.load import BenchError
 from bench.report import FLURM_LABEL, Budget, ReportRow, at_most, format_rows
+from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.sackds import SackdTable
 from flurm.config.records import Config
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.published import Published
+from flurm.controller.read_replica.client import ReplicaClient
 from flurm.controller.rpc.dispatch import RpcService
 from flurm.controller.rpc.exchange import RpcRequest
 from flurm.core.records.cluster import Cluster
@@ -253,6 +255,8 @@ class ListingHarness:
             sackds=SackdTable(),
             started_s=0,
             node_uids={},
+            gpu_samples=GpuSampleTable(),
+            read_replica=ReplicaClient(stub),
         )
         self._service = RpcService(env)
         frame = Frame(MessageType.REQUEST_JOB_INFO, version)
