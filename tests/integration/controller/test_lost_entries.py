@@ -73,13 +73,16 @@ def test_controller_keeps_jobs_that_a_rolled_back_peer_forgot_until_the_operator
         wait_until(lambda: all(published(three, name).health.get("ready") for name in ("c1", "c2")))
         job_ids = [three.client("c1").submit("true", priority=0) for _ in range(3)]
         for name in ("c1", "c2"):
+            last_term = three.term(name)
             three.controllers[name].stop()
         for subdir in SUBDIRS:
             shutil.rmtree(state_dir(three, "c2") / subdir)
             shutil.copytree(tmp_path / "copy" / subdir, state_dir(three, "c2") / subdir)
         for name in ("c2", "c3"):
             three.start_again(name)
-        wait_until(lambda: three.leader("c2"))
+        # With a higher term than the others, c1 would win an election and restore the jobs.
+        while wait_until(lambda: three.leader("c2")) and three.term("c2") <= last_term:
+            Membership(three.controllers["c2"].system).transfer()
         three.start_again("c1")
         wait_until(lambda: "keeps its state" in published(three, "c1").health.get("not_voting", ""))
         assert published(three, "c1").health["status"] == "unhealthy"

@@ -19,7 +19,7 @@ def test_job_ends_with_its_script_and_heartbeat_reports_load(tmp_path, monkeypat
         wait_until(lambda: not list((tmp_path / "spool").glob("*/job*")), TIMEOUT_S)
 
         # ignore the load in registrations
-        monkeypatch.setattr("flurm.controller.rpc.dispatch.NodeLoad", lambda *_: NodeLoad(0, 0))
+        monkeypatch.setattr("actors.node_manager.NodeLoad", lambda *_: NodeLoad(0, 0))
         (name,) = published.loads
         published.loads[name] = NodeLoad(0, 0)
         wait_until(lambda: published.loads[name].free_memory_mib, TIMEOUT_S)
