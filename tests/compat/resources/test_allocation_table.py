@@ -21,6 +21,7 @@ KNOWN_DIFFERENCES = {
     "FLURM selects the lowest of equally suitable GPUs, on the fewest sockets": (10, 67, 97, 140, 212),
     "FLURM fills the first or the required node; Slurm leaves more to the other": (47, 76, 93, 113, 190),
     "Slurm puts more tasks on a node than --ntasks-per-gpu or --ntasks-per-node allow": (151, 209, 226),
+    "Slurm leaves CUDA_VISIBLE_DEVICES unset in steps of an exclusive job; FLURM lists all its GPUs": (12, 78),
 }
 
 
