@@ -1,4 +1,4 @@
-"""What the state machine stores about tests of a notification destination, and about deliveries to it."""
+"""The stored results of probes of a notification destination, and of deliveries to it."""
 
 import pytest
 
