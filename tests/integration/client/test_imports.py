@@ -31,7 +31,7 @@ MAX_MODULES = {
     "sinfo": 155,
     "scancel -n none": 162,
     "scontrol ping": 230,
-    "sacct": 218,
+    "sacct": 220,  # Two are only for an ordinary user, whose own jobs it selects by name.
 }
 """The limits count FLURM's own modules, because those of the libraries vary with their releases."""
 

@@ -48,8 +48,9 @@ def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Pa
     assert world.checker.violations == []
     assert (2, False) not in seen and (1, False) in seen
     assert [cluster.machine_version for cluster in clusters] == [2, 2, 2]
-    nice = [clusters[0].jobs[job_id].spec.nice for job_id in sorted(clusters[0].jobs)]
-    assert nice == sorted(nice) and {0, 7} == set(nice)
+    # The workload holds some jobs, which resets their nice value but not their comment.
+    is_new = [bool(clusters[0].jobs[job_id].spec.admin_comment) for job_id in sorted(clusters[0].jobs)]
+    assert is_new == sorted(is_new) and set(is_new) == {False, True}
 
 
 def gpus_known_at(world, times_s):

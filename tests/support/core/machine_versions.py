@@ -15,7 +15,7 @@ def add_version(monkeypatch):
 
 
 def give_jobs_nice_from(monkeypatch, version):
-    """Make `version` the first machine version in which every submitted job gets nice 7."""
+    """Make `version` the first machine version in which every submitted job gets nice 7 and an admin comment."""
     row = dispatch.rule_table(dispatch.replace(_submit_with_nice, submission.submit))
     monkeypatch.setitem(old_rules.OLD_RULES, version - 1, old_rules.OLD_RULES.get(version - 1, {}) | row)
     monkeypatch.setitem(RULES, SubmitJob, _submit_with_nice)
@@ -23,4 +23,4 @@ def give_jobs_nice_from(monkeypatch, version):
 
 @dispatch.versioned
 def _submit_with_nice(cluster, command):
-    return submission.submit(cluster, command.with_(spec=command.spec.with_(nice=7)))
+    return submission.submit(cluster, command.with_(spec=command.spec.with_(nice=7, admin_comment="nice")))
