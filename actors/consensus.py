@@ -4,7 +4,7 @@ Calls: Recover -> Recovered; "status" -> Status; TransferLeadership -> TransferE
 Configuration or Reject.
 Casts: Propose from managers; Received and `MembershipInfo` from peer threads; Appended, AppendFailed, ChunkStored,
 ChunkFailed and SnapshotStored from the log writer; SnapshotTaken from the state manager; Read from the job manager;
-Campaign.
+Campaign; TransferLeadership from a failing worker.
 Effects: passes Append and StoreChunk to the log writer, Send and SendChunk to the peers, and Commit, Reject and Restore
 to the state manager. Publishes the current leader.
 Errors: a poisoned log crashes the actor, and the restart reopens storage.
@@ -194,6 +194,8 @@ class Consensus(GenServer[ControllerEnvironment]):
                 | v.SnapshotStored() | v.Campaign() | v.Read()
             ):  # fmt: skip
                 self._step_raft(state, message)
+            case v.TransferLeadership():
+                self._step_raft(state, v.TransferLeadership(token=_INTERNAL_TRANSFER))
             case _:
                 raise NotImplementedError(repr(message))
         return NoReply(state)

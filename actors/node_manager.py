@@ -115,6 +115,7 @@ class NodeManager(Worker[Message, State]):
 
     vsn = 1
     task = "checking node heartbeats"
+    essential = (TaskResults,)
 
     def initial_state(self) -> State:
         """Start the heartbeat timer. The agent starts later, and reports if this controller already leads."""

@@ -23,6 +23,7 @@ class HookRunner(Worker[Message, ProgramRunner]):
     task = "running controller hook programs"
     tick_s = 1.0
     takes_over = True
+    essential = (ProgramResult,)
 
     def initial_state(self) -> ProgramRunner:
         """Stop the programs of a predecessor that was killed, and create a new runner."""

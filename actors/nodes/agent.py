@@ -104,6 +104,7 @@ class NodeAgent(Worker[Message, State]):
     """Sends launches, terminations, signals and pings to nodes, and retries them."""
 
     task = "sending requests to nodes"
+    essential = (m.ExecuteEffects, Callback, TaskResult, FlushResults)
 
     def initial_state(self) -> State:
         """Create the pool that runs the tasks, and resume the outstanding work if this controller leads."""

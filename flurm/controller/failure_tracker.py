@@ -10,11 +10,13 @@ A hung task never fails, so tasks that can hang are timed and also appear in `fl
 from __future__ import annotations
 
 import contextlib
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 
 import msgspec
 import structlog
 
+from flurm.controller.ha.step_down import FailureStreak
 from flurm.util.os_errors import describe_error
 
 REPEAT_WINDOW_S = 60.0
@@ -38,6 +40,8 @@ class FailureTracker:
         self._failed: dict[str, tuple[float, str]] = {}
         self._persistent: set[str] = set()
         self._watched: dict[str, tuple[float, str, StallExplainer]] = {}
+        self.streaks: defaultdict[type, FailureStreak] = defaultdict(FailureStreak)
+        """The failures of each kind of essential message that a `Worker` has had to skip."""
 
     def guard(self, task: str) -> _TaskGuard:
         """Return a context manager that propagates a task's first exception but suppresses prompt repeats.

@@ -3,6 +3,9 @@
 An exception in such an actor may be caused by one unusual job or node. It would then recur after every restart and on
 every controller. A worker therefore crashes, and is restarted, only the first time. If it fails again within a minute,
 it skips the message, and the log and `flurm status` report its task (`FailureTracker`).
+
+The cause may also be local. A leader that can only skip one kind of essential message therefore transfers leadership,
+and the next leader repeats the work that was lost.
 """
 
 from __future__ import annotations
@@ -10,14 +13,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Generic, TypeVar
 
+import msgspec
+import structlog
+
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.ha.step_down import FAILURE_THRESHOLD_S
 from flurm.controller.mailbox_depth import is_keeping_up
 from flurm.controller.names import CONSENSUS
 from flurm.controller.published import Published
 from flurm.core.commands import AnyCommand
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, NoReply, Ok, Sender, TimerRef
+from flurm.raft.events import TransferLeadership
 
 MessageT = TypeVar("MessageT")
 StateT = TypeVar("StateT")
@@ -25,6 +33,14 @@ T = TypeVar("T")
 
 TIMER_SLACK_S = 0.001
 """A tick that arrives this early, because of rounding, still counts as the tick that was due."""
+
+log = structlog.get_logger(__name__)
+
+
+class StreakDue(msgspec.Struct, frozen=True):
+    """Timer message: check whether any message of this kind has succeeded since one was skipped."""
+
+    kind: type
 
 
 class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
@@ -40,6 +56,8 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
     """The interval at which the actor receives `Tick`, if it does."""
     takes_over: ClassVar[bool] = False
     """Whether the actor receives `BecameActiveLeader` if it starts on a controller that already leads."""
+    essential: ClassVar[tuple[type, ...]] = ()
+    """The kinds of messages without which no job starts or ends."""
 
     def initial_state(self) -> Any:
         """Return the state of a newly started actor."""
@@ -69,17 +87,41 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
         """Pass a timer message or a result to `handle`. The next tick does not depend on its success."""
         if isinstance(message, m.Tick):
             self._schedule_tick()
+        elif isinstance(message, StreakDue):
+            self._step_down_if_failing(message.kind)
+            return NoReply(state)
         return self._handle_or_skip(message, state)
 
     def _handle_or_skip(self, message: MessageT, state: StateT) -> NoReply:
+        failures = self.system.env.failures
         try:
             self.handle(message, state)
         except m.UnknownMessageError:
             raise
         except Exception as error:
-            if not self.system.env.failures.record_exception(self.task_of(message), error):
+            if not failures.record_exception(self.task_of(message), error):
                 raise
+            if isinstance(message, self.essential):
+                self._record_skip(type(message))
+        else:
+            if streak := failures.streaks.get(type(message)):
+                streak.record_success()
         return NoReply(state)
+
+    def _record_skip(self, kind: type) -> None:
+        streak = self.system.env.failures.streaks[kind]
+        if streak.since_s is None:
+            streak.since_s = self.monotonic_s()
+            # Once all jobs are stuck, no further message of this kind may arrive.
+            self.send_after(FAILURE_THRESHOLD_S + TIMER_SLACK_S, StreakDue(kind))
+        self._step_down_if_failing(kind)
+
+    def _step_down_if_failing(self, kind: type) -> None:
+        streak = self.system.env.failures.streaks[kind]
+        can_transfer = self.published.is_active_leader and len(self.published.members.voters) > 1
+        if can_transfer and streak.since_s is not None and streak.record_failure(self.monotonic_s()):
+            log.error("internal task keeps failing on this controller; transferring leadership", work=self.task)
+            self.cast(CONSENSUS, TransferLeadership())
 
     def for_each(self, items: Iterable[T], handle: Callable[[T], object]) -> None:
         """Handle every item even if some fail, and then raise the first exception, if there was one."""

@@ -130,19 +130,21 @@ InjectionPolicy = Callable[[Process, MessageKind], InjectionPoint | None]
 
 
 @contextmanager
-def inject_exceptions(choose: InjectionPolicy) -> Iterator[None]:
-    """Let `choose` inject exceptions into the handlers of processes started within the context."""
+def inject_exceptions(choose: InjectionPolicy, *, skippable: bool = False) -> Iterator[None]:
+    """Let `choose` inject exceptions into the handlers of processes started within the context.
+
+    Each exception crashes the process. With `skippable`, a `Worker` may skip the message instead, as after a real one.
+    """
     with pytest.MonkeyPatch.context() as patch:
         original_init = Process.__init__
 
         def patched_init(self: Process, system: Any, module: Any, *rest: Any) -> None:
             original_init(self, system, module, *rest)
-            for handler_type in HANDLER_TYPES:
-                setattr(
-                    module,
-                    f"handle_{handler_type}",
-                    _wrap_handler(self, handler_type, getattr(module, f"handle_{handler_type}"), choose),
-                )
+            methods = {handler_type: f"handle_{handler_type}" for handler_type in HANDLER_TYPES}
+            if skippable and isinstance(module, Worker):
+                methods = {"call": "handle_call", ANY_HANDLER: "handle"}
+            for handler_type, method in methods.items():
+                setattr(module, method, _wrap_handler(self, handler_type, getattr(module, method), choose))
 
         patch.setattr(Process, "__init__", patched_init)
         yield

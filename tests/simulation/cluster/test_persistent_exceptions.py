@@ -16,7 +16,7 @@ from flurm.simulation.tree import scripts
 from flurm.simulation.tree.controller import SimController
 from flurm.simulation.tree.plan import Plan
 from flurm.simulation.tree.world import ClusterWorld, _capture_logs
-from tests.support.exception_injection import InjectionPoint, MessageKind, inject_exceptions
+from tests.support.exception_injection import ANY_HANDLER, InjectionPoint, MessageKind, inject_exceptions
 from tests.support.simulation.exception_injection import InjectionTolerantChecker
 from tests.thorough import thorough_only
 
@@ -85,7 +85,7 @@ def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyL
         world = FaultyLeaderSimulation(directory, kind)
         random.seed(world.plan.seed)
         try:
-            with inject_exceptions(world.choose), _capture_logs(world):
+            with inject_exceptions(world.choose, skippable=True), _capture_logs(world):
                 world.run()
         finally:
             world.close()
@@ -95,7 +95,7 @@ def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyL
 @thorough_only
 @pytest.mark.parametrize("kind", [
     MessageKind("flurm_state_manager", "cast", "Committed"),
-    MessageKind("flurm_node_agent", "info", "TaskResult(AgentTask)"),
+    MessageKind("flurm_node_agent", ANY_HANDLER, "TaskResult(AgentTask)"),
     MessageKind("ConnectionHandler", "info", "Response"),
     MessageKind("flurm_sched_fifo", "call", "MakePlan(Cluster)"),
 ], ids=str)  # fmt: skip
@@ -104,6 +104,12 @@ def test_jobs_start_although_leader_actor_always_raises(kind, tmp_path):
     assert kind in world.seen_kinds
     assert world.checker.violations == []
     assert world.started_late > 0
+
+
+def test_leader_that_skips_every_prolog_result_hands_over(tmp_path):
+    world = run_with_faulty_leader(tmp_path, MessageKind("flurm_hook_runner", ANY_HANDLER, "ProgramResult"))
+    assert world.checker.violations == []
+    assert len(world.checker.leaders) == 2 and world.started_late > 0
 
 
 @thorough_only

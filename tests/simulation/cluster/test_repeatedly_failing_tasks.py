@@ -47,7 +47,7 @@ FAILURE_POINTS = {
     "handling client requests": (dispatch.RpcService, "decode_request"),
     "the policy": (Fifo, "plan"),
 }
-SCHEDULING_TASKS = ("scheduling cycles", "the policy")
+ESSENTIAL_TASKS = ("scheduling cycles", "the policy", "sending requests to nodes", "processing node replies")
 """If these fail, each leader tries for a while and then hands over to another, which also fails."""
 
 
@@ -92,7 +92,7 @@ def test_task_failing_everywhere_is_reported_and_takes_down_no_leader(task, tmp_
         finally:
             world.close()
     assert world.checker.violations == []
-    max_leaders = 4 if task in SCHEDULING_TASKS else 1
+    max_leaders = 4 if task in ESSENTIAL_TASKS else 1
     assert len(world.checker.leaders) <= max_leaders, "the leader must not change"
     assert world.reported_tasks == {task}
     assert set(world.checker.injected_deaths.values()) <= {1}, "a restarted process must skip the task"

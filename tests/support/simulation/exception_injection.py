@@ -88,6 +88,7 @@ EXTRA_MESSAGES = (
     ("call", "flurm_consensus", "status"),
     ("call", "flurm_consensus", v.ChangeMembership(("c1", "c2", "c3"))),
     ("call", "flurm_consensus", v.TransferLeadership()),
+    ("cast", "flurm_consensus", v.TransferLeadership()),
     ("cast", "flurm_consensus", MembershipInfo(0, 0, {})),
     ("cast", "flurm_consensus", v.ChunkStored(0, 0)),
     ("cast", "flurm_consensus", v.ChunkFailed(0, 0)),
