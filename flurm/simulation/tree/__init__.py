@@ -11,6 +11,7 @@ Start reading at `world`. docs/internals/simulation.md lists which parts are rea
 - `network`, `listener`: message delivery, peer transport and incoming connections.
 - `nodes`: node daemons.
 - `clients`, `srun`: users, and the history of their requests and responses.
+- `name_service`: the users and groups that the controllers know.
 - `scripts`, `power_save`: site scripts that the controller runs.
 - `invariants`: properties that are checked throughout the run.
 - `linearizability`: checks the request history at the end.

@@ -14,6 +14,7 @@ from flurm.simulation.tree.clients import Operation, SimClient
 from flurm.simulation.tree.controller import SimController
 from flurm.simulation.tree.faults import FAULT_INJECTORS
 from flurm.simulation.tree.invariants import InvariantChecker
+from flurm.simulation.tree.name_service import simulated_name_service
 from flurm.simulation.tree.network import SimNetwork
 from flurm.simulation.tree.nodes import SimNode
 from flurm.simulation.tree.plan import NODES, Fault, Plan, controller_names
@@ -77,6 +78,7 @@ class ClusterWorld:
         if len(self.event_log) < 5000:
             self.event_log.append(f"{self.scheduler.now_s:9.3f} {message}")
 
+    @simulated_name_service()
     def run(self) -> None:
         """Run the fault phase, the recovery phase and the final checks, stopping at the first violation."""
         if self.recorder is not None:

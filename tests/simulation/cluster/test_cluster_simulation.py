@@ -2,9 +2,11 @@
 
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
 
+from flurm.bridge import name_service
 from flurm.cli import simulate
 from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
@@ -41,6 +43,17 @@ def test_the_same_plan_gives_the_same_run():
     first, second = (world.run(plan.generate_plan(5, seconds=20)) for _ in range(2))
     assert first.trail == second.trail
     assert (first.steps, first.entries) == (second.steps, second.entries)
+
+
+@pytest.mark.parametrize("site", [False, True], ids=["basic", "site"])
+def test_simulation_does_not_ask_the_name_service_of_the_host(site, monkeypatch):
+    host = Mock()
+    name_service.clear_cache()
+    for module in ("pwd", "grp", "socket"):
+        monkeypatch.setattr(name_service, module, host)
+    report = world.run(Plan(1, seconds=5, site=site))
+    assert report.jobs > 0 and (report.violations, host.mock_calls) == ([], [])
+    assert name_service.pwd is host
 
 
 def test_a_shrunk_plan_keeps_only_the_faults_that_matter():

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from types import SimpleNamespace
 
 from msgspec.structs import replace
 
@@ -16,24 +15,17 @@ from flurm.config.effective_values import with_slurm_setting
 from flurm.config.records import Config, PartitionConfig
 from flurm.core.records.registry import CPU, ROOT, Account, Association, ClusterRecord, Qos, Row, User
 from flurm.otp.runtime.sim import EPOCH_S
-from flurm.simulation.tree.clients import USER_UID
+from flurm.simulation.tree.name_service import UIDS
 from flurm.simulation.tree.plan import NODES, Plan
 from flurm.simulation.tree.site.database import SHARED_URL
 
 ACCOUNT = "physics"
-UIDS = {"ada": USER_UID, "bob": USER_UID + 1}
-"""The basic clients run as the first user. The second one uses the scheduling features."""
 ACCOUNT_CPUS = 12
 MAX_JOBS_PER_USER = 4
 MAX_SUBMITTED_PER_USER = 16
 LICENSE, LICENSE_COUNT = "solver", 2
 URGENT_PARTITION = "urgent"
 HEARTBEAT_TIMEOUT_S = 6
-
-NAME_SERVICE = SimpleNamespace(
-    user_exists=UIDS.__contains__, uid_ignoring_case=UIDS.get, clear_cache=lambda: None, set_group_ttl=lambda _: None
-)
-"""The site's user database, which keeps the users of the real host out of accounting."""
 
 
 def registry_rows(cluster: str) -> list[Row]:

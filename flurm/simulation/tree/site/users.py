@@ -12,6 +12,7 @@ from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import EPOCH_S, SimEvent
 from flurm.simulation.tree.clients import SimClient
+from flurm.simulation.tree.name_service import UIDS
 from flurm.simulation.tree.plan import NODES
 from flurm.simulation.tree.site import config
 from flurm.simulation.tree.site.controller import SiteController
@@ -27,7 +28,7 @@ PROBE_NAME = "probe"
 class SiteUser(SimClient):
     """A user who submits arrays, dependent, licensed, parallel and urgent jobs, and jobs in reservations."""
 
-    uid = config.UIDS["bob"]
+    uid = UIDS["bob"]
 
     def _send_random_request(self, rng: Any) -> None:
         self.submitted += 1

@@ -8,15 +8,13 @@ from pathlib import Path
 
 from actors import connection_handler
 from actors.accounting import writer
-from flurm.accounting import uids
 from flurm.accounting.errors import AccountingUnavailableError
-from flurm.app import reconfigure
 from flurm.bridge.configure import prepare_config
 from flurm.controller.environment import ControllerSystem
 from flurm.simulation.tree.cluster import ClusterWorld
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.site import history
-from flurm.simulation.tree.site.config import NAME_SERVICE, SiteConfig
+from flurm.simulation.tree.site.config import SiteConfig
 from flurm.simulation.tree.site.controller import SiteController
 from flurm.simulation.tree.site.database import SimDatabases
 from flurm.simulation.tree.site.faults import SITE_FAULT_INJECTORS
@@ -58,8 +56,6 @@ class SiteWorld(ClusterWorld):
         self.databases.install(self._bindings)
         rebind(self._bindings, writer, "POLL_INTERVAL_S", WRITE_INTERVAL_S)
         rebind(self._bindings, connection_handler, "has_hung_up", lambda connection: False)
-        for module in (uids, reconfigure):
-            rebind(self._bindings, module, "name_service", NAME_SERVICE)
         self._observe_network()
 
     def close(self) -> None:
