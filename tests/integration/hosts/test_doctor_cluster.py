@@ -91,6 +91,7 @@ def test_differences_are_reported(site):
     ):
         report = doctor(ctl, "--directory '/run/my $data' --directory /mnt/bob")
         as_missing_user = doctor(ctl, "--nodes node1", "alice")
+        as_text = ctl.run("flurm doctor --cluster --nodes node1 --directory '/run/my $data'").stdout
     for expected in (
         "failure users bob has uid=4242",
         "warning users there is no user alice on node1",
@@ -102,6 +103,7 @@ def test_differences_are_reported(site):
     ):
         assert expected in report
     assert "no user alice on node1" in as_missing_user
+    assert "or submit jobs with --sync" in " ".join(as_text.split())
 
 
 def test_busy_drained_and_down_nodes_are_not_checked(site):

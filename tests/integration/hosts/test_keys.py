@@ -40,7 +40,10 @@ def test_rotation_keeps_jobs_running_and_shuts_out_the_old_keys():
             node.run("flurm cluster rotate-keys -y").exit and controller.run("flurm cluster rotate-keys -y", "bob").exit
         )
         assert "no host named typo" in controller.run("flurm cluster rotate-keys -y --exclude typo").stderr
-        assert controller.run("echo n | flurm cluster rotate-keys").exit
+        declined = controller.run("echo n | flurm cluster rotate-keys")
+        assert declined.exit and "laptop" not in declined.stdout
+        controller.check("flurm remote enable")
+        assert "must run `flurm login --laptop` again" in controller.run("echo n | flurm cluster rotate-keys").stdout
 
         output = controller.check("flurm cluster rotate-keys -y --exclude lost")
 
