@@ -119,7 +119,7 @@ PARTS = {
     ),
     "first": SuitePart(
         "installation on minimal systems, flurm doctor, macOS fallbacks, messages, the manual and completion",
-        5,
+        9,
         "install",
     ),
     "rest": SuitePart("the REST API and --json compared with slurmrestd; generated clients; tokens", 2, "rest"),
