@@ -41,7 +41,7 @@ class FailureTracker:
         self._persistent: set[str] = set()
         self._watched: dict[str, tuple[float, str, StallExplainer]] = {}
         self.streaks: defaultdict[type, FailureStreak] = defaultdict(FailureStreak)
-        """The failures of each kind of essential message that a `Worker` has had to skip."""
+        """The consecutive failures of each kind of message in `Worker.essential`."""
 
     def guard(self, task: str) -> _TaskGuard:
         """Return a context manager that propagates a task's first exception but suppresses prompt repeats.

@@ -4,8 +4,8 @@ An exception in such an actor may be caused by one unusual job or node. It would
 every controller. A worker therefore crashes, and is restarted, only the first time. If it fails again within a minute,
 it skips the message, and the log and `flurm status` report its task (`FailureTracker`).
 
-The cause may also be local. A leader that can only skip one kind of essential message therefore transfers leadership,
-and the next leader repeats the work that was lost.
+The cause may also be local. If every `essential` message of one kind fails for a while, the leader therefore transfers
+leadership, and the next leader repeats the work that was lost.
 """
 
 from __future__ import annotations
@@ -37,10 +37,11 @@ TIMER_SLACK_S = 0.001
 log = structlog.get_logger(__name__)
 
 
-class StreakDue(msgspec.Struct, frozen=True):
-    """Timer message: check whether any message of this kind has succeeded since one was skipped."""
+class CheckFailures(msgspec.Struct, frozen=True):
+    """Timer message: transfer leadership if no message of this kind has succeeded since one failed at `since_s`."""
 
     kind: type
+    since_s: float
 
 
 class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
@@ -74,6 +75,8 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
     def init(self, args: dict[str, Any]) -> Ok:
         """Build the state, start the periodic timer and catch up with the controller's role."""
         state = self.initial_state()
+        for kind in self.essential:  # A restart repeats the lost work, and has lost the timer.
+            self.system.env.failures.streaks[kind].record_success()
         self._schedule_tick()
         if self.takes_over and self.published.is_configured_leader:
             self.cast(self.pid, m.BecameActiveLeader())
@@ -87,8 +90,8 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
         """Pass a timer message or a result to `handle`. The next tick does not depend on its success."""
         if isinstance(message, m.Tick):
             self._schedule_tick()
-        elif isinstance(message, StreakDue):
-            self._step_down_if_failing(message.kind)
+        elif isinstance(message, CheckFailures):
+            self._check_failures(message)
             return NoReply(state)
         return self._handle_or_skip(message, state)
 
@@ -113,15 +116,19 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
         if streak.since_s is None:
             streak.since_s = self.monotonic_s()
             # Once all jobs are stuck, no further message of this kind may arrive.
-            self.send_after(FAILURE_THRESHOLD_S + TIMER_SLACK_S, StreakDue(kind))
-        self._step_down_if_failing(kind)
+            self.send_after(FAILURE_THRESHOLD_S + TIMER_SLACK_S, CheckFailures(kind, streak.since_s))
 
-    def _step_down_if_failing(self, kind: type) -> None:
-        streak = self.system.env.failures.streaks[kind]
-        can_transfer = self.published.is_active_leader and len(self.published.members.voters) > 1
-        if can_transfer and streak.since_s is not None and streak.record_failure(self.monotonic_s()):
+    def _check_failures(self, check: CheckFailures) -> None:
+        streak = self.system.env.failures.streaks[check.kind]
+        if streak.since_s != check.since_s:
+            return
+        if not self.published.is_active_leader:
+            streak.record_success()
+            return
+        if len(self.published.members.voters) > 1 and streak.record_failure(self.monotonic_s()):
             log.error("internal task keeps failing on this controller; transferring leadership", work=self.task)
             self.cast(CONSENSUS, TransferLeadership())
+        self.send_after(FAILURE_THRESHOLD_S, check)  # The transfer may fail, or have to wait for its cooldown.
 
     def for_each(self, items: Iterable[T], handle: Callable[[T], object]) -> None:
         """Handle every item even if some fail, and then raise the first exception, if there was one."""

@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from flurm.controller import failure_tracker
+from flurm.controller.ha.step_down import FailureStreak
 from flurm.otp.runtime.process import Process
 from flurm.simulation.tree import scripts
 from flurm.simulation.tree.controller import SimController
@@ -23,6 +25,7 @@ from tests.thorough import thorough_only
 FAULT_START_S, FAULT_END_S = 5.0, 40.0
 PROGRESS_WINDOW_S = 10.0
 """Jobs must start again during this last part of the fault, under any leader."""
+PROLOG_RESULT = MessageKind("flurm_hook_runner", ANY_HANDLER, "ProgramResult")
 
 
 class FaultyControllerChecker(InjectionTolerantChecker):
@@ -107,9 +110,16 @@ def test_jobs_start_although_leader_actor_always_raises(kind, tmp_path):
 
 
 def test_leader_that_skips_every_prolog_result_hands_over(tmp_path):
-    world = run_with_faulty_leader(tmp_path, MessageKind("flurm_hook_runner", ANY_HANDLER, "ProgramResult"))
+    world = run_with_faulty_leader(tmp_path, PROLOG_RESULT)
     assert world.checker.violations == []
     assert len(world.checker.leaders) == 2 and world.started_late > 0
+
+
+def test_leader_hands_over_after_its_cooldown_although_no_more_results_arrive(tmp_path, monkeypatch):
+    monkeypatch.setattr(failure_tracker, "FailureStreak", lambda: FailureStreak(cooldown_until_s=FAULT_END_S + 20))
+    world = run_with_faulty_leader(tmp_path, PROLOG_RESULT)
+    assert world.checker.violations == []
+    assert len(world.checker.leaders) == 2 and world.started_late == 0
 
 
 @thorough_only
