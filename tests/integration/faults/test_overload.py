@@ -415,9 +415,10 @@ def test_mailbox_overload_appears_in_health_and_metrics(cluster):
         overfill_mailbox(cluster, "flurm_tracer")
         health = cluster.fetch_json("/health")
         assert health["status"] == "healthy"
-        assert health["overloaded"]["flurm_tracer"] >= 13_000
+        # The suspended actor may be moving one message from its inbox to its deferred queue.
+        assert health["overloaded"]["flurm_tracer"] >= 12_999
         assert cluster.metric("flurm_process_overloaded", process="flurm_tracer") == 1
-        assert cluster.metric("flurm_process_mailbox", process="flurm_tracer") >= 13_000
+        assert cluster.metric("flurm_process_mailbox", process="flurm_tracer") >= 12_999
     cluster.wait_until(
         "it has caught up", lambda: cluster.metric("flurm_process_messages_total", process="flurm_tracer") >= 13_000
     )
