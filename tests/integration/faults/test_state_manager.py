@@ -27,7 +27,7 @@ SPEC = Supervisor(
 
 
 class CoreActors:
-    """The consensus and state manager actors on real storage, with a thread that keeps proposing commands."""
+    """The consensus and state manager actors on real storage, with a thread that can keep proposing commands."""
 
     def __init__(self, directory) -> None:
         self.store = Store(directory)
@@ -39,7 +39,14 @@ class CoreActors:
         self.system.start(SPEC, "core")
         self._stop = threading.Event()
         self._proposer = threading.Thread(target=self._propose)
+
+    def start_proposing(self) -> None:
         self._proposer.start()
+
+    def stop_proposing(self) -> None:
+        self._stop.set()
+        if self._proposer.is_alive():
+            self._proposer.join()
 
     def _observe(self, event) -> None:
         """Record crashes, except those of an actor that lost the consensus process while starting."""
@@ -64,8 +71,7 @@ class CoreActors:
             time.sleep(0.001)
 
     def close(self) -> None:
-        self._stop.set()
-        self._proposer.join()
+        self.stop_proposing()
         self.system.stop()
         self.store.close()
 
@@ -76,13 +82,14 @@ class CoreActors:
 def test_proposals_that_wait_together_share_an_append(tmp_path, monkeypatch, count, batches):
     core = CoreActors(tmp_path)
     try:
-        core.wait_for_progress()
-        core._stop.set()
-        core._proposer.join()
-        last_index, published = core.system.call("flurm_consensus", "status").last_index, core.system.env.published
+        published, (_, newest_version) = core.system.env.published, core.system.env.machine_versions()
+        # The switch to the newest version is the last entry that Raft appends by itself. The log is then idle.
+        core.wait_until(lambda: published.cluster.machine_version == newest_version)
+        last_index = core.system.call("flurm_consensus", "status").last_index
         appends, submit = [], published.log_writer.submit
         monkeypatch.setattr(published.log_writer, "submit", lambda work: (appends.append(work), submit(work)))
         core.system._timers.stop()  # A Raft tick would end the batch.
+        core.system._timers._thread.join()
         debug.suspend(core.system, "flurm_consensus")
         for _ in range(count):
             core.system.cast("flurm_consensus", m.propose(WakeJobs(now_s=1)))
@@ -97,12 +104,12 @@ def test_proposals_that_wait_together_share_an_append(tmp_path, monkeypatch, cou
 def test_restarts_never_skip_repeat_or_rewind_entries(tmp_path, victim):
     core = CoreActors(tmp_path)
     try:
+        core.start_proposing()
         for _ in range(20):
             core.wait_for_progress()
             core.system.kill(victim)
         core.wait_for_progress()
-        core._stop.set()
-        core._proposer.join()
+        core.stop_proposing()
         core.wait_until(
             lambda: core.system.env.published.cluster_index == core.system.env.published.consensus.last_index
         )
