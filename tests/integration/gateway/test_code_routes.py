@@ -18,7 +18,7 @@ from flurm.client.sync.upload import confirm_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from protocol import code_snapshots as wire
 from tests.support.code_snapshots import read_tree, snapshot_of, store_snapshot, upload, write_tree
-from tests.support.controller.gateway import controller_with_gateway, gateway_of
+from tests.support.controller.gateway import controller_with_gateway, diverged, gateway_of
 from tests.thorough import thorough_only
 
 OWNER, OTHER = 41001, 41002
@@ -117,11 +117,10 @@ def test_job_that_removes_the_marker_keeps_its_changes(tmp_path, gateway, stored
     assert unpack_into(directory, gateway, stored)["train.py"] == b"changed"
 
 
-def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, application, monkeypatch):
+def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, application):
     state_dir, controller = Path(application.system.env.config.state_dir), gateway_of(application, os.geteuid())
     store_snapshot(state_dir, OTHER + 1, old := snapshot_of(tmp_path, {"a": "of a job that waited for a month"}))
-    with monkeypatch.context() as patched:
-        patched.setattr(type(application.system.env.published), "is_diverged", True)
+    with diverged(application):
         assert status_of(controller, "POST", wire.MAINTENANCE_PATH) == 503
     assert unpack_into(tmp_path / "job", gateway_of(application, OTHER + 1), old)
     controller.request("POST", wire.MAINTENANCE_PATH)

@@ -29,6 +29,7 @@ from tests.support.controller.gateway import (
     USERS,
     client_on_host,
     controller_with_remote_access,
+    diverged,
     gateway_of,
     issue_code,
     log_in_as,
@@ -221,9 +222,8 @@ def test_credential_ends_when_its_name_gets_another_uid(alice, monkeypatch):
         client_for_login(alice).request(MessageType.REQUEST_PING)
 
 
-def test_controller_that_may_have_missed_a_revocation_serves_no_personal_credential(application, alice, monkeypatch):
-    monkeypatch.setattr(type(application.system.env.published), "is_diverged", True)
-    with pytest.raises(RpcError) as failure:
+def test_controller_that_may_have_missed_a_revocation_serves_no_personal_credential(application, alice):
+    with diverged(application), pytest.raises(RpcError) as failure:
         client_for_login(alice).request(MessageType.REQUEST_PING)
     assert failure.value.unreachable and not failure.value.may_have_executed
 

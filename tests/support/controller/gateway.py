@@ -23,6 +23,7 @@ from flurm.config.munge_key import create_key
 from flurm.net.gateway_client import GatewayClient, cluster_gateway
 from protocol.auth import Signer
 from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
 
 
 @contextlib.contextmanager
@@ -44,6 +45,17 @@ def controller_with_gateway(directory: Path, *, has_node: bool = False, **settin
         yield application
     finally:
         application.stop()
+
+
+@contextlib.contextmanager
+def diverged(application: Application) -> Iterator[None]:
+    """Mark the controller's state as diverged during the block. It accepts clients again when the block ends."""
+    env = application.system.env
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(type(env.published), "is_diverged", True)
+        yield
+        wait_until(lambda: not env.listener.is_open)  # Otherwise it could close later, during another test.
+    wait_until(lambda: env.listener.is_open)
 
 
 def signer_of(application: Application, uid: int) -> Signer:
