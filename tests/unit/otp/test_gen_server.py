@@ -218,8 +218,10 @@ def test_timers_fire_in_order_of_time(system):
 def test_a_cancelled_timer_does_not_fire(system):
     recorder = system.env["info"] = Recorder()
     system.spawn(Counter, name="a")
-    refs = [system.send_after(0.05, number, "a") for number in range(1000)]
-    remaining_times = [system.cancel_timer(ref) for ref in reversed(refs)][::-1]
+    refs, remaining_times = [], []
+    for number in range(1000):  # Each is cancelled at once, so a pause of this thread lets only one fire.
+        refs.append(system.send_after(0.05, number, "a"))
+        remaining_times.append(system.cancel_timer(refs[-1]))
     already_fired = [number for number, remaining_s in enumerate(remaining_times) if remaining_s is None]
     assert len(already_fired) < 1000 and all(
         0 <= remaining_s <= 0.05 for remaining_s in remaining_times if remaining_s is not None
@@ -244,9 +246,6 @@ class IdleTimeoutServer(GenServer):
         self.system.env["idle"]((*state, "timeout"))
         return Stop("normal", state)
 
-    def handle_call(self, request, sender, state):
-        return Reply(state, state)
-
 
 def test_init_timeout_and_continue(system):
     recorder = system.env["idle"] = Recorder()
@@ -257,8 +256,17 @@ def test_init_timeout_and_continue(system):
 
 
 def test_continue_runs_before_the_first_message(system):
-    system.env["idle"] = Recorder()
-    pid = system.spawn(IdleTimeoutServer, {"continue_": "first"})
+    class ContinuingServer(GenServer):
+        def init(self, args):
+            return Ok([], continue_="first")
+
+        def handle_continue(self, what, state):
+            return NoReply([what])
+
+        def handle_call(self, request, sender, state):
+            return Reply(state, state)
+
+    pid = system.spawn(ContinuingServer)
     assert system.call(pid, "state") == ["first"]
 
 
