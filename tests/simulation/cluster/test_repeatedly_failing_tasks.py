@@ -93,6 +93,6 @@ def test_task_failing_everywhere_is_reported_and_takes_down_no_leader(task, tmp_
             world.close()
     assert world.checker.violations == []
     max_leaders = 4 if task in ESSENTIAL_TASKS else 1
-    assert len(world.checker.leaders) <= max_leaders, "the leader must not change"
+    assert len(world.checker.leaders) <= max_leaders, "the leader changed too often"
     assert world.reported_tasks == {task}
     assert set(world.checker.injected_deaths.values()) <= {1}, "a restarted process must skip the task"
