@@ -12,6 +12,7 @@ __all__ = ["SECRET_KEYS", "hide_secret", "locate_secrets"]
 _SECRET_PARAMETER = re.compile(r"(pass|passwd|password|pwd|secret|token|scram_(client|server)_key)$", re.I)
 _SECRET_OPTION = re.compile(r"(pass|passwd|password|secret)\s*=", re.I)
 _SECRET_URL = re.compile(r"://[^/\s:]*:(?!\d+/)[^@\s]{0,256}@|[?&]\w*(password|passwd|token|secret)=", re.I)
+_URL_SCHEME = re.compile(r"[\w+]+://")
 
 
 def _is_password(value: str) -> bool:
@@ -28,10 +29,9 @@ def _is_secret_database_url(value: str) -> bool:
 
     try:
         url = sa.make_url(value)
-    except sa.exc.ArgumentError:
-        return _has_secret_option(value)
-    except ValueError:  # The port is not a number, as in USER:PASSWORD without a host.
-        return True
+    except (sa.exc.ArgumentError, ValueError):  # The class depends on SQLAlchemy's release.
+        # After a valid scheme, the error is a port that is not a number, as in USER:PASSWORD without a host.
+        return _URL_SCHEME.match(value) is not None or _has_secret_option(value)
     # psycopg's `conninfo` parameter is a whole connection string.
     return bool(url.password) or any(
         _SECRET_PARAMETER.search(name) or any(map(_has_secret_option, values))

@@ -1,12 +1,13 @@
 """Secrets stay out of the configuration that every user can read."""
 
 import pytest
+import sqlalchemy as sa
 
 from flurm.config import ConfigError, load
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.managed.editing import set_key
 from flurm.config.managed.rules import check_cluster_text
-from flurm.config.managed.secret_keys import SECRET_KEYS
+from flurm.config.managed.secret_keys import SECRET_KEYS, hide_secret
 from flurm.config.settings import CLUSTER
 from flurm.config.slurmconf import SLURM_CONF
 
@@ -50,6 +51,19 @@ def test_value_without_a_secret_is_accepted(key, value):
     text = set_key(DEFAULT_TEXT, key, value)
     check_cluster_text(text)
     assert not any("a secret" in warning for warning in load(None, cluster=ClusterConfig(text)).warnings)
+
+
+@pytest.mark.parametrize("error", [ValueError, sa.exc.ArgumentError])
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [("postgresql://u:xyzzy/d", "(hidden)"), ("host=db password=xyzzy", "(hidden)"), ("host=db", "host=db")],
+)
+def test_unparsable_url_is_judged_alike_whichever_error_sqlalchemy_raises(monkeypatch, error, value, shown):
+    def refuse(url):
+        raise error(url)
+
+    monkeypatch.setattr(sa, "make_url", refuse)
+    assert hide_secret("accounting_url", value) == shown
 
 
 def test_declared_keys_exist_and_include_every_password_key():
