@@ -67,7 +67,8 @@ def create_engine(url: str) -> sa.Engine:
         driver_url = parsed.set(drivername=_DRIVERS[parsed.get_backend_name()])
     except (sa.exc.ArgumentError, KeyError, ValueError):
         raise AccountingUnavailableError(
-            f"the accounting database URL must begin with one of {', '.join(_DRIVERS)}, followed by ://"
+            f"the accounting database URL must begin with one of {', '.join(_DRIVERS)}, followed by ://, "
+            "and its port, if it has one, must be a number"
         ) from None
     dialect = driver_url.get_backend_name()
     level = {"isolation_level": "READ COMMITTED"} if dialect == "mysql" else {}

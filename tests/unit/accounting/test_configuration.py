@@ -1,9 +1,12 @@
 """Tests of slurmdbd.conf parsing and of how slurm.conf selects the accounting backend."""
 
+import traceback
+
 import pytest
 import sqlalchemy as sa
 
 from flurm.accounting.errors import AccountingUnavailableError
+from flurm.accounting.history.database import create_engine
 from flurm.accounting.importing.importer import import_slurmdbd
 from flurm.config import Config, ConfigError
 from flurm.config.accounting import accounting_backend
@@ -82,3 +85,10 @@ def test_only_unsupported_parameters_give_a_warning(tmp_path):
     config = load_conf(tmp_path, "DbdHost=a\nParameters=preservecaseuser,PreserveCaseResource\n")
     assert config.preserve_case_user
     assert ["Parameters=PreserveCaseResource is ignored" in text for text in config.warnings] == [True]
+
+
+@pytest.mark.parametrize("url", ["postgresql://u:xyzzy/d", "mariadb://u:xyzzy@db:port/d"])
+def test_database_url_with_a_bad_port_is_refused_without_its_password(url):
+    with pytest.raises(AccountingUnavailableError, match=r"port.* must be a number") as refusal:
+        create_engine(url)
+    assert "xyzzy" not in "".join(traceback.format_exception(refusal.value))
