@@ -105,6 +105,13 @@ _VERSION_6 = _VERSION_5 | {
     PreemptSettings: f"{_VERSION_5[PreemptSettings]} min_exempt_priority",
     NodeConfig: f"{_VERSION_5[NodeConfig]} topology suspend_time",
 }
+_VERSION_7 = _VERSION_6 | {
+    Settings: f"""
+        {_VERSION_6[Settings]} proportional_defaults architecture_features max_job_share retries_keeping_priority
+        fair_sharing job_retention_s""",
+    Node: f"{_VERSION_6[Node]} displaced_from occupied_gpus",
+    QuarantineSettings: f"{_VERSION_6[QuarantineSettings]} weighs_successes",
+}
 
 
 def _attributes(record: type, stored_fields: str) -> dict[str, str]:
@@ -116,7 +123,9 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
 KNOWN_FIELDS = {
     version: {record: _attributes(record, names) for record, names in table.items()}
     # Only controllers that also support version 2 share a log of version 1.
-    for version, table in enumerate((_VERSION_2, _VERSION_2, _VERSION_3, _VERSION_4, _VERSION_5, _VERSION_6), 1)
+    for version, table in enumerate(
+        (_VERSION_2, _VERSION_2, _VERSION_3, _VERSION_4, _VERSION_5, _VERSION_6, _VERSION_7), 1
+    )
 }
 """For each machine version except the newest, the attribute names of each record by stored name."""
 
@@ -128,9 +137,10 @@ def for_machine_version(command: Configure, version: int) -> Configure:
     """
     if version not in KNOWN_FIELDS:
         return command
-    if command.settings.fair_sharing:  # Until users are added automatically, enforcement would lock them out.
-        command = command.with_(accounting=command.accounting.with_(enforced=()))
     known: Configure = _without_later_fields(command, KNOWN_FIELDS[version])
+    if command.settings.fair_sharing and not known.settings.fair_sharing:
+        # Until users are added automatically, enforcement would lock them out.
+        return known.with_(accounting=known.accounting.with_(enforced=()))
     return known
 
 

@@ -247,5 +247,7 @@ VERSION_6 = rule_table(
     replace(demand.sharing_limits, v6.sharing_limits),
 )
 
-OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6}
+VERSION_7 = rule_table()
+
+OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7}
 """The table of each supported version except the newest."""
