@@ -21,6 +21,7 @@ BATCH_BYTES, BATCH_CHUNKS = 4 << 20, 4096
 MAX_BATCH_BODY_BYTES = 2 * BATCH_BYTES
 MAX_MANIFEST_BYTES = 32 << 20
 MAX_PATH_BYTES, MAX_NAME_BYTES = 3072, 255
+MAX_MTIME_NS = (1 << 63) - 1
 SPANK_PREFIX = "_FLURM_CODE="
 """The start of the `spank_job_env` entry `DIGEST/SUBDIRECTORY`: a job's snapshot and its working directory in it."""
 DIGEST_PATTERN = "[0-9a-f]{64}"
@@ -69,6 +70,16 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
     files: list[File]
     links: list[tuple[bytes, bytes]]
     """Symbolic links and their targets."""
+    mtimes_ns: list[Annotated[int, msgspec.Meta(ge=0, le=MAX_MTIME_NS)]] = []
+    """The modification time of each of the `paths`. Release 0.3.0 stored none, and skips this field."""
+
+    def paths(self) -> list[bytes]:
+        """Return the paths of the directories, the files and the links."""
+        return [*self.directories, *(file.path for file in self.files), *(path for path, _ in self.links)]
+
+    def mtimes_by_path(self) -> dict[bytes, int]:
+        """Return the modification times, if the snapshot has them."""
+        return dict(zip(self.paths(), self.mtimes_ns, strict=False))
 
     @property
     def size(self) -> int:
@@ -127,6 +138,8 @@ def _check_tree(manifest: Manifest) -> None:
         add(path)
         if not _is_inner_target(path, target):
             raise InvalidSnapshotError(f"the link {path[:200]!r} leads out of the snapshot")
+    if len(manifest.mtimes_ns) not in (0, len(seen)):
+        raise InvalidSnapshotError("the manifest's modification times do not match its paths")
 
 
 def is_inner_path(path: bytes) -> bool:

@@ -6,7 +6,11 @@ Standard library only.
 import re
 
 MARKER_NAME = ".flurm-snapshot"
-"""The file in a job directory that records which snapshot has been unpacked. It is never part of a snapshot."""
+"""The file in a job directory that records which snapshot has been unpacked."""
+MANIFEST_NAME = ".flurm-manifest"
+"""The snapshot's compressed manifest, which tells what the job has changed. The controllers' copy expires."""
+OWN_NAMES = (MARKER_NAME, MANIFEST_NAME)
+"""FLURM's own files in a job directory, which are left out of snapshots and copies."""
 UNPACK_FAILED = 125
 """The exit code of a task whose snapshot could not be unpacked. `env` and container runtimes use it likewise."""
 MISSING_DIRECTORY_TEXT = "so the job starts without your files"
@@ -18,6 +22,11 @@ def job_directory_name(job: str, token: str) -> str:
     return f"job-{job}-{token}"
 
 
+def job_of_directory(name: str) -> str:
+    """Return the ID, such as "12" or "12_3", in the name of a job's directory."""
+    return name.removeprefix("job-").rpartition("-")[0]
+
+
 def find_job_directory(work_dir: str, job: str) -> str | None:
     """Return the directory of the job with this ID, such as "12" or "12_3", if `work_dir` lies in it."""
     match = re.match(f"(?s)(.*/{job_directory_name(re.escape(job), '[0-9a-f]{6}')})(/|$)", work_dir)
@@ -27,3 +36,9 @@ def find_job_directory(work_dir: str, job: str) -> str | None:
 def marker_text(digest: str, run: int) -> bytes:
     """Return the content of the marker file in a directory that has been filled for this run."""
     return f"{digest} {run}\n".encode()
+
+
+def digest_in_marker(text: bytes) -> str:
+    """Return the digest in the result of `marker_text`, or "" for any other text."""
+    match = re.match(rb"([0-9a-f]{64}) ", text)
+    return match[1].decode() if match else ""

@@ -64,8 +64,8 @@ JOB_OPTIONS = (
     ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
     (
         "--sync [DIR], --no-sync",
-        "Run the job in a snapshot of DIR (default: the current directory), without what .gitignore and .flurmignore "
-        "list. This is the default on a computer outside the cluster.",
+        "Run the job in a snapshot of DIR (default: the current directory), without what git ignores and "
+        ".flurmignore lists. This is the default on a computer outside the cluster, except in the home directory.",
     ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)

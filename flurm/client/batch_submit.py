@@ -140,17 +140,20 @@ def build_submission(
     fault_tolerance.add_options(job, [*select_flurm_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
-    if (directory := _sync_directory(given, options.get("chdir"), controller)) is not None:
+    if (directory := _sync_directory(given, options.get("chdir"), controller, warn)) is not None:
         from flurm.client.sync.upload import attach_snapshot
 
         attach_snapshot(job, directory, options, controller, log, warn)
     return job
 
 
-def _sync_directory(given: ParsedOptions, chdir: str | None, controller: ControllerClient) -> str | None:
+def _sync_directory(
+    given: ParsedOptions, chdir: str | None, controller: ControllerClient, warn: Callable[[str], object]
+) -> str | None:
     """Return the directory to snapshot, or None.
 
-    A remote login sends the current directory by default, unless --chdir names no directory inside it.
+    A remote login sends the current directory by default, unless --chdir names no directory inside it, or the home
+    directory would be sent.
     """
     for name, value in reversed(given):
         if name in ("sync", "no_sync"):
@@ -158,7 +161,25 @@ def _sync_directory(given: ParsedOptions, chdir: str | None, controller: Control
     if controller.session is None:
         return None
     work_dir = Path(os.path.realpath(chdir or "."))
-    return "." if os.path.isdir(work_dir) and work_dir.is_relative_to(Path.cwd()) else None  # noqa: PTH112
+    if not (os.path.isdir(work_dir) and work_dir.is_relative_to(Path.cwd())):  # noqa: PTH112
+        return None
+    if _contains_home(Path.cwd()):
+        warn(
+            f"the job runs without a snapshot, because that of {Path.cwd()} would contain your home directory; "
+            "change to a project's directory, or use --sync to send it anyway"
+        )
+        return None
+    return "."
+
+
+def _contains_home(directory: Path) -> bool:
+    """Return whether a directory is the home directory or a parent of it, under any name."""
+    home = Path(os.path.expanduser("~"))  # noqa: PTH111
+    resolved = Path(os.path.realpath(home))
+    return home.is_absolute() and any(
+        os.path.exists(path) and path.samefile(directory)  # noqa: PTH110
+        for path in (resolved, *resolved.parents, *home.parents)
+    )
 
 
 def submit(

@@ -3,16 +3,31 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+import pytest
+
 from flurm.client.sync.scan import Snapshot, scan
+from flurm.client.sync.unpack import unpack
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient
 from flurm.storage.code_store import open_store
+from protocol import code_snapshots as wire
 from protocol.code_snapshots import Limits
+from protocol.job_directory import OWN_NAMES
 
-LIMITS = Limits(256 << 20, 100_000, 30 * 86400)
+LIMITS = Limits(256 << 20, 100_000, 0)
+needs_git = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+
+
+def git(directory: Path, *arguments: str | Path) -> str:
+    """Run git, and return its output."""
+    settings = ("user.name=a", "user.email=a@example.org", "protocol.file.allow=always")
+    command = ["git", *(word for setting in settings for word in ("-c", setting)), *arguments]
+    return os.fsdecode(subprocess.run(command, cwd=directory, capture_output=True, check=True).stdout)
 
 
 def write_tree(root: Path, files: Mapping[str, str | bytes]) -> Path:
@@ -25,9 +40,9 @@ def write_tree(root: Path, files: Mapping[str, str | bytes]) -> Path:
 
 
 def read_tree(root: Path) -> dict[str, bytes]:
-    """Return the regular files below a directory, without the marker of a job directory."""
+    """Return the regular files below a directory, without those that FLURM keeps in a job directory."""
     files = (path for path in root.rglob("*") if path.is_file() and not path.is_symlink())
-    return {str(path.relative_to(root)): path.read_bytes() for path in files if path.name != ".flurm-snapshot"}
+    return {str(path.relative_to(root)): path.read_bytes() for path in files if path.name not in OWN_NAMES}
 
 
 def snapshot_of(root: Path, files: Mapping[str, str | bytes]) -> Snapshot:
@@ -46,3 +61,24 @@ def upload(gateway: GatewayClient, snapshot: Snapshot, headers: Mapping[str, str
     """Send a snapshot to a gateway, and return the number of bytes sent."""
     sizes = snapshot.manifest.chunk_sizes()
     return send_snapshot(gateway, snapshot.digest, snapshot.packed_manifest, sizes, snapshot.read_chunks, headers)
+
+
+class LocalSource:
+    """A snapshot as the unpacker's source. With `has_mtimes=False`, it is stored as release 0.3.0 did."""
+
+    def __init__(self, snapshot: Snapshot, *, has_mtimes: bool = True) -> None:
+        manifest = snapshot.manifest
+        old = (manifest.directories, manifest.files, manifest.links)
+        self.digest, self._packed = wire.encode_manifest(manifest if has_mtimes else old)
+        self._chunks = dict(zip(sizes := manifest.chunk_sizes(), snapshot.read_chunks(sizes), strict=True))
+
+    def manifest(self) -> tuple[bytes, wire.Manifest]:
+        return self._packed, wire.decode_manifest(self.digest, self._packed)
+
+    def chunks(self, files: list[wire.File]) -> Iterator[bytes]:
+        return (wire.open_chunk(digest, self._chunks[digest]) for file in files for digest in file.chunks)
+
+    def unpack(self, directory: Path, run: int = 0) -> dict[str, bytes]:
+        """Fill a job's directory, and return its files."""
+        unpack(self, self.digest, directory, run)
+        return read_tree(directory)

@@ -1,5 +1,6 @@
 """The client's side of code snapshots (`--sync`), whose format is in `protocol.code_snapshots`.
 
-`upload` takes a snapshot at submission, with `scan` and `ignore`. `unpack` is the program that a node runs as the job's
-user to fill the job's directory, if possible from an `earlier_copy`. `expiry` says how long that directory lasts.
+`upload` takes a snapshot at submission, and `scan` reads the entries that `selection` chooses with `git` and `ignore`.
+`unpack` is the program that a node runs as the job's user to fill the job's directory, if possible from an
+`earlier_copy`. `expiry` says how long that directory lasts.
 """

@@ -1,7 +1,6 @@
 """The directory of one of the user's recent jobs as a cache of a snapshot's files.
 
-That job may have changed any file, so each chunk is checked against its digest. This cache needs no space of its own,
-and expires with the job directories.
+That job may have changed any file, so each chunk is checked against its digest. This cache needs no space of its own.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The directory of a job with a code snapshot, and the time at which nodes delete it, for `flurm show`."""
+"""The directory of a job with a code snapshot, and its expiry if `job_directory_days` is set, for `flurm show`."""
 
 from __future__ import annotations
 

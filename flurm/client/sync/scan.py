@@ -1,11 +1,10 @@
-"""Reading a directory into a snapshot: the walk, the limits, and the digests of the files' chunks.
+"""Reading a directory into a snapshot: its entries, the limits, and the digests of the files' chunks.
 
 Symbolic links are never followed. Only the digests stay in memory; the chunks to upload are read again.
 """
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
 import stat
@@ -15,10 +14,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from flurm.client.errors import CommandError
-from flurm.client.sync.ignore import FLURM_FILE, IgnoreRules
+from flurm.client.sync.ignore import FLURM_FILE
+from flurm.client.sync.selection import select_entries, unreadable
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import CHUNK_BYTES, File, Limits, Manifest, format_size
-from protocol.job_directory import MARKER_NAME
 
 MAX_LISTED = 5
 _OPEN_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
@@ -39,6 +38,7 @@ class Tree:
     links: dict[str, str] = field(default_factory=dict)
     outside_links: list[str] = field(default_factory=list)
     """The symbolic links that are left out because they lead out of `root`."""
+    mtimes_ns: dict[str, int] = field(default_factory=dict)
 
     def __len__(self) -> int:
         return len(self.directories) + len(self.sizes) + len(self.links)
@@ -53,7 +53,9 @@ class Snapshot:
         self._locations: dict[bytes, tuple[str, int, int]] = {}
         files = [file for path in sorted(tree.sizes) if (file := self._hash_file(path))]
         links = [(os.fsencode(path), os.fsencode(target)) for path, target in sorted(tree.links.items())]
-        self.manifest = Manifest(sorted(map(os.fsencode, tree.directories)), files, links)
+        self.manifest = Manifest(sorted(map(os.fsencode, tree.directories)), files, links, [])
+        for path in self.manifest.paths():
+            self.manifest.mtimes_ns.append(min(max(tree.mtimes_ns[os.fsdecode(path)], 0), wire.MAX_MTIME_NS))
         try:
             self.digest, self.packed_manifest = wire.encode_manifest(self.manifest)
         except wire.InvalidSnapshotError as error:
@@ -88,7 +90,8 @@ class Snapshot:
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise _unreadable(self.tree.root / path, error) from None
+            raise unreadable(self.tree.root / path, error) from None
+        self.tree.mtimes_ns[path] = info.st_mtime_ns
         return File(os.fsencode(path), size, bool(info.st_mode & stat.S_IXUSR), tuple(chunks))
 
 
@@ -102,42 +105,37 @@ def _read(fd: int, offset: int, size: int) -> bytes:
 
 def scan(root: Path, limits: Limits) -> Tree:
     """List what a snapshot of a directory contains. Raises CommandError, also if it exceeds a limit."""
-    tree, pending = Tree(root), [("", IgnoreRules.above(root))]
-    # A little more than the limit is read, so that the error can say where the files are.
-    while pending and len(tree) <= 2 * limits.max_files:
-        prefix, rules = pending.pop(0)
-        directory = root / prefix
+    tree, prefix_length = Tree(root), len(str(root).rstrip("/")) + 1
+    for entry in select_entries(root):
         try:
-            rules = rules.entering(str(directory))
-            with os.scandir(directory) as entries:
-                for entry in entries:
-                    if _add_entry(tree, prefix + entry.name, entry, rules):
-                        pending.append((f"{prefix}{entry.name}/", rules))
+            _add_entry(tree, entry.path[prefix_length:], entry)
+        except FileNotFoundError:
+            continue  # An editor's temporary file.
         except OSError as error:
-            raise _unreadable(directory, error) from None
-    _check_limits(tree, limits, is_partial=bool(pending))
+            raise unreadable(entry.path, error) from None
+        # A little more than the limit is read, so that the error can say where the files are.
+        if len(tree) > 2 * limits.max_files:
+            break
+    _check_limits(tree, limits, is_partial=len(tree) > 2 * limits.max_files)
     return tree
 
 
-def _add_entry(tree: Tree, path: str, entry: os.DirEntry[str], rules: IgnoreRules) -> bool:
-    """Add an entry unless it is ignored or a special file, and return whether it is a directory to descend into."""
-    is_directory = entry.is_dir(follow_symlinks=False)
-    if path == MARKER_NAME or rules.ignores(entry.path, is_directory):
-        return False
+def _add_entry(tree: Tree, path: str, entry: os.DirEntry[str]) -> None:
+    """Add an entry unless it is a special file. Raises CommandError or OSError."""
     if len(os.fsencode(path)) > wire.MAX_PATH_BYTES or len(os.fsencode(entry.name)) > wire.MAX_NAME_BYTES:
         raise CommandError(f"--sync: the path {entry.path} is too long; rename it, or list it in {FLURM_FILE}")
-    if is_directory:
+    info = entry.stat(follow_symlinks=False)
+    tree.mtimes_ns[path] = info.st_mtime_ns
+    if stat.S_ISREG(info.st_mode):
+        tree.sizes[path] = info.st_size
+    elif stat.S_ISDIR(info.st_mode):
         tree.directories.append(path)
-    elif entry.is_symlink():
+    elif stat.S_ISLNK(info.st_mode):
         target = Path(os.path.realpath(entry.path))
         if target.is_relative_to(tree.root):
             tree.links[path] = os.path.relpath(target, (tree.root / path).parent)
         else:
             tree.outside_links.append(path)
-    elif entry.is_file(follow_symlinks=False):
-        with contextlib.suppress(FileNotFoundError):  # An editor's temporary file.
-            tree.sizes[path] = entry.stat(follow_symlinks=False).st_size
-    return is_directory
 
 
 def _check_limits(tree: Tree, limits: Limits, *, is_partial: bool) -> None:
@@ -169,7 +167,3 @@ def describe_largest(tree: Tree) -> str:
 
 def _top_directory(path: str) -> str:
     return f"{path.partition('/')[0]}/" if "/" in path else "./"
-
-
-def _unreadable(path: Path, error: OSError) -> CommandError:
-    return CommandError(f"--sync: cannot read {path}: {error.strerror}; list it in {FLURM_FILE} to leave it out")

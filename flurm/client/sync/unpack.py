@@ -2,14 +2,17 @@
 
     python -m flurm.client.sync DIGEST DIRECTORY RUN
 
-The directory's marker file serves as a lock between the tasks and nodes that share the directory, and records the last
-run for which it was filled. A later run keeps what earlier runs wrote. It gets back only the files that are missing or
-empty, because those are what a power failure leaves of files that were not synced.
+The directory's marker file serves as a lock between the tasks and nodes that share the directory, and says whether the
+unpacking is complete. If it is, a later run finds the directory as the last one left it.
+
+Only the marker is synced, so a power failure can lose the content of files. Such a file is too short but still has the
+snapshot's modification time, which a change by the job would have replaced. It alone is unpacked again.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import stat
@@ -30,12 +33,13 @@ from flurm.storage.files import write_all
 from flurm.util.threads import create_thread_pool
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
-from protocol.job_directory import MARKER_NAME, marker_text
+from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, marker_text
 
 UNAVAILABLE_TIMEOUT_S = 600.0
 """How long one request is repeated while the controllers that may have the snapshot are down or busy."""
 MAX_RETRY_DELAY_S = 5.0
 _INCOMPLETE = b"unpacking\n"
+_BLOCK_BYTES = 512
 
 _T = TypeVar("_T")
 
@@ -47,10 +51,14 @@ class Source:
         self._connect, self._digest = connect, digest
         self._gateways: list[GatewayClient] = []
 
-    def manifest(self) -> Manifest:
-        """Download the manifest. Raises CommandError."""
-        path = wire.SNAPSHOT_PATH.format(digest=self._digest)
-        return self._fetch(lambda gateway: wire.decode_manifest(self._digest, gateway.request("GET", path)))
+    def manifest(self) -> tuple[bytes, Manifest]:
+        """Download the manifest, and return it compressed and decoded. Raises CommandError."""
+
+        def download(gateway: GatewayClient) -> tuple[bytes, Manifest]:
+            packed = gateway.request("GET", wire.SNAPSHOT_PATH.format(digest=self._digest))
+            return packed, wire.decode_manifest(self._digest, packed)
+
+        return self._fetch(download)
 
     def chunks(self, files: list[File]) -> Iterator[bytes]:
         """Yield the chunks of files in order, while the next batch is downloaded. Raises CommandError."""
@@ -103,27 +111,49 @@ def unpack(source: Source, digest: str, directory: Path, run: int) -> None:
             fcntl.flock(marker, fcntl.LOCK_EX)
         previous, wanted = os.read(marker, 256), marker_text(digest, run)
         if previous != wanted:
-            # The job itself may have removed the marker, and its changes to other files must stay.
-            if not previous and [path.name for path in directory.iterdir()] == [MARKER_NAME]:
-                os.write(marker, previous := _INCOMPLETE)
-            _write_tree(source, directory, is_rerun=previous != _INCOMPLETE)
-            os.pwrite(marker, wanted, 0)
-            os.ftruncate(marker, len(wanted))
+            _fill(source, os.fsencode(directory), marker, previous)
+            _write_marker(marker, wanted)
     finally:
         os.close(marker)
 
 
-def _write_tree(source: Source, directory: Path, *, is_rerun: bool) -> None:
-    manifest, root, usable = source.manifest(), os.fsencode(directory), {b""}
+def _fill(source: Source, root: bytes, marker: int, previous: bytes) -> None:
+    packed, manifest = source.manifest()
+    mtimes_ns = manifest.mtimes_by_path()
+    if previous == _INCOMPLETE:
+        _write_tree(source, root, manifest, manifest.files)
+    # Without a marker, either the job has removed it, or the directory is new and has at most a failed launch's output.
+    elif previous or any(_is_intact(root, file) for file in manifest.files):
+        _write_files(source, root, [file for file in manifest.files if _is_cut_off(root, file, mtimes_ns)], mtimes_ns)
+    else:
+        _write_marker(marker, _INCOMPLETE)
+        _write_tree(source, root, manifest, [file for file in manifest.files if _status(root, file) is None])
+    _create(root, File(MANIFEST_NAME.encode(), len(packed), False, ()), lambda _, fd: write_all(fd, packed), {})
+
+
+def _write_marker(marker: int, text: bytes) -> None:
+    os.pwrite(marker, text, 0)
+    os.ftruncate(marker, len(text))
+    os.fsync(marker)
+
+
+def _write_tree(source: Source, root: bytes, manifest: Manifest, files: list[File]) -> None:
+    mtimes_ns = manifest.mtimes_by_path()
     for path in manifest.directories:
-        if _parent(path) in usable:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(root + b"/" + path)  # noqa: PTH102
-            if stat.S_ISDIR(os.lstat(root + b"/" + path).st_mode):  # An earlier run may have replaced it with a link.
-                usable.add(path)
-    files = [file for file in manifest.files if _parent(file.path) in usable and not (is_rerun and _exists(root, file))]
-    if (earlier := find_earlier_copy(directory, files)) is not None:
-        files = [file for file in files if not _create(root, file, partial(copy_if_unchanged, earlier))]
+        with contextlib.suppress(FileExistsError):
+            os.mkdir(root + b"/" + path)  # noqa: PTH102
+        if not stat.S_ISDIR(os.lstat(root + b"/" + path).st_mode):  # Nothing is written through a link.
+            raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), root + b"/" + path)
+    _write_files(source, root, files, mtimes_ns)
+    for path, target in manifest.links:
+        with contextlib.suppress(FileExistsError):
+            os.symlink(target, root + b"/" + path)  # noqa: PTH211
+    _set_mtimes(root, [*manifest.directories, *(path for path, _ in manifest.links)], mtimes_ns)
+
+
+def _write_files(source: Source, root: bytes, files: list[File], mtimes_ns: dict[bytes, int]) -> None:
+    if (earlier := find_earlier_copy(Path(os.fsdecode(root)), files)) is not None:
+        files = [file for file in files if not _create(root, file, partial(copy_if_unchanged, earlier), mtimes_ns)]
     chunks = source.chunks(files)
 
     def download(file: File, fd: int) -> None:
@@ -131,35 +161,44 @@ def _write_tree(source: Source, directory: Path, *, is_rerun: bool) -> None:
             write_all(fd, next(chunks))
 
     for file in files:
-        _create(root, file, download)
-    for path, target in manifest.links:
-        if _parent(path) in usable:
-            with contextlib.suppress(FileExistsError):
-                os.symlink(target, root + b"/" + path)  # noqa: PTH211
+        _create(root, file, download, mtimes_ns)
 
 
-def _create(root: bytes, file: File, fill: Callable[[File, int], _T]) -> _T:
+def _create(root: bytes, file: File, fill: Callable[[File, int], _T], mtimes_ns: dict[bytes, int]) -> _T:
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
     fd = os.open(root + b"/" + file.path, flags, 0o777 if file.is_executable else 0o666)
     try:
         return fill(file, fd)
-    except BaseException:
-        os.ftruncate(fd, 0)  # The next run would keep a partial file.
-        raise
     finally:
         os.close(fd)
+        _set_mtimes(root, [file.path], mtimes_ns)  # Also after a failure, so that the file still counts as cut off.
 
 
-def _parent(path: bytes) -> bytes:
-    return path.rpartition(b"/")[0]
+def _set_mtimes(root: bytes, paths: list[bytes], mtimes_ns: dict[bytes, int]) -> None:
+    for path in paths:
+        if (mtime_ns := mtimes_ns.get(path)) is not None:
+            # Sites purge scratch files by their access time.
+            os.utime(root + b"/" + path, ns=(time.time_ns(), mtime_ns), follow_symlinks=False)
 
 
-def _exists(root: bytes, file: File) -> bool:
+def _status(root: bytes, file: File) -> os.stat_result | None:
     try:
-        info = os.lstat(root + b"/" + file.path)
-    except FileNotFoundError:
+        return os.lstat(root + b"/" + file.path)
+    except OSError:  # The job may have replaced a parent, or made it unreadable.
+        return None
+
+
+def _is_intact(root: bytes, file: File) -> bool:
+    info = _status(root, file)
+    return info is not None and 0 < info.st_size == file.size
+
+
+def _is_cut_off(root: bytes, file: File, mtimes_ns: dict[bytes, int]) -> bool:
+    info = _status(root, file)
+    if info is None or not stat.S_ISREG(info.st_mode) or info.st_size >= file.size:
         return False
-    return bool(info.st_size or not file.size or not stat.S_ISREG(info.st_mode))
+    # The files of an archive or a checkout can share one time, and the job may have moved a shorter one here.
+    return info.st_mtime_ns == mtimes_ns.get(file.path) and info.st_size % _BLOCK_BYTES == 0
 
 
 def main() -> int:

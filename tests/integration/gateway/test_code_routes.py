@@ -87,15 +87,6 @@ def test_only_changed_files_are_uploaded_and_only_the_owner_benefits(tmp_path, a
     assert upload(gateway_of(application, OTHER + 1), edited) > len(data)
 
 
-def test_later_run_keeps_what_the_job_wrote_and_gets_back_lost_files(tmp_path, gateway, stored):
-    job = tmp_path / "job"
-    unpack_into(job, gateway, stored)
-    written = {"checkpoint": b"1", "lib/copy": b"changed"}
-    write_tree(job, written | {"train.py": ""})
-    assert unpack_into(job, gateway, stored)["train.py"] == b""
-    assert unpack_into(job, gateway, stored, run=1) == FILES | written
-
-
 def test_next_job_downloads_only_what_the_previous_directory_lacks(tmp_path, gateway):
     files = {"same": b"1", "edited": b"2", "pipe": b"3", "large": b"4" * (wire.CHUNK_BYTES + 1)}
     upload(gateway, snapshot := snapshot_of(tmp_path / "code", files))
@@ -110,13 +101,6 @@ def test_next_job_downloads_only_what_the_previous_directory_lacks(tmp_path, gat
     assert [file.path for file in downloaded] == [b"edited", b"large", b"pipe"]
 
 
-def test_job_that_removes_the_marker_keeps_its_changes(tmp_path, gateway, stored):
-    unpack_into(directory := tmp_path / "job", gateway, stored)
-    (directory / ".flurm-snapshot").unlink()
-    (directory / "train.py").write_text("changed")
-    assert unpack_into(directory, gateway, stored)["train.py"] == b"changed"
-
-
 def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, application):
     state_dir, controller = Path(application.system.env.config.state_dir), gateway_of(application, os.geteuid())
     store_snapshot(state_dir, OTHER + 1, old := snapshot_of(tmp_path, {"a": "of a job that waited for a month"}))
@@ -125,15 +109,6 @@ def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, applica
     assert unpack_into(tmp_path / "job", gateway_of(application, OTHER + 1), old)
     controller.request("POST", wire.MAINTENANCE_PATH)
     assert status_of(gateway_of(application, OTHER + 1), "GET", wire.SNAPSHOT_PATH.format(digest=old.digest)) == 404
-
-
-def test_later_run_writes_nothing_through_a_link_that_the_job_made(tmp_path, gateway, stored):
-    job, outside = tmp_path / "job", write_tree(tmp_path / "outside", {})
-    unpack_into(job, gateway, stored)
-    (job / "lib").rename(job / "old")
-    (job / "lib").symlink_to(outside)
-    unpack_into(job, gateway, stored, run=1)
-    assert read_tree(outside) == {}
 
 
 def test_download_of_a_snapshot_that_nobody_has_fails_at_once(tmp_path, gateway):

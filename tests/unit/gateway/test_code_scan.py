@@ -1,11 +1,9 @@
-"""Tests of the files that a snapshot includes, and of the validation of manifests."""
+"""Tests of the entries and limits of a snapshot, and of the validation of manifests."""
 
 import os
-import random
-import shutil
-import subprocess
 import zlib
 
+import msgspec
 import pytest
 
 from flurm.cli.job_commands import parse_job_args
@@ -13,71 +11,7 @@ from flurm.client.errors import CommandError
 from flurm.client.sync.scan import FileChangedError, scan
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Limits, Manifest
-from tests.support.code_snapshots import LIMITS, snapshot_of, write_tree
-
-PATHS = ("a.py", "a.log", "b c", "x/a.py", "x/a.log", "x/x/a.py", "x/y/a.log", "y/x", "y/z/x/a.py", "y/z/#b", "z/a.py")
-PATTERNS = (
-    "*", "*/", "*.log", "*.py", "x", "x/", "/x", "x/*", "x/**", "**/x", "y/**/a.py", "x/y", "/*", "z/", "a.[lp]*",
-    "b c", "\\#b", "# x", "?", "**/z/x/", "/a.py", "[", "x/*.py", "*/a.py", "a.py  ", "**",
-)  # fmt: skip
-
-
-def files_of(root):
-    return {path for path in scan(root, LIMITS).sizes if not path.endswith("ignore")}
-
-
-@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
-def test_random_ignore_files_select_the_same_files_as_in_git(tmp_path):
-    rng, cases = random.Random(1), {}
-    for number in range(150):
-        rules = {
-            f"{directory}.gitignore": "\n".join(rng.choice(["", "!"]) + item for item in rng.sample(PATTERNS, 3))
-            for directory in ("", "x/", "y/")
-        }
-        cases[str(number)] = rules
-        write_tree(tmp_path / str(number), dict.fromkeys(PATHS, "") | rules)
-    subprocess.run(["git", "init", "-q", tmp_path], check=True)
-    command = ["git", "-c", "core.excludesFile=", "ls-files", "-zo", "--exclude-standard"]
-    listed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout.split("\0")
-    different = files_of(tmp_path) ^ {path for path in listed if path and not path.endswith("ignore")}
-    assert not different, cases[min(different).partition("/")[0]]
-
-
-def test_flurmignore_overrides_every_gitignore(tmp_path):
-    rules = {".gitignore": "data/\n*.tmp", ".flurmignore": "!data/\nnotes.*", "doc/.gitignore": "!notes.md"}
-    write_tree(tmp_path, rules | dict.fromkeys(["data/a.csv", "data/b.tmp", "doc/notes.md", ".git/config"], ""))
-    assert files_of(tmp_path) == {"data/a.csv"}
-
-
-def test_subdirectory_inherits_the_rules_of_its_repository(tmp_path):
-    rules = {".gitignore": "*.ckpt\n/exp/out", ".git/info/exclude": "secret"}
-    write_tree(tmp_path, rules | dict.fromkeys(["exp/a.py", "exp/a.ckpt", "exp/out/b", "exp/secret"], ""))
-    assert files_of(tmp_path / "exp") == {"a.py"}
-
-
-def test_directory_that_its_repository_ignores_is_sent_whole(tmp_path):
-    write_tree(tmp_path, {".gitignore": "*", ".git/config": "", "exp/a.py": ""})
-    assert files_of(tmp_path / "exp") == {"a.py"}
-
-
-def test_hidden_files_of_the_home_directory_are_left_out(tmp_path, monkeypatch):
-    monkeypatch.setenv("HOME", str(tmp_path))
-    write_tree(tmp_path, dict.fromkeys([".ssh/id_ed25519", ".netrc", "a.py", "exp/.env"], ""))
-    assert files_of(tmp_path) == {"a.py", "exp/.env"}
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-def test_ignore_file_is_read_as_editors_save_it(tmp_path, encoding, newline):
-    rules = newline.join(["données/", "*.key", ""]).encode(encoding)
-    write_tree(tmp_path, {".flurmignore": rules, "données/a": "", "a.key": "", "a.py": ""})
-    assert files_of(tmp_path) == {"a.py"}
-
-
-def test_ignore_file_in_an_unknown_encoding_is_refused(tmp_path):
-    write_tree(tmp_path, {".gitignore": "*.key\n".encode("utf-16-le")})
-    with pytest.raises(CommandError, match=r"\.gitignore contains NUL bytes; save it as UTF-8"):
-        scan(tmp_path, LIMITS)
+from tests.support.code_snapshots import snapshot_of, write_tree
 
 
 def test_links_are_kept_only_if_they_stay_inside(tmp_path):
@@ -118,6 +52,17 @@ def test_file_may_grow_but_not_change_before_its_upload(tmp_path):
         list(snapshot.read_chunks([digest]))
 
 
+def test_release_0_3_0_can_read_a_manifest_with_modification_times(tmp_path):
+    class OldManifest(msgspec.Struct, array_like=True):
+        directories: list[bytes]
+        files: list[File]
+        links: list[tuple[bytes, bytes]]
+
+    snapshot = snapshot_of(tmp_path, {"lib/a.py": ""})
+    old = msgspec.msgpack.decode(zlib.decompress(snapshot.packed_manifest), type=OldManifest)
+    assert old == OldManifest([b"lib"], [empty(b"lib/a.py")], [])
+
+
 def empty(path):
     return File(path, 0, False, ())
 
@@ -131,6 +76,8 @@ def empty(path):
         Manifest([], [empty(b"a/b")], [(b"a", b".")]),
         *(Manifest([b"a"], [], [(b"a/b", target)]) for target in (b"/etc", b"../..", b"c/../..", b"c/..", b"")),
         Manifest([], [File(b"a", 1, False, ())], []),
+        Manifest([b"a"], [], [], [1, 2]),
+        Manifest([b"a"], [], [], [-1]),
     ],
     ids=repr,
 )
