@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sys
 from pathlib import Path
@@ -11,7 +12,9 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.client import jobs
+from flurm.client.cp import fetched_files
 from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
+from flurm.client.cp.local_edits import EditGuard
 from flurm.client.cp.transfer import Copier, Totals
 from flurm.client.errors import CommandError
 from protocol.code_snapshots import format_size
@@ -22,14 +25,18 @@ _JOB_PATH = re.compile(r"([0-9]+(?:[_+][^:/]+)?):(.*)", re.DOTALL)
 @click.command("cp")
 @config_option
 @click.option("--node", metavar="NAME", help="Use the job's directory on this node.")
+@click.option("-f", "--force", is_flag=True, help="Replace local files that were changed both here and by the job.")
 @click.option("-r", "-R", "--recursive", is_flag=True, expose_value=False, hidden=True)
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
 @click.argument("destination")
-def command(config_path: Path | None, node: str | None, sources: tuple[str, ...], destination: str) -> int:
+def command(config_path: Path | None, node: str | None, force: bool, sources: tuple[str, ...], destination: str) -> int:
     """Copy files and directories to or from a job, during or after its run.
 
     Either the sources or the destination have the form JOB:PATH, where PATH is relative to the job's working directory.
     The last component of a source may be a shell pattern. Each task of an array is copied into a directory of its own.
+
+    A download keeps your edits. A file of the snapshot that the job has not changed replaces no local file. If both you
+    and the job have changed a file, yours stays and the exit status is 1.
 
     \b
     Examples:
@@ -42,7 +49,9 @@ def command(config_path: Path | None, node: str | None, sources: tuple[str, ...]
     if any(bool(origin) == bool(target) for origin in origins) or not destination:
         raise click.UsageError("either all sources or the destination must be JOB:PATH, as in `flurm cp 12:results .`")
     copier, is_directory = Copier(_print_notice, _show_progress), len(sources) > 1 or destination.endswith("/")
-    with job_commands.connect(config_path) as controller:
+    fetched = fetched_files.FetchedFiles(fetched_files.default_path(), _print_notice)
+    guard = EditGuard(fetched, is_forced=force)
+    with job_commands.connect(config_path) as controller, contextlib.closing(fetched):
         for source, origin in zip(sources, origins, strict=True):
             remote = origin or target
             assert remote is not None
@@ -54,7 +63,7 @@ def command(config_path: Path | None, node: str | None, sources: tuple[str, ...]
                         directory.upload(source, remote[2], copier, is_directory=is_directory)
                     else:
                         local = f"{destination}/{jobs.format_job_id(job)}" if is_array else destination
-                        directory.download(remote[2], local, copier, is_directory=is_directory or is_array)
+                        directory.download(remote[2], local, copier, guard, is_directory=is_directory or is_array)
                 except CommandError as error:
                     copier.fail(str(error))
     if (totals := copier.totals).files or not totals.failures:

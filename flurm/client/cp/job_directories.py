@@ -10,10 +10,12 @@ import os
 import posixpath
 import time
 from collections.abc import Sequence
+from functools import cache, partial
 from pathlib import Path
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.cp.local_edits import EditGuard, Origin
 from flurm.client.cp.transfer import Copier, LocalEnd, Reply, Source, call
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.history.query import fetch_runs
@@ -50,19 +52,27 @@ class NoDirectoryError(CommandError):
 
 
 class NodeEnd:
-    """A job's directory on one node."""
+    """A job's directory, or all of a user's, on one node."""
 
     def __init__(self, controller: ControllerClient, node: str, address: str) -> None:
-        """Prepare to send requests with this address of `protocol.job_files`."""
+        """Prepare to send requests with this address of `protocol.job_files` or `protocol.directory_cleanup`."""
         self.node, self._controller, self._address = node, controller, address
         self._client = NodeClient(controller, [node], timeout_s=job_files.TIMEOUT_S / 6)
         self._has_answered = False
 
     def execute(self, request: Fields, data: bytes) -> Message:
         """Have the node perform an operation. Raises CommandError."""
-        message = operations.encode(request, data)
         # An interrupted command must not wait long for its cleanup.
-        deadline_s = time.monotonic() + (0 if request["do"] == "finish" else RETRY_S)
+        reply = self.send(operations.encode(request, data), 0 if request["do"] == "finish" else RETRY_S)
+        try:
+            fields, data = operations.decode(reply)
+        except ValueError as error:
+            raise CommandError(f"node {self.node} sent invalid data: {error}") from None
+        return ({"error": f"{self.node}: {fields['error']}"} if "error" in fields else fields), data
+
+    def send(self, message: bytes, retry_s: float = RETRY_S) -> bytes:
+        """Send a request that may be repeated, and return the reply. Raises CommandError."""
+        deadline_s = time.monotonic() + retry_s
         while True:
             response = self._client.request(
                 self.node,
@@ -78,11 +88,7 @@ class NodeEnd:
                 response if isinstance(response, RpcError) else RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
             )
         self._has_answered = True
-        try:
-            fields, data = operations.decode(response.data)
-        except ValueError as error:
-            raise CommandError(f"node {self.node} sent invalid data: {error}") from None
-        return ({"error": f"{self.node}: {fields['error']}"} if "error" in fields else fields), data
+        return response.data
 
     def _may_recover(self, error: RpcError) -> bool:
         if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
@@ -105,6 +111,7 @@ class JobDirectory:
     def __init__(self, job: JobInfo, controller: ControllerClient, node: str | None) -> None:
         """Find the nodes that the job has run on, or use only `node`. Raises CommandError or RpcError."""
         self._name, self._work_dir = jobs.format_job_id(job), job.work_dir or "/"
+        self._submit_s = job.submit_time
         if job.user_id != controller.uid and controller.uid != 0:
             raise CommandError(f"job {self._name} belongs to another user")
         if not job.batch_flag:
@@ -122,7 +129,7 @@ class JobDirectory:
         self._ends = [NodeEnd(controller, name, address) for name in ([node] if node else names)]
         self._latest = self._ends[: 1 if node else len(runs[0])]
 
-    def download(self, text: str, destination: str, copier: Copier, *, is_directory: bool) -> None:
+    def download(self, text: str, destination: str, copier: Copier, guard: EditGuard, *, is_directory: bool) -> None:
         """Copy a path of the job to this host. Raises CommandError."""
         path = self._resolve(text)
         if path == ".":
@@ -147,10 +154,15 @@ class JobDirectory:
             copier.log(
                 f"copying from {first.node}; use --node for the separate files on {hostlist.fold_sorted(others)}"
             )
+        origin = Origin(
+            submit_s=self._submit_s,
+            load_originals=cache(lambda: guard.manifests.read(first) if self._has_snapshot else {}),
+            locate=lambda entry: entry.partition("/")[2] if path == "." else posixpath.join(source.directory, entry),
+            named_path=source.pattern,
+        )
+        local = LocalEnd(partial(guard.check, origin))
         try:
-            copier.copy(
-                first, source, LocalEnd(), destination, is_directory=is_directory or not holders[first].is_literal
-            )
+            copier.copy(first, source, local, destination, is_directory=is_directory or not holders[first].is_literal)
         except NodeOffError as error:
             raise CommandError(self._describe(error)) from None
 
@@ -184,7 +196,7 @@ class JobDirectory:
 
     def _missing(self, ends: Sequence[NodeEnd]) -> CommandError:
         place = hostlist.fold_sorted(end.node for end in ends)
-        cause = "it has expired, was removed or is not unpacked yet"
+        cause = "it was deleted or is not unpacked yet"
         if not self._has_snapshot:
             cause = "it was removed, or flurmd is older than 0.3 or has forgotten the job"
         return CommandError(f"cannot find {self._root}, the directory of job {self._name}, on {place}: {cause}")

@@ -16,7 +16,8 @@ from flurm.console.sanitize import sanitize_text
 from flurm.util.file_copy import operations, pages
 from flurm.util.file_copy.operations import Fields, Message
 from flurm.util.file_copy.pages import Entry
-from protocol.job_directory import MARKER_NAME
+from flurm.util.file_copy.writing import Guard
+from protocol.job_directory import OWN_NAMES
 
 
 class End(Protocol):
@@ -26,12 +27,14 @@ class End(Protocol):
         """Perform an operation and return its reply. Raises CommandError."""
 
 
-class LocalEnd:
-    """The current directory."""
+class LocalEnd(NamedTuple):
+    """The current directory, and what decides whether a file in it may be replaced."""
+
+    guard: Guard | None = None
 
     def execute(self, request: Fields, data: bytes) -> Message:
         """Perform an operation in this process."""
-        return operations.execute(Path(), request, data, (MARKER_NAME,))
+        return operations.execute(Path(), request, data, OWN_NAMES, self.guard)
 
 
 class Source(NamedTuple):
@@ -75,6 +78,21 @@ def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> t
     return reply, data
 
 
+def read_file(end: End, name: str, max_bytes: int) -> bytes:
+    """Return a file at the top of an end's directory, or as much of it as there is. Raises CommandError."""
+    content, cursor = b"", list[str | int]()
+    while True:
+        page, data = call(end, "read", "", cursor=cursor, marker=_new_marker(), pattern=name, name=name)
+        content += data
+        if page.cursor is None or not data or len(content) > max_bytes:
+            return content
+        cursor = page.cursor
+
+
+def _new_marker() -> str:
+    return pages.TEMP_PREFIX + secrets.token_hex(6)
+
+
 class Copier:
     """Makes copies, counts them, and reports what they leave out."""
 
@@ -89,7 +107,7 @@ class Copier:
 
     def copy(self, sender: End, source: Source, receiver: End, path: str, *, is_directory: bool) -> None:
         """Copy a source to `path`, or into it if it is, or must be, a directory. Raises CommandError."""
-        marker, is_directory = pages.TEMP_PREFIX + secrets.token_hex(6), is_directory or source.is_contents
+        marker, is_directory = _new_marker(), is_directory or source.is_contents
         prepared = call(receiver, "prepare", path, marker=marker, is_directory=is_directory)[0]
         directory, name = prepared.directory, pages.CONTENTS if source.is_contents else prepared.name
         copy: Fields = {"marker": marker, "pattern": source.pattern, "name": name}
@@ -112,8 +130,11 @@ class Copier:
         for entry in left_out:
             if entry.kind == pages.FAILED:
                 self.fail(sanitize_text(f"cannot copy {entry.path}: {entry.text}"))
-            else:
+            elif entry.text:
                 self.log(sanitize_text(f"left out {entry.path}: {entry.text}"))
+        refused = {entry.path for entry in left_out}
+        self.totals.size -= sum(entry.offset for entry in entries if entry.path in refused)  # Its earlier pieces.
+        entries = [entry for entry in entries if entry.path not in refused]
         self.totals.files += sum(entry.kind == pages.FILE and not _is_unfinished(entry) for entry in entries)
         self.totals.size += sum(entry.length for entry in entries)
         self._show_progress(self.totals)

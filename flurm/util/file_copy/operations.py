@@ -35,10 +35,14 @@ def decode(message: bytes) -> Message:
     return fields, data
 
 
-def execute(root: Path, request: Fields, data: bytes, left_out: Collection[str] = ()) -> Message:
+def execute(
+    root: Path, request: Fields, data: bytes, left_out: Collection[str] = (), guard: writing.Guard | None = None
+) -> Message:
     """Perform a request and return its reply. Entries with the names `left_out` are not read."""
     try:
-        return _OPERATIONS[request["do"]](root / request["path"], request | {"left_out": left_out}, data)
+        return _OPERATIONS[request["do"]](
+            root / request["path"], request | {"left_out": left_out, "guard": guard}, data
+        )
     except OSError as error:
         return {"error": f"{os.fsdecode(error.filename or request['path'])}: {error.strerror}"}, b""
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError) as error:
@@ -71,7 +75,7 @@ def _prepare(path: Path, request: Fields, data: bytes) -> Message:
 def _write(directory: Path, request: Fields, data: bytes) -> Message:
     destination = writing.Destination(directory, request["name"], request["marker"])
     entries = pages.parse_page(request["entries"], data, request["pattern"])
-    return {"entries": writing.write_page(destination, entries)}, b""
+    return {"entries": writing.write_page(destination, entries, request["guard"])}, b""
 
 
 def _finish(directory: Path, request: Fields, data: bytes) -> Message:

@@ -12,6 +12,8 @@ MAX_MESSAGE_BYTES = 2 * PAGE_BYTES
 TEMP_PREFIX = ".flurm-part-"
 """The start of the names of unfinished files, and of the marker in a destination directory."""
 DIRECTORY, FILE, LINK, SKIPPED, FAILED = KINDS = "directory", "file", "link", "skipped", "failed"
+KEPT = "kept"
+"""The kind of an entry that the destination has no use for. Only a reply has it."""
 CONTENTS = "."
 """The new name that makes a directory's entries the destination's own."""
 

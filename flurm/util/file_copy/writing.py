@@ -11,7 +11,7 @@ import contextlib
 import errno
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,6 +21,9 @@ from flurm.util.file_copy.pages import CONTENTS, DIRECTORY, FAILED, FILE, LINK, 
 MIN_SYNCED_BYTES = 1 << 20
 """Smaller files are not synced, which would take longer than copying them."""
 _OPEN_DIRECTORY = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY
+
+Guard = Callable[[Entry, Path, Path], Entry | None]
+"""Gets a file or link that has arrived, its temporary path and its final one. Returns why it is left out, or None."""
 
 
 class Destination(NamedTuple):
@@ -58,7 +61,9 @@ def finish(destination: Destination, unfinished: Iterable[str]) -> None:
         _discard(destination, path)
 
 
-def write_page(destination: Destination, entries: Iterable[tuple[Entry, memoryview]]) -> list[Entry]:
+def write_page(
+    destination: Destination, entries: Iterable[tuple[Entry, memoryview]], guard: Guard | None
+) -> list[Entry]:
     """Store entries, and return those that are left out. Raises OSError."""
     left_out = []
     for entry, piece in entries:
@@ -68,11 +73,13 @@ def write_page(destination: Destination, entries: Iterable[tuple[Entry, memoryvi
             _discard(destination, entry.path)
             left_out.append(entry)
         elif names := _rename(destination, entry.path):
+            path = destination.directory.joinpath(*names)
             try:
                 with _open_parent(destination, names) as parent:
-                    _store(parent, names[-1], _temp_name(destination, entry.path), entry, piece)
+                    if refusal := _store(parent, path, _temp_name(destination, entry.path), entry, piece, guard):
+                        left_out.append(refusal)
             except OSError as error:
-                raise OSError(error.errno, error.strerror, str(destination.directory.joinpath(*names))) from None
+                raise OSError(error.errno, error.strerror, str(path)) from None
         elif entry.kind != DIRECTORY:
             left_out.append(Entry(FAILED, entry.path, os.strerror(errno.ENOTDIR)))
     return left_out
@@ -104,7 +111,8 @@ def _open_parent(destination: Destination, names: list[str]) -> Iterator[int]:
         os.close(fd)
 
 
-def _store(parent: int, name: str, temp: str, entry: Entry, piece: memoryview) -> None:
+def _store(parent: int, path: Path, temp: str, entry: Entry, piece: memoryview, guard: Guard | None) -> Entry | None:
+    name = path.name
     try:
         existing = os.lstat(name, dir_fd=parent)
     except FileNotFoundError:
@@ -116,7 +124,7 @@ def _store(parent: int, name: str, temp: str, entry: Entry, piece: memoryview) -
             raise OSError(errno.ELOOP, "it is a symbolic link; to copy into its target, use SOURCE/. and name the link")
         elif not stat.S_ISDIR(existing.st_mode):
             raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR))
-        return
+        return None
     if existing and not (stat.S_ISREG(existing.st_mode) or stat.S_ISLNK(existing.st_mode)):
         raise OSError(errno.EEXIST, "it exists and is not a regular file")
     try:
@@ -125,6 +133,9 @@ def _store(parent: int, name: str, temp: str, entry: Entry, piece: memoryview) -
         else:
             os.symlink(entry.text, temp, dir_fd=parent)
         if entry.offset + entry.length == entry.size:
+            if guard and (refusal := guard(entry, path.with_name(temp), path)):
+                os.unlink(temp, dir_fd=parent)
+                return refusal
             os.replace(temp, name, src_dir_fd=parent, dst_dir_fd=parent)
     except BaseException as error:
         with contextlib.suppress(OSError):
@@ -132,6 +143,7 @@ def _store(parent: int, name: str, temp: str, entry: Entry, piece: memoryview) -
         is_repeated = entry.offset and existing and (existing.st_size, int(existing.st_mtime)) == _stamp(entry)
         if not (is_repeated and isinstance(error, FileNotFoundError)):
             raise
+    return None
 
 
 def _stamp(entry: Entry) -> tuple[int, int]:

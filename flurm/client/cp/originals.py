@@ -1,0 +1,63 @@
+"""The files of a job's snapshot as they were sent, from the manifest that the job's directory keeps."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from typing import NamedTuple
+
+from flurm.client.cp.transfer import End, read_file
+from protocol.code_snapshots import MAX_MANIFEST_BYTES, InvalidSnapshotError, Manifest, decode_manifest
+from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, digest_in_marker
+
+_MAX_MARKER_BYTES = 256
+
+
+class Version(NamedTuple):
+    """The size of a file or link, and the digests of its chunks or its target."""
+
+    size: int
+    content: tuple[bytes, ...] | bytes
+
+
+class Original(NamedTuple):
+    """A file or link of a snapshot."""
+
+    version: Version
+    mtime_ns: int | None = None
+    target: Original | None = None
+    """The file to which a link leads."""
+
+
+Originals = dict[str, Original]
+
+
+def list_originals(manifest: Manifest) -> Originals:
+    """Return the files and links of a snapshot by their paths."""
+    mtimes_ns = manifest.mtimes_by_path()
+    originals = {
+        file.path: Original(Version(file.size, file.chunks), mtimes_ns.get(file.path)) for file in manifest.files
+    }
+    for path, target in manifest.links:
+        file = originals.get(posixpath.normpath(posixpath.join(posixpath.dirname(path), target)))
+        originals[path] = Original(Version(len(target), target), target=file)
+    return {os.fsdecode(path): original for path, original in originals.items()}
+
+
+class OriginalsReader:
+    """Reads manifests, and remembers the last one, which all tasks of an array share."""
+
+    def __init__(self) -> None:
+        self._digest, self._originals = "", Originals()
+
+    def read(self, end: End) -> Originals | None:
+        """Return the snapshot of a job's directory, or None if that has no valid manifest. Raises CommandError."""
+        if not (digest := digest_in_marker(read_file(end, MARKER_NAME, _MAX_MARKER_BYTES))):
+            return None
+        if digest != self._digest:
+            try:
+                manifest = decode_manifest(digest, read_file(end, MANIFEST_NAME, MAX_MANIFEST_BYTES))
+            except InvalidSnapshotError:
+                return None
+            self._digest, self._originals = digest, list_originals(manifest)
+        return self._originals

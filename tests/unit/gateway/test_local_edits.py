@@ -1,0 +1,144 @@
+"""`flurm cp` from a job into the directory from which its snapshot was taken."""
+
+import contextlib
+import os
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from flurm.client.cp import fetched_files, job_directories
+from flurm.client.cp.fetched_files import FetchedFiles
+from flurm.client.cp.local_edits import EditGuard
+from flurm.client.cp.transfer import Copier
+from flurm.util.file_copy import operations, pages
+from protocol.constants import NO_VAL
+from protocol.job_directory import MANIFEST_NAME, OWN_NAMES
+from protocol.messages import JobInfo
+from tests.support.code_snapshots import LocalSource, read_tree, snapshot_of, write_tree
+
+FILES = {"train.py": b"version 1", "results/loss": b"0.9"}
+
+
+class Job:
+    """A job that was submitted a minute ago from the current directory, and whose node is this host."""
+
+    def __init__(self, tmp_path, monkeypatch):
+        self.local, self.remote, self.record = tmp_path / "code", tmp_path / "job-7-abcdef", tmp_path / "state/db"
+        (write_tree(self.local, FILES) / "link").symlink_to("train.py")
+        LocalSource(snapshot_of(self.local, {})).unpack(self.remote)
+        monkeypatch.chdir(self.local)
+        monkeypatch.setattr(job_directories.NodeEnd, "send", self._serve)
+        monkeypatch.setattr(job_directories, "_nodes_of_runs", lambda *_: [["n1"]])
+        monkeypatch.setattr(pages, "PAGE_BYTES", 150)
+
+    def _serve(self, message, retry_s):
+        return operations.encode(*operations.execute(self.remote, *operations.decode(message), OWN_NAMES))
+
+    def fetch(self, source=".", destination=".", *, force=False):
+        """Return the number of failures."""
+        info = JobInfo(job_id=7, array_task_id=NO_VAL, user_id=1, batch_flag=1, work_dir=str(self.remote))
+        info.submit_time = int(time.time()) - 60
+        self.notices = []
+        self.copier = Copier(self.notices.append, lambda totals: None)
+        with contextlib.closing(FetchedFiles(self.record, self.notices.append)) as fetched:
+            directory, guard = (
+                job_directories.JobDirectory(info, SimpleNamespace(uid=1), None),
+                EditGuard(fetched, is_forced=force),
+            )
+            directory.download(source, destination, self.copier, guard, is_directory=False)
+        return self.copier.totals.failures
+
+
+@pytest.fixture
+def job(tmp_path, monkeypatch):
+    return Job(tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("force", [False, True])
+@pytest.mark.parametrize("source", [".", "*"])
+def test_file_that_the_job_has_not_changed_replaces_no_edit(job, source, force):
+    write_tree(job.local, {"train.py": "version 2"})
+    write_tree(job.remote, {"model": "weights"})
+    (job.remote / "train.py").touch()
+    assert job.fetch(source, force=force) == 0
+    assert read_tree(job.local) == FILES | {"train.py": b"version 2", "model": b"weights"}
+    assert Path("link").is_symlink() and job.notices[-1].endswith("has not changed it, so the local train.py stays")
+    assert (job.copier.totals.files, job.copier.totals.size) == (1, 7)
+
+
+def test_link_that_the_job_has_not_changed_replaces_no_file(job):
+    (job.local / "link").unlink()
+    write_tree(job.local, {"link": "mine"})
+    assert job.fetch() == 0 and read_tree(job.local)["link"] == b"mine"
+
+
+def test_unchanged_file_is_fetched_where_there_is_none(job):
+    assert job.fetch(".", "copy") == 0 and read_tree(job.local / "copy") == FILES
+
+
+def test_named_file_that_is_not_fetched_is_a_failure(job):
+    write_tree(job.local, {"used.py": "of another job"})
+    assert job.fetch("train.py", "used.py") == 1 and Path("used.py").read_text() == "of another job"
+    assert job.fetch("train.py", "used.py", force=True) == 0 and Path("used.py").read_text() == "version 1"
+
+
+@pytest.mark.parametrize("source", [".", "results", "results/*"])
+@pytest.mark.parametrize("name", ["results/loss", "results/new"])
+def test_file_that_both_have_changed_is_kept_and_named_unless_forced(job, name, source):
+    write_tree(job.local, {name: "0.1"})
+    write_tree(job.remote, {name: "0.5" * 200, "results/z": "other"})
+    destination = "results" if source == "results/*" else "."
+    assert job.fetch(source, destination) == 1
+    assert job.notices[0].endswith(f"the local {name} has changes of its own, so it stays; --force replaces it")
+    assert read_tree(job.local) == FILES | {name: b"0.1", "results/z": b"other"}
+    assert job.fetch(source, destination, force=True) == 0 and read_tree(job.local) == read_tree(job.remote)
+
+
+@pytest.mark.parametrize("name", ["results/loss", "results/new"])
+def test_newer_results_replace_an_earlier_fetch(job, name):
+    for text in ("0.5", "0.4", "0.9"):
+        write_tree(job.remote, {name: text})
+        os.utime(job.remote / name, (time.time() + float(text),) * 2)
+        assert job.fetch("results") == 0 and Path(name).read_text() == text
+
+
+def test_edit_of_a_fetched_file_is_kept_even_if_it_is_older_than_the_job(job):
+    write_tree(job.remote, {"notes": "theirs"})
+    job.fetch()
+    os.utime(write_tree(job.local, {"notes": "edited"}) / "notes", (1000, 1000))
+    assert job.fetch() == 1 and Path("notes").read_text() == "edited"
+
+
+@pytest.mark.parametrize(("text", "age_s"), [("of last week", 600), ("", 0), ("weights", 0)])
+def test_local_file_without_later_work_is_replaced(job, text, age_s):
+    os.utime(write_tree(job.local, {"model": text}) / "model", (time.time() - age_s,) * 2)
+    write_tree(job.remote, {"model": "weights"})
+    assert job.fetch() == 0 and Path("model").read_text() == "weights"
+
+
+@pytest.mark.parametrize("manifest", [None, "damaged"], ids=["made by 0.3.0", "damaged"])
+def test_directory_without_a_manifest_overwrites_only_earlier_fetches(job, manifest):
+    (job.remote / MANIFEST_NAME).write_text(manifest) if manifest else (job.remote / MANIFEST_NAME).unlink()
+    os.utime(write_tree(job.local, {"train.py": "version 2"}) / "train.py", (1000, 1000))
+    for model in (b"1", b"22"):
+        write_tree(job.remote, {"model": model})
+        assert job.fetch() == 1 and read_tree(job.local) == FILES | {"train.py": b"version 2", "model": model}
+
+
+def test_unusable_record_of_fetches_is_reported_and_loses_nothing(job):
+    write_tree(job.record.parent, {job.record.name: "not a database" * 100})
+    write_tree(job.remote, {"model": "1"})
+    assert job.fetch() == 0 and job.notices[0].startswith(f"cannot use {job.record}")
+    write_tree(job.remote, {"model": "2"})
+    assert job.fetch() == 1 and Path("model").read_text() == "1"
+
+
+def test_record_keeps_only_the_latest_fetches(tmp_path, monkeypatch):
+    monkeypatch.setattr(fetched_files, "MAX_FILES", 2)
+    monkeypatch.setattr(fetched_files, "MAX_UNSAVED", 1)
+    with contextlib.closing(FetchedFiles(tmp_path / "db", pytest.fail)) as fetched:
+        for name in "abc":
+            fetched.add(name, tmp_path.stat())
+        assert [bool(fetched.find(name)) for name in "abc"] == [False, True, True]
