@@ -22,6 +22,7 @@ COMMAND_GROUPS = {
         "history": "List your recent jobs and their results.",
         "logs": "Print the output of a batch job.",
         "cp": "Copy files to or from a job's directory.",
+        "clean": "List or delete your jobs' directories on the nodes.",
         "show": "Show the details of a job.",
         "why": "Explain why a job is pending or has failed.",
         "wait": "Wait for jobs to finish.",

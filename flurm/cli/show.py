@@ -31,7 +31,7 @@ def command(config_path: Path | None, job: str) -> int:
     """Show the details of a job, in the format of `scontrol show job`.
 
     Unlike scontrol, this command still knows a job for seven days after its end on a new cluster (job_retention).
-    For a job with --sync, it adds the job's directory and the time at which the nodes delete it.
+    For a job with --sync, it adds the job's directory and whether that expires (job_directory_days).
 
     \b
     Example:

@@ -294,7 +294,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     sync_max_files: int = 100_000
     sync_quota: int = 4096
     job_directory: str = "~/flurm-jobs"
-    job_directory_days: int = 30
+    job_directory_days: int = 0
     job_directory_is_shared: bool = False
     container_runtime: str = "auto"
     container_cache: str = ""

@@ -1,6 +1,6 @@
-"""The removal of job directories (`flurm.node.job_directory`) once `job_directory_days` have passed.
+"""The age of job directories (`flurm.node.job_directory`), and their removal if `job_directory_days` is set.
 
-The period starts when a controller says that the job has ended, and not when its run on this node did: the job may be
+The age counts from when a controller says that the job has ended, and not when its run on this node did: the job may be
 waiting for a retry, or be running elsewhere in the same directory on shared storage. A requeue restarts it, so the node
 keeps asking until the job has been purged.
 """
@@ -80,13 +80,22 @@ def sweep(
         if (phase := query_phase(entry["job_id"])) is None:
             return
         if phase is JobPhase.ACTIVE or not has_expired(entry):
-            ended_s = None if phase is JobPhase.ACTIVE else now_s if entry["ended_s"] is None else entry["ended_s"]
-            updated = entry | {"ended_s": ended_s, "is_purged": phase is JobPhase.PURGED}
-            if updated != entry:
-                job_directory.save(spool_dir, updated)
+            note_phase(spool_dir, entry, phase, now_s)
         elif error_number := remove(entry):
             log.warning("cannot remove an expired job directory", path=entry["path"], reason=os.strerror(error_number))
             if error_number == errno.ETIMEDOUT:  # One user's file server must not hold up the others.
                 failing_users.add(entry["uid"])
         else:
             job_directory.forget(spool_dir, entry)
+
+
+def note_phase(spool_dir: Path, entry: dict[str, Any], phase: JobPhase, now_s: float) -> dict[str, Any]:
+    """Store in a directory's record whether and since when its job has ended, and return the record."""
+    ended_s = None if phase is JobPhase.ACTIVE else now_s if entry["ended_s"] is None else entry["ended_s"]
+    updated = entry | {"ended_s": ended_s, "is_purged": phase is JobPhase.PURGED}
+    try:
+        if updated != entry:
+            job_directory.save(spool_dir, updated)
+    except OSError as error:  # A full disk must not prevent the deletions that would free it.
+        log.warning("cannot update the record of a job directory", path=entry["path"], reason=error.strerror)
+    return updated

@@ -22,6 +22,7 @@ from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDA
 from flurm.flurmd import (
     batch_launch,
     bcast,
+    directory_cleanup,
     feature_helpers,
     job_files,
     job_output,
@@ -47,6 +48,7 @@ from flurm.node.launch.spec import EXTERN_STEP
 from flurm.util.log_levels import LEVELS
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
+from protocol.directory_cleanup import CLEAN_PREFIX, parse_address
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.extensions import extension_name
@@ -109,6 +111,8 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
             return job_output.output_owner(output_request, system)
         if extension_name(record.address) == FILES_PREFIX:
             return job_files.directory_owner(record.address, system)
+        if extension_name(record.address) == CLEAN_PREFIX:
+            return parse_address(record.address)
         step = mpi.target_step(exchange, system)
     else:
         step = record if isinstance(record, StepId) else record.step_id
@@ -313,6 +317,7 @@ EXTENSIONS: dict[str | None, Extension] = {
     # Checks the owner itself.
     TUNNEL_PREFIX: Extension(Route(tunnels.open_tunnel, RpcAccess.ANYBODY), "Open a tunnel into the caller's job"),
     FILES_PREFIX: Extension(Route(job_files.serve, RpcAccess.OWNER), "Copy files to or from a job's directory"),
+    CLEAN_PREFIX: Extension(Route(directory_cleanup.serve, RpcAccess.OWNER), "List or delete a user's job directories"),
 }
 ROUTES: dict[int, Route] = {
     MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),

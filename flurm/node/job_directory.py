@@ -1,7 +1,7 @@
 """The directories of jobs with a code snapshot (`--sync`): filling, recording, copying and removing them.
 
-Only the job's user touches a directory. The spool has a record of each one, by which flurmd removes it some time after
-the job has ended (`flurm.flurmd.job_directories`). Standard library only.
+Only the job's user touches a directory. The spool has a record of each one, by which flurmd finds it for `flurm cp`,
+`flurm clean` and `job_directory_days`. Standard library only.
 """
 
 from __future__ import annotations
@@ -21,12 +21,22 @@ from flurm.node import spool
 from flurm.portable.files import list_mount_points
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
-from protocol.job_directory import MARKER_NAME, marker_text
+from protocol.job_directory import MARKER_NAME, OWN_NAMES, marker_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["copy_files", "forget", "load_record", "load_records", "record", "remove_tree", "save", "unpack_code"]
+__all__ = [
+    "copy_files",
+    "forget",
+    "list_records",
+    "load_record",
+    "load_records",
+    "record",
+    "remove_tree",
+    "save",
+    "unpack_code",
+]
 
 RECORDS_DIR = "directories"
 _UNPACK_MODULE = "flurm.client.sync"
@@ -86,9 +96,14 @@ def load_record(spool_dir: Path, name: str) -> dict[str, Any] | None:
     return spool.read_record(directory, name) if is_trusted else None
 
 
+def list_records(spool_dir: Path) -> list[str]:
+    """Return the names of this node's job directories in order."""
+    return sorted(path.name for path in (spool_dir / RECORDS_DIR).glob("[!.]*"))
+
+
 def load_records(spool_dir: Path) -> Iterator[dict[str, Any]]:
     """Yield the records of this node's job directories."""
-    return filter(None, (load_record(spool_dir, path.name) for path in (spool_dir / RECORDS_DIR).glob("[!.]*")))
+    return filter(None, (load_record(spool_dir, name) for name in list_records(spool_dir)))
 
 
 def copy_files(request: dict[str, Any], block_fd: int) -> None:
@@ -98,7 +113,7 @@ def copy_files(request: dict[str, Any], block_fd: int) -> None:
         raise OSError(errno.EROFS, "the directory may only be read")
     (root := Path(request["path"])).stat()
     with open(block_fd, "ab", closefd=False) as block:
-        block.write(operations.encode(*operations.execute(root, operation, data, (MARKER_NAME,))))
+        block.write(operations.encode(*operations.execute(root, operation, data, OWN_NAMES)))
 
 
 def remove_tree(request: dict[str, Any], block_fd: int) -> None:

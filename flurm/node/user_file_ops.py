@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
+from flurm.node.directory_cleanup import measure_trees, remove_trees
 from flurm.node.job_directory import copy_files, remove_tree
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
@@ -32,6 +33,8 @@ _OPERATIONS = {
     "complain": append_error,
     "remove": remove_tree,
     "copy": copy_files,
+    "measure": measure_trees,
+    "remove_all": remove_trees,
 }
 
 
@@ -39,7 +42,7 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
     """Become the user, perform a file operation and reply with its errno, or 0 on success.
 
     The operation writes an sbcast block from `block_fd`, reads job output into `block_fd`, appends an error to a job's
-    output, or copies from, to or removes a job's directory. Call this in a dedicated process.
+    output, or copies, measures or removes jobs' directories. Call this in a dedicated process.
     """
     error_number = errno.EIO
     try:

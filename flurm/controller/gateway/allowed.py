@@ -10,6 +10,7 @@ from flurm.bridge import run_records
 from protocol import gpu_samples, job_files, job_output, notifications, personal_credentials, quotas, retained_jobs
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
+from protocol.directory_cleanup import CLEAN_PREFIX
 from protocol.extensions import extension_name
 from protocol.messages import ForwardData
 from protocol.schema import Record
@@ -29,7 +30,8 @@ CONTROLLER_EXTENSIONS = frozenset({
     gpu_samples.LISTING_ADDRESS, run_records.ADDRESS_PREFIX, quotas.SHOW_ADDRESS, notifications.NOTIFY_ADDRESS,
     personal_credentials.MANAGE_ADDRESS, retained_jobs.RETAINED_PREFIX,
 })  # fmt: skip
-NODE_EXTENSIONS = frozenset({job_output.OUTPUT_PREFIX, job_files.FILES_PREFIX})
+SLOW_NODE_EXTENSIONS = frozenset({job_files.FILES_PREFIX, CLEAN_PREFIX})
+NODE_EXTENSIONS = SLOW_NODE_EXTENSIONS | {job_output.OUTPUT_PREFIX}
 ACCOUNTING_QUERIES = frozenset({Dbd.DBD_GET_JOBS_COND, Dbd.DBD_GET_TRES, Dbd.DBD_GET_QOS, Dbd.DBD_GET_FEDERATIONS})
 
 

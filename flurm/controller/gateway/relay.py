@@ -54,12 +54,12 @@ async def to_node(request: Request, caller: Caller) -> Response:
     record = _decode(frame, MAX_REQUEST_BYTES) if frame.msg_type == MessageType.REQUEST_FORWARD_DATA else None
     if not allowed.is_extension(record, allowed.NODE_EXTENSIONS):
         raise _not_relayed(frame)
-    is_copy = allowed.is_extension(record, frozenset({job_files.FILES_PREFIX}))
+    is_slow = allowed.is_extension(record, allowed.SLOW_NODE_EXTENSIONS)
     digest = await in_thread(body_digest, frame.msg_type, frame.body)
     address, signed = await in_controller(request, on_behalf.sign_digest_for_node, caller, name, digest)
     signed.body = frame.body
     send = partial(rpc.send, connect_s=NODE_TIMEOUT_S, limit=MAX_NODE_RESPONSE_BYTES)
-    timeout_s = job_files.TIMEOUT_S if is_copy else NODE_TIMEOUT_S
+    timeout_s = job_files.TIMEOUT_S if is_slow else NODE_TIMEOUT_S
     try:
         reply = await in_thread(lambda: send(address, encode_frame(signed), timeout_s=timeout_s).frame)
     except (rpc.UnreachableError, ProtocolError):

@@ -56,6 +56,11 @@ def test_retry_finds_its_checkpoint(project):
     assert project.check(f"flurm run --sync --retries 2 '{script}'") == "run\n" * 3
 
 
+def test_retry_does_not_get_back_what_the_failed_run_deleted(project):
+    script = "rm train.py && exit 1; echo gone"
+    assert project.check(f"flurm run --sync --retries 1 '{script}' 2>/dev/null").endswith("gone\n")
+
+
 def test_flurm_retry_runs_the_code_of_the_failed_job(project):
     job = project.submit("--sync 'python train.py; false'")
     project.run(f"flurm wait {job}; true")
@@ -68,10 +73,15 @@ def test_python_api_sends_a_directory(project):
     project.host.check(f'python -c "{program}"', "alice")
 
 
-def test_show_gives_the_directory_and_its_last_day(project):
+def test_show_gives_the_directory_and_its_last_day_if_it_has_one(lab, project):
     job = project.submit("--sync pwd")
     directory = project.check(f"flurm logs --follow {job}").strip()
-    shown = project.check(f"flurm wait {job}; flurm show {job}")
+    assert f"JobDir={directory} JobDirExpires=Never\n" in project.check(f"flurm wait {job}; flurm show {job}")
+    project.host.check("flurm config set job_directory_days=30")
+    try:
+        shown = lab.wait_for_output(project.host, f"flurm show {job}", "JobDirExpires=2")
+    finally:
+        project.host.check("flurm config unset job_directory_days")
     ended = datetime.datetime.fromisoformat(re.search(r"EndTime=(\S+)", shown)[1])
     assert f"JobDir={directory} JobDirExpires={(ended + datetime.timedelta(30)).isoformat()}\n" in shown
     assert project.check(f"flurm sacct -XnP -j {job} -o WorkDir") == f"{directory}\n"
@@ -104,7 +114,6 @@ def test_node_removes_the_directory_when_it_has_expired(lab, project):
     held = project.submit("--sync -w node2 --retries 1 --retry-delay 1h 'pwd; false'")
     lab.wait_for_output(project.host, f"flurm scontrol show job {held}", "Restarts=1")
     program = f"{patch}; from flurm.cli.flurmd import main; main()"
-    project.host.check("flurm config set job_directory_days=0")
     node.spawn(f"python -c {shlex.quote(program)} --foreground --replace", "/run/flurmd.log")
     lab.wait_for_output(node, "cat /run/flurmd.log", "day 40\n", "root")
     assert node.path(directory).exists()
@@ -135,6 +144,8 @@ def test_laptops_job_runs_with_its_code_after_the_first_controller_is_destroyed(
     log_in(laptop := add_laptop(three.network), three.controllers[0], "alice")
     project = Project(laptop, "project", USER)
     assert project.check("flurm run --no-sync pwd") == "/mnt/alice\n"
+    from_home = laptop.run("cd; flurm run pwd", USER)
+    assert from_home.stdout == "/mnt/alice\n" and "the job runs without a snapshot" in from_home.stderr
     assert project.check("flurm run --chdir new pwd").endswith("/mnt/alice/new\n")
     # bob's job keeps the nodes from downloading the snapshot while the first controller lives.
     blocker = three.nodes[0].check("flurm submit --parsable -N2 --exclusive sleep 999", "bob").strip()

@@ -71,6 +71,18 @@ def test_whole_directory_does_not_overwrite_the_code(project):
     assert project.check(f"ls -A job-{job}-*") == f"slurm-{job}.out\ntrain.py\n"
 
 
+def test_download_keeps_later_edits(project):
+    project.write("notes", "old")
+    job = finish(project, "'echo job > notes; echo 1 > loss'")
+    project.write("train.py", "edited")
+    project.write("notes", "mine")
+    result = project.run(f"flurm cp {job}:. .")
+    assert result.exit == 1 and "the local notes has changes of its own" in result.stderr
+    assert project.check("cat train.py notes loss") == "edited\nmine\n1\n"
+    project.check(f"echo 2 > ../loss; flurm cp ../loss {job}:; flurm cp {job}:loss .; flurm cp --force {job}:. .")
+    assert project.check("cat train.py notes loss") == "edited\njob\n2\n"
+
+
 def test_job_without_a_snapshot_has_its_working_directory(project):
     job = finish(project, "--no-sync 'echo home > plain'")
     assert project.check(f"flurm cp {job}:plain .; cat plain") == "home\n"
@@ -128,7 +140,7 @@ def test_directory_outlasts_the_jobs_record(lab, project):
     lab.controllers[0].check("flurm config set min_job_age=2 job_retention=0")
     job = finish(project, "'echo kept > result'")
     wait_until(lambda: project.run(f"flurm scontrol show job {job}").exit, TIMEOUT_S)
-    assert re.search(rf"JobDir=\S+/job-{job}-\w+ JobDirExpires=20", project.run(f"flurm show {job}").stderr)
+    assert re.search(rf"JobDir=\S+/job-{job}-\w+ JobDirExpires=Never", project.run(f"flurm show {job}").stderr)
     assert project.check(f"flurm cp {job}:result .; cat result") == "kept\n"
 
 

@@ -1,0 +1,129 @@
+"""`flurm clean`: list a user's job directories on all nodes, and delete those of finished jobs."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import click
+
+from flurm.cli import job_commands
+from flurm.cli.common import format_table
+from flurm.cli.group import config_option
+from flurm.client import users
+from flurm.client.connection import ControllerClient
+from flurm.client.directory_cleanup import Found, Nodes, select_named
+from flurm.client.errors import CommandError
+from flurm.client.nodes import fetch_node, load_nodes
+from protocol import hostlist
+from protocol.code_snapshots import format_size
+from protocol.fault_tolerance import parse_duration_s
+
+
+def _parse_age_s(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    if text is not None and parse_duration_s(text) is None:
+        raise click.BadParameter(f"expected a time with a unit, such as 30d or 12h, not {text!r}")
+    return None if text is None else parse_duration_s(text)
+
+
+@click.command("clean")
+@config_option
+@click.option(
+    "--older-than", "age_s", metavar="AGE", callback=_parse_age_s,
+    help="Delete only the directories of jobs that ended this long ago, e.g. 30d or 12h.",
+)  # fmt: skip
+@click.option("-n", "--dry-run", is_flag=True, help="List what would be deleted, and delete nothing.")
+@click.option("--node", metavar="NAME", help="Look only on this node.")
+@click.option("--user", help="User whose directories to list or delete (default: you). Only root may name another.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, with sizes in bytes and times in seconds.")
+@click.argument("jobs", metavar="[JOB]...", nargs=-1)
+def command(
+    config_path: Path | None, age_s: int | None, dry_run: bool, node: str | None, user: str | None, as_json: bool,
+    jobs: tuple[str, ...],
+) -> int:  # fmt: skip
+    """List the directories of your jobs on all nodes, or delete those of finished jobs.
+
+    Each job with a snapshot (--sync) has a directory, which holds its results and output. Without JOB or --older-than,
+    the command only lists them. It never deletes the directory of a job that is running or waiting to run again. The
+    exit status is 1 if a node is off or a selected directory stays.
+
+    \b
+    Examples:
+      flurm clean
+      flurm clean 12 '13_[1-4]'
+      flurm clean --older-than 30d --dry-run
+    """
+    failures: list[str] = []
+    is_selecting = bool(jobs) or age_s is not None
+    with job_commands.connect(config_path) as controller:
+        names = [
+            item.name or "" for item in ([fetch_node(controller, node)] if node is not None else load_nodes(controller))
+        ]
+        nodes = Nodes(controller, names, _find_uid(user, controller), failures.append)
+        found = nodes.find()
+        if is_selecting:
+            found = _select(found, jobs, age_s, failures.append)
+            found = found if dry_run else nodes.delete(found)
+    found = [item for item in found if item.exists]
+    if as_json:
+        click.echo(json.dumps([_to_json(item) for item in found], indent=2))
+    elif found:
+        click.echo(format_table([_format_row(item) for item in found]))
+    for text in failures:
+        job_commands.print_notice(text)
+    verb = "found" if not is_selecting else "would delete" if dry_run else "deleted"
+    size = format_size(sum(item.directory.size for item in found))
+    advice = "; `flurm clean JOB` or --older-than deletes some" if found and not is_selecting else ""
+    job_commands.print_notice(f"{verb} {len(found):,} director{'y' if len(found) == 1 else 'ies'}, {size}{advice}")
+    return int(bool(failures))
+
+
+def _find_uid(user: str | None, controller: ControllerClient) -> int:
+    if (uid := controller.uid if user is None else users.uid_of(user)) is None:
+        raise CommandError(f"user {user!r} does not exist")
+    if controller.uid not in (0, uid):
+        raise CommandError("only root may list or delete another user's job directories")
+    return uid
+
+
+def _select(found: list[Found], jobs: Sequence[str], age_s: int | None, fail: Callable[[str], None]) -> list[Found]:
+    """Return the directories to delete. Raises CommandError or RpcError, before anything is deleted."""
+    if jobs:
+        by_job = {job: select_named(found, job) for job in jobs}
+        for job in (job for job, named in by_job.items() if not named):
+            fail(f"found no directory of yours for job {job}")
+        names = {item.directory.name for named in by_job.values() for item in named}
+        found = [item for item in found if item.directory.name in names]
+        for job in dict.fromkeys(item.job for item in found if item.directory.ended_s is None):
+            fail(f"job {job} has not finished, so its directory stays; `flurm cancel {job}` ends it")
+    # A job's directories stay or go together, although its nodes may have learned of its end at different times.
+    latest_s = time.time() - age_s if age_s else float("inf")
+    kept = {item.directory.name for item in found if (end_s := item.directory.ended_s) is None or end_s > latest_s}
+    return [item for item in found if item.directory.name not in kept]
+
+
+def _format_row(item: Found) -> dict[str, object]:
+    directory = item.directory
+    return {
+        "job": item.job,
+        "size": "at least " * directory.is_partial + format_size(directory.size),
+        "ended": "not yet"
+        if directory.ended_s is None
+        else time.strftime("%Y-%m-%d", time.localtime(directory.ended_s)),
+        "nodes": hostlist.fold_sorted(item.nodes),
+        "directory": directory.name,
+    }
+
+
+def _to_json(item: Found) -> dict[str, object]:
+    directory = item.directory
+    return {
+        "job": item.job,
+        "size": directory.size,
+        "is_size_partial": directory.is_partial,
+        "end_s": None if directory.ended_s is None else int(directory.ended_s),
+        "nodes": item.nodes,
+        "directory": directory.name,
+    }

@@ -1,0 +1,154 @@
+"""Listing and deleting a user's job directories on the nodes, for `flurm clean` (`protocol.directory_cleanup`)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+import msgspec
+
+from flurm.client.connection import ControllerClient
+from flurm.client.cp.job_directories import NodeEnd, NodeOffError, NoDirectoryError
+from flurm.client.errors import CommandError
+from flurm.client.job_targets import parse_job_target
+from flurm.console.sanitize import sanitize_text
+from flurm.util.threads import create_thread_pool
+from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, format_address
+from protocol.job_directory import job_of_directory
+
+MAX_CONCURRENT_NODES = 32
+MAX_LISTED = 1_000_000
+"""The limit on the directories of one node."""
+MAX_ROUNDS = 60
+"""The limit on the requests that the deletion of one large directory may take."""
+
+
+class Found(NamedTuple):
+    """A job directory, and the nodes that share it."""
+
+    directory: Directory
+    nodes: list[str]
+
+    @property
+    def job(self) -> str:
+        """The job's ID as users write it, such as 12 or 12_3."""
+        return job_of_directory(self.directory.name)
+
+    @property
+    def exists(self) -> bool:
+        """Whether there is more than the nodes' record of it."""
+        return bool(self.directory.identity) or self.directory.is_partial
+
+
+class Nodes:
+    """A user's directories on some nodes. What fails is passed to `fail`, and the rest goes on."""
+
+    def __init__(
+        self, controller: ControllerClient, names: Iterable[str], uid: int, fail: Callable[[str], None]
+    ) -> None:
+        """Prepare to ask the nodes with these names."""
+        self._ends, self._fail = {name: NodeEnd(controller, name, format_address(uid)) for name in names}, fail
+
+    def find(self) -> list[Found]:
+        """Return the directories in the order of their jobs."""
+        found: dict[tuple[str, str], Found] = {}
+        for node, directory in self._on_each(self._ends, self._list):
+            found.setdefault((directory.name, directory.identity), Found(directory, [])).nodes.append(node)
+        return sorted(found.values(), key=lambda item: [(len(part), part) for part in item.job.split("_")])
+
+    def delete(self, chosen: Sequence[Found]) -> list[Found]:
+        """Delete directories, and return those that are gone."""
+        errors: dict[tuple[str, str], str] = {}
+        # One node deletes a shared directory. The others then only drop their records.
+        for turn in (slice(1), slice(1, None)):
+            names = defaultdict[str, list[str]](list)
+            for item in chosen:
+                for node in item.nodes[turn]:
+                    names[node].append(item.directory.name)
+            outcomes = self._on_each(names, partial(self._delete, names))
+            errors |= {(node, outcome.name): outcome.error for node, outcome in outcomes}
+        for (node, name), error in errors.items():
+            if error:
+                self._fail(
+                    sanitize_text(f"cannot delete the directory of job {job_of_directory(name)} on {node}: {error}")
+                )
+        return [item for item in chosen if all(errors.get((node, item.directory.name)) == "" for node in item.nodes)]
+
+    def _on_each(
+        self, nodes: Iterable[str], work: Callable[[str], Iterator[Directory]]
+    ) -> Iterator[tuple[str, Directory]]:
+        def collect(node: str) -> tuple[list[Directory], str]:
+            results: list[Directory] = []
+            try:
+                results.extend(work(node))
+            except NodeOffError as error:
+                return results, f"left out {error}"
+            except NoDirectoryError:
+                return results, f"left out node {node}, which runs Slurm's slurmd or a flurmd older than 0.4"
+            except CommandError as error:
+                return results, str(error)
+            return results, ""
+
+        with create_thread_pool("asks nodes for job directories", MAX_CONCURRENT_NODES) as pool:
+            for node, (results, failure) in zip(nodes, pool.map(collect, nodes), strict=True):
+                if failure:
+                    self._fail(failure)
+                yield from ((node, result) for result in results)
+
+    def _list(self, node: str) -> Iterator[Directory]:
+        after, count = "", 0
+        while True:
+            reply = self._ask(node, Request(after))
+            yield from reply.directories
+            if reply.is_last:
+                return
+            if not reply.directories or (count := count + len(reply.directories)) > MAX_LISTED:
+                raise CommandError(f"node {node}: the listing stops after {count:,} directories")
+            after = reply.directories[-1].name
+
+    def _delete(self, names: dict[str, list[str]], node: str) -> Iterator[Directory]:
+        remaining, rounds = dict.fromkeys(names[node]), 0
+        while remaining:
+            reply = self._ask(node, Request(delete=list(islice(remaining, MAX_DIRECTORIES))))
+            outcomes = {outcome.name: outcome for outcome in reply.directories if outcome.name in remaining}
+            if (rounds := 0 if outcomes else rounds + 1) == MAX_ROUNDS:
+                raise CommandError(f"node {node} has not finished deleting {next(iter(remaining))}; try again")
+            for name, outcome in outcomes.items():
+                del remaining[name]
+                yield outcome
+
+    def _ask(self, node: str, request: Request) -> Reply:
+        try:
+            reply = msgspec.json.decode(self._ends[node].send(msgspec.json.encode(request)), type=Reply)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise CommandError(f"node {node} sent invalid data: {sanitize_text(str(error))}") from None
+        if reply.error:
+            raise CommandError(f"node {node}: {sanitize_text(reply.error[:1000])}")
+        return reply
+
+
+def select_named(found: Sequence[Found], name: str) -> list[Found]:
+    """Return the directories of a job, an array or some of its tasks, or those with a name.
+
+    Raises CommandError, or RpcError for an invalid ID.
+    """
+    if name.startswith("job-"):
+        return [item for item in found if item.directory.name == name]
+    target = parse_job_target(name)
+
+    def is_named(item: Found) -> bool:
+        job, _, task = item.job.partition("_")
+        if target.tasks is None:
+            return job == str(target.job_id) or item.directory.job_id == target.job_id
+        return job == str(target.job_id) and task.isdecimal() and bool(target.tasks >> int(task) & 1)
+
+    named = [item for item in found if target.component is None and is_named(item)]
+    # All tasks of an array have the same token at the end of their names.
+    by_token = {item.directory.name.rpartition("-")[2]: item.directory.name for item in named if item.exists}
+    if len(by_token) > 1:
+        choices = sanitize_text(" or ".join(by_token.values()))
+        raise CommandError(f"several jobs have had the ID {name}; name a directory instead, such as {choices}")
+    return named

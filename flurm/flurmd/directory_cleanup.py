@@ -1,0 +1,152 @@
+"""The handler for the requests of `flurm clean` (`protocol.directory_cleanup`).
+
+Only directories that the spool records for the user in the request's address are touched, and only as that user. Just
+before a deletion, the leader must confirm that the job has finished: it may be waiting for a retry, or be running on
+another node in the same directory.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import time
+from collections.abc import Callable, Container, Iterable, Iterator
+from functools import partial
+from itertools import islice, takewhile
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flurm.flurmd import messages as m
+from flurm.flurmd.allocation_check import JobPhase, query_job_phase
+from flurm.flurmd.environment import NodeSystem
+from flurm.flurmd.job_directories import note_phase
+from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
+from flurm.flurmd.user_file_ops import request_file_op
+from flurm.node import job_directory
+from protocol.constants import MessageType
+from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, parse_address
+from protocol.errno import Errno
+from protocol.messages.launch import ForwardData
+
+__all__ = ["Cleaner", "serve"]
+
+QUERY_TIME_S, FILE_TIME_S = 2.0, 10.0
+"""How long one request may ask the leader about jobs, and how long it may then work on files."""
+
+Record = dict[str, Any]
+
+
+class CleanupError(Exception):
+    """A request cannot be served now."""
+
+
+def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """List or delete a user's job directories in the background."""
+    try:
+        request = msgspec.json.decode(exchange.record.data, type=Request)
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
+        return rc_response(errno.EINVAL)
+    if (uid := parse_address(exchange.record.address)) is None:
+        return rc_response(errno.EINVAL)
+
+    def clean() -> Response:
+        cleaner = Cleaner(
+            spool_dir=Path(system.env.settings.spool_dir),
+            uid=uid,
+            active_ids={key.job_id for key in system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)},
+            query_phase=partial(query_job_phase, system=system),
+            run_as_user=lambda operation, block: request_file_op(operation, system, block),
+        )
+        data = msgspec.json.encode(cleaner.answer(request))
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
+
+    return DeferredResponse(clean, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
+
+
+class Cleaner(NamedTuple):
+    """One user's job directories on this node."""
+
+    spool_dir: Path
+    uid: int
+    active_ids: Container[int]
+    """The jobs that have steps here. Those of a cancelled job may still be saving their results."""
+    query_phase: Callable[[int], JobPhase | None]
+    run_as_user: Callable[[dict[str, object], bytes], tuple[int, bytes]]
+
+    def answer(self, request: Request) -> Reply:
+        """Do as much of a request as the time allows."""
+        try:
+            return self._delete(request.delete) if request.delete else self._list(request.after)
+        except CleanupError as error:
+            return Reply(error=str(error))
+        except OSError as error:
+            return Reply(error=f"cannot use the spool directory: {error.strerror}")
+
+    def _list(self, after: str) -> Reply:
+        names = (name for name in job_directory.list_records(self.spool_dir) if name > after)
+        records = list(islice(self._load(names), MAX_DIRECTORIES + 1))
+        page = list(self._refresh(records[:MAX_DIRECTORIES], trusts_purge=True))
+        directories = self._run("measure", page)
+        return Reply(directories, is_last=len(directories) == len(records))
+
+    def _delete(self, names: list[str]) -> Reply:
+        """Reply with the outcome for each name that is settled. One without a record is gone already."""
+        known = set(job_directory.list_records(self.spool_dir))
+        records = list(self._load(name for name in dict.fromkeys(names) if name in known))
+        page = list(self._refresh(records, trusts_purge=False))
+        finished = [record for record in page if record["ended_s"] is not None]
+        outcomes = self._run("remove_all", finished)
+        for record, outcome in zip(finished, outcomes, strict=False):
+            if not outcome.error:
+                job_directory.forget(self.spool_dir, record)
+        outcomes += [
+            _describe(record, error="the job has not finished") for record in page if record["ended_s"] is None
+        ]
+        found = set(map(_name, records))
+        return Reply([*outcomes, *(Directory(name, 0) for name in names if name not in found)])
+
+    def _load(self, names: Iterable[str]) -> Iterator[Record]:
+        records = (job_directory.load_record(self.spool_dir, name) for name in names)
+        return (record for record in records if record and record["uid"] == self.uid)
+
+    def _refresh(self, records: list[Record], *, trusts_purge: bool) -> Iterator[Record]:
+        """Yield the first records with the current state of their jobs. Raises CleanupError."""
+        deadline_s = time.monotonic() + QUERY_TIME_S
+        for record in records:
+            if record["job_id"] in self.active_ids:
+                yield record | {"ended_s": None}
+            elif trusts_purge and record.get("is_purged"):
+                yield record
+            elif phase := self.query_phase(record["job_id"]):
+                yield note_phase(self.spool_dir, record, phase, time.time())
+            else:
+                raise CleanupError("no controller tells it which jobs have finished")
+            if time.monotonic() > deadline_s:
+                return
+
+    def _run(self, operation: str, records: list[Record]) -> list[Directory]:
+        """Work on the first directories as their owner, with the groups that their jobs had. Raises CleanupError."""
+        if not records:
+            return []
+        owner = _owner(records[0])
+        paths = [record["path"] for record in takewhile(lambda record: _owner(record) == owner, records)]
+        request = owner | {"do": operation, "time_limit_s": FILE_TIME_S}
+        error_number, data = self.run_as_user(request, json.dumps(paths).encode())
+        if error_number:
+            raise CleanupError(f"cannot reach the files: {os.strerror(error_number)}")
+        return [_describe(record, **result) for record, result in zip(records, json.loads(data), strict=False)]
+
+
+def _owner(record: Record) -> Record:
+    return {key: record[key] for key in ("uid", "gid", "gids")}
+
+
+def _name(record: Record) -> str:
+    return Path(record["path"]).name
+
+
+def _describe(record: Record, **result: Any) -> Directory:
+    return Directory(_name(record), record["job_id"], record["ended_s"], **result)
