@@ -22,6 +22,8 @@ class Request(msgspec.Struct, frozen=True):
 
     after: str = ""
     delete: Annotated[list[str], msgspec.Meta(max_length=MAX_DIRECTORIES)] = []
+    job_ids: Annotated[list[int], msgspec.Meta(max_length=MAX_DIRECTORIES)] = []
+    """Unless this is empty, only the directories of these jobs and arrays are listed, and measured."""
 
 
 class Directory(msgspec.Struct, frozen=True):

@@ -62,7 +62,7 @@ def command(
             item.name or "" for item in ([fetch_node(controller, node)] if node is not None else load_nodes(controller))
         ]
         nodes = Nodes(controller, names, _find_uid(user, controller), failures.append)
-        found = nodes.find()
+        found = nodes.find(jobs)
         if is_selecting:
             found = _select(found, jobs, age_s, failures.append)
             found = found if dry_run else nodes.delete(found)

@@ -52,10 +52,16 @@ class Nodes:
         """Prepare to ask the nodes with these names."""
         self._ends, self._fail = {name: NodeEnd(controller, name, format_address(uid)) for name in names}, fail
 
-    def find(self) -> list[Found]:
-        """Return the directories in the order of their jobs."""
+    def find(self, names: Sequence[str] = ()) -> list[Found]:
+        """Return the directories in the order of their jobs. Raises RpcError for an invalid name.
+
+        With `names`, as for `select_named`, the nodes need not measure those of other jobs.
+        """
+        jobs = (job_of_directory(name) if name.startswith("job-") else name for name in names)
+        job_ids = sorted({parse_job_target(job).job_id for job in jobs})
+        list_on = partial(self._list, job_ids if len(job_ids) <= MAX_DIRECTORIES else [])
         found: dict[tuple[str, str], Found] = {}
-        for node, directory in self._on_each(self._ends, self._list):
+        for node, directory in self._on_each(self._ends, list_on):
             found.setdefault((directory.name, directory.identity), Found(directory, [])).nodes.append(node)
         return sorted(found.values(), key=lambda item: [(len(part), part) for part in item.job.split("_")])
 
@@ -98,10 +104,10 @@ class Nodes:
                     self._fail(failure)
                 yield from ((node, result) for result in results)
 
-    def _list(self, node: str) -> Iterator[Directory]:
+    def _list(self, job_ids: list[int], node: str) -> Iterator[Directory]:
         after, count = "", 0
         while True:
-            reply = self._ask(node, Request(after))
+            reply = self._ask(node, Request(after, job_ids=job_ids))
             yield from reply.directories
             if reply.is_last:
                 return

@@ -29,6 +29,7 @@ from flurm.node import job_directory
 from protocol.constants import MessageType
 from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, parse_address
 from protocol.errno import Errno
+from protocol.job_directory import job_of_directory
 from protocol.messages.launch import ForwardData
 
 __all__ = ["Cleaner", "serve"]
@@ -79,15 +80,17 @@ class Cleaner(NamedTuple):
     def answer(self, request: Request) -> Reply:
         """Do as much of a request as the time allows."""
         try:
-            return self._delete(request.delete) if request.delete else self._list(request.after)
+            return self._delete(request.delete) if request.delete else self._list(request)
         except CleanupError as error:
             return Reply(error=str(error))
         except OSError as error:
             return Reply(error=f"cannot use the spool directory: {error.strerror}")
 
-    def _list(self, after: str) -> Reply:
-        names = (name for name in job_directory.list_records(self.spool_dir) if name > after)
-        records = list(islice(self._load(names), MAX_DIRECTORIES + 1))
+    def _list(self, request: Request) -> Reply:
+        names = (name for name in job_directory.list_records(self.spool_dir) if name > request.after)
+        job_ids = set(map(str, request.job_ids))
+        wanted = (record for record in self._load(names) if not job_ids or job_ids & _job_ids(record))
+        records = list(islice(wanted, MAX_DIRECTORIES + 1))
         page = list(self._refresh(records[:MAX_DIRECTORIES], trusts_purge=True))
         directories = self._run("measure", page)
         return Reply(directories, is_last=len(directories) == len(records))
@@ -146,6 +149,11 @@ def _owner(record: Record) -> Record:
 
 def _name(record: Record) -> str:
     return Path(record["path"]).name
+
+
+def _job_ids(record: Record) -> set[str]:
+    """Return the ID of a directory's job, and that of its array."""
+    return {str(record["job_id"]), job_of_directory(_name(record)).partition("_")[0]}
 
 
 def _describe(record: Record, **result: Any) -> Directory:

@@ -10,11 +10,11 @@ from __future__ import annotations
 import json
 import os
 import stat
+import threading
 from collections.abc import Callable
 from typing import Any
 
 from flurm.node.job_directory import remove_tree
-from flurm.util.threads import background_thread
 
 Result = dict[str, Any]
 """Fields of `protocol.directory_cleanup.Directory`."""
@@ -42,7 +42,7 @@ def _run(work: Callable[[str, Result], None], time_limit_s: float, block_fd: int
             work(path, result)
             finished.append(result)
 
-    (thread := background_thread("works on job directories", work_on_all)).start()
+    (thread := threading.Thread(target=work_on_all, daemon=True)).start()
     thread.join(time_limit_s)
     count = len(finished)
     return results[:count], results[count].copy()

@@ -6,6 +6,7 @@ pathspec interprets the patterns. The last one that matches, in the innermost fi
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 from collections.abc import Iterable
 from pathlib import Path
@@ -61,7 +62,7 @@ def read_ignore_file(path: Path) -> tuple[IgnoreFile, ...]:
             data = file.read(MAX_FILE_BYTES + 1)
         if len(data) > MAX_FILE_BYTES:
             raise CommandError(f"--sync: {path} is larger than {MAX_FILE_BYTES >> 20} MiB")
-        text = data.decode("utf-8-sig")
+        text = os.fsdecode(data.decode("utf-8-sig").encode())  # Spelled as file names are, in any locale.
     except OSError as error:
         raise CommandError(f"--sync: cannot read {path}: {error.strerror}") from None
     except UnicodeDecodeError as error:

@@ -120,6 +120,14 @@ def test_array_or_some_of_its_tasks_can_be_named(lab, name, tasks):
     assert lab.jobs(name) == [(f"5_{task}", "n1") for task in tasks]
 
 
+def test_naming_a_job_does_not_measure_the_others(lab, monkeypatch):
+    path, measured = lab.add(1), []
+    lab.add(12)
+    monkeypatch.setattr(file_work, "_measure", lambda path, result: measured.append(path))
+    lab.clean("--dry-run 1")
+    assert measured == [str(path)]
+
+
 def test_age_selects_only_jobs_that_ended_so_long_ago_for_all_their_nodes(lab):
     paths = [lab.add(1, days=31), lab.add(2, days=29), lab.add(3), lab.add(4, days=31), lab.add(4, "n2", days=1)]
     assert lab.jobs("--older-than 30d --dry-run") == [("1", "n1")] and paths[0].exists()

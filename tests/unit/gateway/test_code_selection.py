@@ -2,6 +2,8 @@
 
 import os
 import random
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -242,6 +244,13 @@ def test_ignore_file_is_read_as_editors_save_it(tmp_path, encoding, newline):
     rules = newline.join(["données/", "*.key", ""]).encode(encoding)
     write_tree(touch(tmp_path, "données/a", "a.key", "a.py"), {".flurmignore": rules})
     assert files_of(tmp_path) == {"a.py"}
+
+
+def test_pattern_matches_in_an_ascii_locale(tmp_path):
+    write_tree(touch(tmp_path, "clé"), {".flurmignore": "clé"})
+    program = "import pathlib, flurm.client.sync.selection as s; print(len([*s.select_entries(pathlib.Path.cwd())]))"
+    environment = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment) == b"1\n"
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
