@@ -58,10 +58,8 @@ def command(
     failures: list[str] = []
     is_selecting = bool(jobs) or age_s is not None
     with job_commands.connect(config_path) as controller:
-        names = [
-            item.name or "" for item in ([fetch_node(controller, node)] if node is not None else load_nodes(controller))
-        ]
-        nodes = Nodes(controller, names, _find_uid(user, controller), failures.append)
+        records = load_nodes(controller) if node is None else [fetch_node(controller, node)]
+        nodes = Nodes(controller, [item.name or "" for item in records], _find_uid(user, controller), failures.append)
         found = nodes.find(jobs)
         if is_selecting:
             found = _select(found, jobs, age_s, failures.append)
@@ -105,13 +103,11 @@ def _select(found: list[Found], jobs: Sequence[str], age_s: int | None, fail: Ca
 
 
 def _format_row(item: Found) -> dict[str, object]:
-    directory = item.directory
+    directory, end_s = item.directory, item.directory.ended_s
     return {
         "job": item.job,
         "size": "at least " * directory.is_partial + format_size(directory.size),
-        "ended": "not yet"
-        if directory.ended_s is None
-        else time.strftime("%Y-%m-%d", time.localtime(directory.ended_s)),
+        "ended": "not yet" if end_s is None else time.strftime("%Y-%m-%d", time.localtime(end_s)),
         "nodes": hostlist.fold_sorted(item.nodes),
         "directory": directory.name,
     }

@@ -71,7 +71,7 @@ class Repository:
             raise self._failure(f"git gave no answer within {TIMEOUT_S:.0f} seconds", "Try again") from None
         message = os.fsdecode(result.stderr).strip()
         # git goes on without an ignore file that it cannot read.
-        if not 0 <= result.returncode <= max_status or _UNREADABLE_RULES in message or (result.returncode and message):
+        if not 0 <= result.returncode <= max_status or _UNREADABLE_RULES in message:
             raise self._failure(message[-2000:] or f"git ended with status {result.returncode}", "Correct this")
         return os.fsdecode(result.stdout).split("\0")[:-1]
 

@@ -128,7 +128,8 @@ def _fill(source: Source, root: bytes, marker: int, previous: bytes) -> None:
     else:
         _write_marker(marker, _INCOMPLETE)
         _write_tree(source, root, manifest, [file for file in manifest.files if _status(root, file) is None])
-    _create(root, File(MANIFEST_NAME.encode(), len(packed), False, ()), lambda _, fd: write_all(fd, packed), {})
+    if not _is_intact(root, copy := File(MANIFEST_NAME.encode(), len(packed), False, ())):
+        _create(root, copy, lambda _, fd: write_all(fd, packed), {})
 
 
 def _write_marker(marker: int, text: bytes) -> None:

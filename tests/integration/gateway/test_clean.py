@@ -55,6 +55,7 @@ def test_laptop_lists_and_deletes_a_jobs_directories_on_all_nodes(lab, project):
     job, other = finish(project, "-N2 \"srun sh -c 'head -c 1M /dev/urandom > model'\""), finish(project, "true")
     rows = [row for row in json.loads(project.check("flurm clean --json")) if row["job"] == job]
     assert [(row["nodes"], row["size"] >> 20) for row in rows] == [(["node1"], 1), (["node2"], 1)]
+    assert "node1" not in project.check("flurm clean --node node2")
     assert project.run(f"flurm clean {job}").stderr == "flurm: deleted 2 directories, 2 MiB\n"
     assert not nodes_with_directory(lab, job) and nodes_with_directory(lab, other)
     assert "it was deleted" in project.run(f"flurm cp {job}:model .").stderr

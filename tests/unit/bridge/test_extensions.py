@@ -18,6 +18,7 @@ from flurm.flurmd import requests as node_requests
 from flurm.flurmd.authorization import RpcAccess
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
+from protocol.directory_cleanup import CLEAN_PREFIX
 from protocol.errno import Errno
 from protocol.messages import ForwardData
 from protocol.tunnels import TUNNEL_PREFIX
@@ -85,7 +86,7 @@ def test_flurmd_refuses_other_users(name, monkeypatch):
 
     def authorize(uid):
         frame = SimpleNamespace(msg_type=MessageType.REQUEST_FORWARD_DATA)
-        record = ForwardData(name + "1/stdout/0" * has_owner)
+        record = ForwardData(name + ("1" if name == CLEAN_PREFIX else "1/stdout/0") * has_owner)
         exchange = SimpleNamespace(frame=frame, record=record, identity=SimpleNamespace(uid=uid))
         return node_requests.authorize_request(exchange, system)
 

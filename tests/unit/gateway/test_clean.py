@@ -15,15 +15,13 @@ from click.testing import CliRunner
 from flurm.cli import clean
 from flurm.client.cp.job_directories import NodeEnd, NodeOffError, NoDirectoryError
 from flurm.config.records import Config
-from flurm.flurmd import directory_cleanup, requests
+from flurm.flurmd import directory_cleanup
 from flurm.flurmd.allocation_check import JobPhase
 from flurm.flurmd.directory_cleanup import Cleaner
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
 from flurm.portable.files import open_anonymous_file
-from protocol.constants import MessageType
 from protocol.directory_cleanup import Request, format_address, parse_address
-from protocol.errno import Errno
 from protocol.messages import ForwardData
 from tests.support.code_snapshots import write_tree
 
@@ -155,18 +153,6 @@ def test_node_deletes_only_what_it_has_recorded_for_that_user(lab):
     lab.cleaner("n1", ALICE).answer(Request(delete=names))
     assert lab.jobs("1") == [] and "found no directory of yours for job 1" in lab.notices
     assert all(path.exists() for path in paths)
-
-
-@pytest.mark.parametrize(("caller", "is_allowed"), [(ALICE, True), (0, True), (BOB, False)])
-def test_node_serves_only_the_user_and_root(caller, is_allowed):
-    exchange = SimpleNamespace(
-        frame=SimpleNamespace(msg_type=MessageType.REQUEST_FORWARD_DATA),
-        identity=SimpleNamespace(uid=caller),
-        record=ForwardData(format_address(ALICE), 2, b"{}"),
-    )
-    system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(trusted_uids={0})))
-    refusal = requests.authorize_request(exchange, system)
-    assert (refusal and refusal.body.return_code) == (None if is_allowed else Errno.ESLURM_USER_ID_MISSING)
 
 
 @pytest.mark.parametrize(
