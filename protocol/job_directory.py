@@ -12,9 +12,9 @@ MANIFEST_NAME = ".flurm-manifest"
 OWN_NAMES = (MARKER_NAME, MANIFEST_NAME)
 """FLURM's own files in a job directory, which are left out of snapshots and copies."""
 UNPACK_FAILED = 125
-"""The exit code of a task whose snapshot could not be unpacked. `env` and container runtimes use it likewise."""
-MISSING_DIRECTORY_TEXT = "so the job starts without your files"
-"""Part of the note in the output of a job without a snapshot whose working directory is missing on its node."""
+"""The exit code of a task without its snapshot or working directory. `env` and container runtimes use it likewise."""
+MISSING_DIRECTORY_TEXT = "cannot enter the working directory"
+"""Part of the error of a job without a snapshot whose working directory is missing on its node."""
 
 
 def job_directory_name(job: str, token: str) -> str:

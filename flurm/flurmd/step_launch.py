@@ -282,7 +282,7 @@ def _stepd_settings(settings: FlurmdSettings) -> StepdSettings:
         command_dir=programs.command_dir,
         login_required=programs.login_required,
         appends=programs.appends,
-        suggests_sync=programs.suggests_sync,
+        requires_work_dir=programs.requires_work_dir,
         vsize_percent=programs.vsize_percent,
         use_pam=programs.use_pam,
         ram_percent=settings.ram_percent,

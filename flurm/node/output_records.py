@@ -42,7 +42,7 @@ OPEN_GRACE_S = 5.0
 
 def record_paths(spool_dir: Path, plan: BatchPlan) -> None:
     """Record a batch step's owner and output paths in the spool, ignoring errors."""
-    record = {name: plan[name] for name in ("name", "job_id", "uid", "gid", "gids", "work_dir", "stdout")}
+    record = {name: plan[name] for name in ("name", "job_id", "uid", "user", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
     _write_record(spool_dir, str(plan["job_id"] % MAX_RECORDS), record)
 
@@ -128,6 +128,7 @@ def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
 def build_append_error_request(plan: BatchPlan, text: str) -> dict[str, Any]:
     """Build the file operation that appends a message to the stderr of a batch step that will not start."""
     request = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "work_dir")}
+    request["requires_work_dir"] = plan.get("programs", {}).get("requires_work_dir", False)
     return request | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}
 
 
@@ -136,8 +137,9 @@ def append_error(request: dict[str, Any], block_fd: int) -> None:
 
     The file is never truncated, because the job's next run may be writing to it.
     """
-    enter_directory(request["work_dir"])
-    make_parent_dirs(request["path"])
+    is_missing = bool(enter_directory(request["work_dir"]))
+    if not (is_missing and request.get("requires_work_dir")):  # The next job would run in the empty directory.
+        make_parent_dirs(request["path"])
     fd = os.open(request["path"], output_open_flags(append=True) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
     write_task_error(fd, request["text"], "slurmstepd")
 

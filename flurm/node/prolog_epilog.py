@@ -71,7 +71,7 @@ class ProgramSettings(msgspec.Struct, frozen=True, kw_only=True):
     holds: bool = True
     login_required: bool = False
     appends: bool = False
-    suggests_sync: bool = False
+    requires_work_dir: bool = False
     vsize_percent: int = 0
     use_pam: bool = False
     propagation: Propagation = Propagation()
@@ -154,7 +154,7 @@ def program_settings(config: Config) -> ProgramSettings:
         holds=not config.nohold_on_prolog_fail,
         login_required=config.no_env_cache or config.requeue_setup_env_fail,
         appends=config.job_file_append,
-        suggests_sync=not config.slurm_conf,
+        requires_work_dir=not config.slurm_conf,
         vsize_percent=config.vsize_factor,
         use_pam=config.use_pam,
         propagation=Propagation(

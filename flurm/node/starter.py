@@ -39,7 +39,7 @@ _SUPPORTED_PLAN_KEYS = {
 _SUPPORTED_SETTINGS = {
     "task_epilog", "unkillable", "unkillable_s", "login_s", "login_required", "appends", "slurm_conf", "conf_dir",
     "ram_percent", "least_ram_mib", "swap_percent", "private_dirs", "kill_wait_s", "pam_timeout_s",
-    "suggests_sync",
+    "requires_work_dir",
 }  # fmt: skip
 
 

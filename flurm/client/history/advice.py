@@ -96,7 +96,7 @@ def _advise_on_files(job: JobRuns, run: RunInfo) -> str:
         if _MISSING_PROGRAM.search(output):
             return "The job has only the files that --sync sent. Check .gitignore and .flurmignore."
     elif MISSING_DIRECTORY_TEXT in output:
-        return f"{job.work_dir} did not exist on the job's node. Submit with --sync to send your files along."
+        return f"The job's node lacks {job.work_dir}. Submit with --sync to send your files along, or use --chdir."
     elif _MISSING_PROGRAM.search(output):
         return f"If the node does not share {job.work_dir} with your host, submit with --sync to send your files along."
     return ""

@@ -24,7 +24,9 @@ def plan_mounts(plan: StepPlan, cwd: str, environment: dict[str, str]) -> list[M
     mounts_home = options.get("container_mount_home")
     shared = ["/tmp", environment.get("TMPDIR", ""), run["code"]["directory"] if "code" in run else ""]  # noqa: S108
     shared += [plan["home"]] if mounts_home else []
-    shared += [] if mounts_home is False and Path(plan["home"]).resolve().is_relative_to(cwd) else [cwd]
+    # A task that lacks its working directory starts in the home directory, which the job did not ask to share.
+    hides_home = mounts_home is False or not Path(plan["work_dir"]).is_dir()
+    shared += [] if hides_home and Path(plan["home"]).resolve().is_relative_to(cwd) else [cwd]
     mounts = [
         Mount(path, os.path.normpath(path))
         for path in shared

@@ -44,8 +44,8 @@ class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
     login_s: float = LOGIN_TIMEOUT_S
     login_required: bool = False
     appends: bool = False
-    suggests_sync: bool = False
-    """Whether a script is told if its working directory is missing. Slurm creates it silently."""
+    requires_work_dir: bool = False
+    """Whether a task fails without its working directory. Slurm creates it or uses /tmp."""
     slurm_conf: str = ""
     conf_dir: str = ""
     command_dir: str = ""
@@ -169,7 +169,7 @@ def _site_section(settings: StepdSettings) -> SiteSection:
         "login_s": settings.login_s,
         "login_required": settings.login_required,
         "appends": settings.appends,
-        "suggests_sync": settings.suggests_sync,
+        "requires_work_dir": settings.requires_work_dir,
         "slurm_conf": settings.slurm_conf,
         "conf_dir": settings.conf_dir,
         "command_dir": settings.command_dir,

@@ -28,7 +28,7 @@ class SiteSection(TypedDict, total=False):
     login_s: float
     login_required: bool
     appends: bool
-    suggests_sync: bool
+    requires_work_dir: bool
     slurm_conf: str
     conf_dir: str
     command_dir: str
@@ -337,6 +337,7 @@ class SrunPlan(_ExecutablePlan):
 
     het_job_id: int
     """The ID of the heterogeneous job's leader, or 0."""
+    is_first_node: bool
     plus_part: str
     """The suffix of the step ID for a component of a heterogeneous step, such as "+1"; otherwise empty."""
     node_id: int

@@ -25,7 +25,7 @@ import sys
 import time
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node import cgroups, containers, output_records, processes, scratch, shutdown, spool, starter
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
@@ -46,7 +46,7 @@ from flurm.node.usage_history import UsageHistory
 from flurm.portable.processes import orphans_of
 
 if TYPE_CHECKING:
-    from flurm.node.launch.plan_types import StepPlan
+    from flurm.node.launch.plan_types import BatchPlan, StepPlan
 
 WRITE_RETRY_DELAY_MS = 1000
 START_TIMEOUT_S = 0.5
@@ -253,6 +253,8 @@ class Stepd:
         for text in child.read_messages():
             print(f"flurm stepd: {self.plan['name']}: {text}", file=sys.stderr, flush=True)
         if child.output_files:
+            if child.moved_output:
+                output_records.record_paths(self.spool_dir, cast("BatchPlan", self.plan | child.moved_output))
             output_records.record_opened(self.spool_dir, self.plan, child.output_files)
             self.monitor.on_output_opened(child.output_files)
             child.output_files = {}

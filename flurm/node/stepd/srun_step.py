@@ -234,7 +234,8 @@ class SrunStepd(Stepd):
         """
         if not self.is_launched:
             return
-        if child.wait_status and self.srun.get("kills_on_bad_exit") and not self.terminator.is_terminating:
+        ends_step = self.srun.get("kills_on_bad_exit") or child.ends_step
+        if child.wait_status and ends_step and not self.terminator.is_terminating:
             self._abort(f"task {child.plan['id']} failed; terminating the step")
         others_alive = any(other.is_alive for other in self.tasks)
         skipped_finalize = self.pmix and self.pmix.is_unfinalized(child.plan["id"]) and not child.termination_requested

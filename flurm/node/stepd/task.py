@@ -8,6 +8,7 @@ its program. The task reports its progress as JSON messages on a close-on-exec s
     {"labeller": 4712}    the process that labels its output files (`labels`)
     {"opened": true}      its files are open; carries the stderr descriptor for the stepd's messages
     {"log": "..."}        a line for flurmd's log
+    {"ends_step": true}   it will fail, and the step's other nodes must not wait for it
     {"begins": true}      setup is complete, and TaskProlog or the program runs next
     {"stage": "io", "error": "...", "wait_status": 4021, "slurm_rc": 0}    the program will not run
 
@@ -43,7 +44,7 @@ from flurm.node.process_setup import (
     limit_address_space,
     unmet_limit_warnings,
 )
-from flurm.node.stepd import task_prolog
+from flurm.node.stepd import missing_directory, task_prolog
 from flurm.node.stepd.labels import start_labeller
 from flurm.node.stepd.task_files import SetupError, make_tmpdir, open_files, write_task_error
 from flurm.node.stepd.terminal import set_controlling_terminal
@@ -184,9 +185,15 @@ class _TaskSetup:
         environment: dict[str, str] = plan["environment"] | task_plan.get("environment", {})
         if unpack_error := job_directory.unpack_code(plan):
             _send_to_stepd(self.channel, {"log": unpack_error})  # The output may be on the same full disk.
-        open_files(plan, task_plan, streams, prefix)
+        fallback = missing_directory.find_fallback(plan, task_plan)
+        if fallback and fallback.is_fatal:
+            _send_to_stepd(self.channel, {"ends_step": True})
+        opened = fallback or self
+        open_files(opened.plan, opened.task_plan, streams, prefix)
         if is_script:
-            _send_to_stepd(self.channel, {"output_files": {"stdout": describe_file(1), "stderr": describe_file(2)}})
+            files = {"stdout": describe_file(1), "stderr": describe_file(2)}
+            paths = {"stdout": opened.task_plan["stdout"], "stderr": opened.task_plan["stderr"]} if fallback else {}
+            _send_to_stepd(self.channel, {"output_files": files, "moved_to": paths})
         if "srun" in plan and task_plan.get("labelled"):
             stderr = os.dup(2)  # The real file, for epilogs and the stepd after the labeller exits.
             labeller = start_labeller(
@@ -200,6 +207,11 @@ class _TaskSetup:
             _wait_for_release(self.channel)
         if unpack_error:
             _exit_with_error(plan, unpack_error, UNPACK_FAILED)
+        if fallback and fallback.is_fatal:
+            _exit_with_error(plan, fallback.message, UNPACK_FAILED)
+        if fallback:
+            write_task_error(2, fallback.message, prefix)
+            environment["PWD"] = fallback.plan["work_dir"]
         return environment
 
     def _prepare_environment(self, environment: dict[str, str]) -> dict[str, str]:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from flurm.node.error_numbers import ESLURMD_IO_ERROR
 from flurm.node.private_dirs import host_path
-from protocol.job_directory import MISSING_DIRECTORY_TEXT
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
 __all__ = [
     "SetupError",
     "enter_directory",
+    "is_within",
     "make_parent_dirs",
     "make_tmpdir",
     "open_files",
@@ -55,8 +55,7 @@ def open_files(plan: StepPlan, task_plan: TaskPlan, streams: tuple[int, int, int
     """
     work_dir = plan["work_dir"]
     warning = enter_directory(work_dir)
-    hint = _describe_missing_directory(plan) if warning else ""
-    if warning and "tasks" not in plan and _is_within(work_dir, plan["stdout"]):
+    if warning and "tasks" not in plan and is_within(work_dir, plan["stdout"]):
         make_parent_dirs(f"{host_path(plan, work_dir)}/")  # Create it like any other missing output directory.
         warning = enter_directory(work_dir)
     stdin, stdout, stderr = streams
@@ -76,26 +75,6 @@ def open_files(plan: StepPlan, task_plan: TaskPlan, streams: tuple[int, int, int
     if warning:
         for _ in ("the step manager", "the task"):
             write_task_error(2, warning, prefix)
-    if hint:
-        with contextlib.suppress(OSError):
-            os.write(2, hint.encode(errors="surrogateescape"))
-
-
-def _describe_missing_directory(plan: StepPlan) -> str:
-    """Return the advice for a batch script that could not enter its working directory, or "" if there is none."""
-    work_dir = plan["work_dir"]
-    if "tasks" in plan or "code" in plan.get("run", ()) or not plan.get("programs", {}).get("suggests_sync"):
-        return ""
-    try:
-        os.lstat(work_dir)
-    except FileNotFoundError:
-        return (
-            f"flurm: the working directory {work_dir} does not exist on {plan['node']}, {MISSING_DIRECTORY_TEXT}; "
-            "`flurm run --sync` and `flurm submit --sync` send them along\n"
-        )
-    except (OSError, ValueError):  # The warning gives the reason.
-        pass
-    return ""
 
 
 def output_open_flags(*, append: bool) -> int:
@@ -135,7 +114,7 @@ def write_task_error(stderr: int, text: str, prefix: str) -> None:
         os.write(stderr, f"{prefix}: error: {text}\n".encode(errors="surrogateescape"))
 
 
-def _is_within(directory: str, path: str) -> bool:
+def is_within(directory: str, path: str) -> bool:
     """Return whether `path` is relative or lies under `directory`."""
     return not path.startswith("/") or path.startswith(f"{directory}/")
 

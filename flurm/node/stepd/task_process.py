@@ -29,6 +29,8 @@ class TaskProcess:
         self.channel: socket.socket | None = None
         self.stderr = -1
         """The task's stderr, to which the stepd writes its own messages; -1 until it is open."""
+        self.moved_output: dict[str, str | None] = {}
+        """The script's output paths by stream, if they are not those of its plan."""
         self.output_files: dict[str, list[int]] = {}
         """The output files that a batch script has opened, held until the stepd records them."""
         self.labeller_pid = 0
@@ -40,6 +42,8 @@ class TaskProcess:
 
         Its status then does not show the cause of a failure.
         """
+        self.ends_step = False
+        """Whether the task's failure ends the step on all nodes, as with --kill-on-bad-exit."""
         self.failure: dict[str, Any] | None = None
         self.wait_status: int | None = None
 
@@ -94,7 +98,9 @@ class TaskProcess:
             case {"labeller": int(pid)}:
                 self.labeller_pid = pid
             case {"output_files": dict(files)}:
-                self.output_files = files
+                self.output_files, self.moved_output = files, message.get("moved_to", {})
+            case {"ends_step": True}:
+                self.ends_step = True
             case {"log": str(text)}:
                 return [text]
             case {"begins": True}:

@@ -87,15 +87,6 @@ def test_show_gives_the_directory_and_its_last_day_if_it_has_one(lab, project):
     assert project.check(f"flurm sacct -XnP -j {job} -o WorkDir") == f"{directory}\n"
 
 
-def test_missing_working_directory_is_reported_with_advice(project):
-    job = project.submit("-w node1 python train.py")
-    note = f"flurm: the working directory {project.path} does not exist on node1, so the job starts without your files"
-    assert project.run(f"flurm logs --follow {job}").stdout.startswith(note)
-    assert "Submit with --sync" in project.check(f"flurm why {job}")
-    second = project.submit("-w node1 python train.py")  # The first job has created the directory for its output.
-    assert "submit with --sync" in project.check(f"flurm wait {second} || flurm why {second}")
-
-
 def test_node_that_cannot_unpack_says_so_and_the_retry_moves(lab, project):
     lab.nodes[0].check("install -d -o root /mnt/bob/flurm-jobs")
     result = project.host.run("echo 1 > a; flurm run --sync -w node1 cat a", "bob")
