@@ -18,9 +18,9 @@ import fcntl
 import json
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from flurm.node import spool
 from flurm.portable.syscalls import call_libc
@@ -41,6 +41,8 @@ class Entry(TypedDict):
     bytes: int
     """The size in Podman's store. Directories are measured, because a named container can grow."""
     environment: dict[str, str]
+    user: NotRequired[str]
+    """The name of the user who created a named container (`flurm.util.user_names`)."""
 
 
 class Cache:
@@ -89,24 +91,34 @@ class Cache:
             yield
 
     def evict(self) -> set[str]:
-        """Delete the least recently used entries beyond the limit, under `locked`. Return the IDs that remain.
+        """Delete the least recently used images beyond the limit, under `locked`. Return the IDs that remain.
 
-        Named containers go last, because unlike images they cannot be pulled again.
+        Named containers stay, because they hold the user's work.
         """
         paths = sorted(self._entries.iterdir(), key=lambda path: path.stat().st_mtime_ns)
         entries = {path: spool.read_record(self._entries, path.name) or {} for path in paths}
-        sizes = {e["id"]: e["bytes"] or _disk_usage(self.roots / e["id"]) for e in entries.values() if e}
+        sizes = {entry["id"]: self._size(entry) for entry in entries.values() if entry}
 
         def remaining() -> set[str]:
             return {entry["id"] for entry in entries.values() if entry}
 
-        for path in sorted(paths, key=lambda path: (not path.name.startswith(_REPLACED), path.name.startswith(NAMED))):
+        evictable = (path for path in paths if not path.name.startswith(NAMED))
+        for path in sorted(evictable, key=lambda path: not path.name.startswith(_REPLACED)):
             if path.name.startswith(_REPLACED) or 0 < self._limit_bytes < sum(sizes[id_] for id_ in remaining()):
                 with path.open() as file:
                     if _try_lock(file.fileno()):
                         path.unlink()
                         del entries[path]
         return remaining()
+
+    def named_entries_over_limit(self) -> list[Path]:
+        """Return the entries of the named containers if they alone fill the cache, and otherwise nothing."""
+        paths = sorted(self._entries.glob(f"{NAMED}*"))
+        entries = filter(None, (spool.read_record(self._entries, path.name) for path in paths))
+        return paths if 0 < self._limit_bytes <= sum(map(self._size, entries)) else []
+
+    def _size(self, entry: Mapping[str, Any]) -> int:
+        return int(entry["bytes"] or _disk_usage(self.roots / entry["id"]))
 
     def claim_step_directory(self, name: str) -> Path:
         """Create a directory that belongs to this process until it ends."""

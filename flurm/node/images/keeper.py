@@ -12,6 +12,7 @@ import hashlib
 import json
 import os
 import select
+import shlex
 import signal
 import socket
 import time
@@ -35,6 +36,7 @@ from flurm.node.stepd.helper_processes import fork_as_user
 from flurm.portable import kernel
 from flurm.portable.sockets import NO_SIGNAL, get_peer_ids
 from flurm.storage import trusted_paths
+from flurm.util.user_names import is_same_user
 from protocol.container_images import PULL_NOTICE, full_reference, is_file
 
 if TYPE_CHECKING:
@@ -194,16 +196,25 @@ class _Keeper:
 
     def _named_container(self, name: str, cwd: str) -> Entry:
         """Return the user's container with this name, which is created from the image if it does not exist."""
-        cache, key = self._driver.cache, NAMED + name
-        if existing := cache.use(key):
+        cache, key, user = self._driver.cache, NAMED + name, self._plan["user"]
+        if (existing := cache.use(key)) and not is_same_user(existing.get("user"), user):
+            existing = cache.use(key := f"{key}@{user}")  # The plain name stays with the earlier user of this uid.
+        if existing:
             return existing
         if "container_image" not in self._options:
             raise ContainerError(f"you have no container named {name} here; add --container-image to create it")
+        if entries := cache.named_entries_over_limit():
+            raise ContainerError(
+                "your named containers fill your container_cache_size on this node; to delete one, run a job here that "
+                f"removes its file: {shlex.join(map(str, entries))}"
+            )
         image = self._image(cwd)
         self._begin_pull()
         with cache.locked(self._report_progress):
             if (container := cache.use(key)) is None:
-                cache.add(key, container := self._driver.copy(image))
+                container = self._driver.copy(image)
+                container["user"] = user
+                cache.add(key, container)
                 self._driver.prune(cache.evict())
         return container
 
