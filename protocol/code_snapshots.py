@@ -29,6 +29,8 @@ DIGEST_PATTERN = "[0-9a-f]{64}"
 LIMITS_PATH, MAINTENANCE_PATH = "/v1/code/limits", "/v1/code/maintenance"
 SNAPSHOT_PATH, COMMIT_PATH = "/v1/code/snapshots/{digest}", "/v1/code/snapshots/{digest}/commit"
 UPLOAD_PATH, DOWNLOAD_PATH = "/v1/code/chunks/upload", "/v1/code/chunks/download"
+OWNER_NAME_HEADER = "x-flurm-owner-name"
+"""The percent-encoded login name that goes with `OWNER_HEADER`."""
 OWNER_HEADER = "x-flurm-owner"
 """The header in which a controller names the user whose snapshot it replicates."""
 

@@ -32,7 +32,7 @@ from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
 from flurm.portable.sockets import has_hung_up
 from flurm.util.keepalive import enable_keepalive
 from protocol.auth import CredentialError
-from protocol.auth.authenticator import AccessDenied
+from protocol.auth.authenticator import AccessDenied, UserNameConflict
 from protocol.constants import MessageType
 from protocol.dbd_constants import PersistFlag
 from protocol.errno import Errno
@@ -89,9 +89,11 @@ def _authenticate(
         assert isinstance(opening, InitReceived)
         if opening.version is None:
             raise PersistentRpcError(Errno.SLURM_PROTOCOL_VERSION_ERROR)
-        uid = env.authority.identify(opening.frame, time.time(), arrival.peer[0]).uid
+        identity = env.authority.identify(opening.frame, time.time(), arrival.peer[0])
     except DecodeError as error:
         raise PersistentRpcError(errno.EINVAL, f"Invalid request to open an accounting connection: {error}") from error
+    except UserNameConflict as error:
+        raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED, str(error)) from error
     except AccessDenied as error:
         raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED) from error
     except CredentialError as error:
@@ -100,7 +102,7 @@ def _authenticate(
         raise PersistentRpcError(
             Errno.ESLURM_NOT_SUPPORTED, "This controller does not store accounting data; check AccountingStorageType"
         )
-    if uid in (0, slurm_user_id(env.accounts.config)):
+    if (uid := identity.uid) in (0, slurm_user_id(env.accounts.config)):
         server.limit = MAX_DAEMON_REQUEST_BYTES
     else:
         _check_user_may_connect(env.accounts, uid)
@@ -108,8 +110,9 @@ def _authenticate(
     sanitize_record(opening.init)
     cluster, (host, port, *_) = ascii_lower(opening.init.cluster_name or ""), arrival.connection.getsockname()
     session = ClientSession(
-        env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port)
-    )
+        env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port),
+        identity.name,
+    )  # fmt: skip
     # Without this flag, sacctmgr converts user names to lower case before it sends them.
     flags = PersistFlag.P_USER_CASE if env.accounts.config.preserve_case_user else 0
     return session, server.accept(opening.version, flags=flags)

@@ -24,10 +24,13 @@ from flurm.flurmd.rpc_exchange import DeferredResponse, Response, RpcExchange, r
 from flurm.net.server.listener import IncomingRequest, Listener
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from protocol.auth import Authenticator, CredentialError
+from protocol.auth.authenticator import UserNameConflict
 from protocol.codec import message_name
+from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError
 from protocol.frame import Frame, decode_frame
+from protocol.messages.replies import ReturnCodeText
 from protocol.versions import is_supported
 
 SERVE = "serve"
@@ -195,4 +198,6 @@ def _error_response(frame: Frame, error: Exception) -> Response:
         log.error("request failed in the node daemon", message=name, reason=str(error))
         return rc_response(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
     log.warning("request refused by the node daemon", message=name, reason=str(error))
+    if isinstance(error, UserNameConflict):
+        return Response(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(Errno.ESLURMD_UID_NOT_FOUND, str(error)))
     return rc_response(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)

@@ -160,4 +160,5 @@ nav:
           - decisions/047-tunnels.md
           - decisions/049-container-images.md
           - decisions/050-forwarded-workers.md
+          - decisions/051-user-names.md
   - Changelog: changelog.md

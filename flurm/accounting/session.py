@@ -48,6 +48,8 @@ class ClientSession:
     cluster: str = ""
     peer: str = ""
     local_address: tuple[str, int] = ("", 0)
+    user_name: str | None = None
+    """The client's login name according to its credential."""
     is_closed: bool = False
     """Whether the client has disconnected or should be disconnected."""
     is_controller: bool = False
@@ -136,7 +138,8 @@ class ClientSession:
             self._base,
             self.uid,
             is_super_user=self.uid in (0, slurm_user_id(config)),
-            name=name_service.user_name(self.uid) or str(self.uid),
+            name=self.user_name or name_service.user_name(self.uid) or str(self.uid),
+            is_lab=config.slurm_conf is None,
             version=self.version,
             private_data=config.private_data,
             preserves_user_case=config.preserve_case_user,

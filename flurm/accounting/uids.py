@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
 from itertools import chain
+from operator import attrgetter
 
 from flurm.bridge import name_service
 from flurm.core.records.name_case import ascii_lower
@@ -98,17 +99,12 @@ class UidResolver:
         if user.uid is not None and not name_service.user_exists(user.name):
             if (owner := name_service.user_name(user.uid)) is None:
                 missed_s = time.monotonic() - self._missing_since_s.setdefault(user.name, time.monotonic())
-                return None if _is_privileged(user) and missed_s >= MISSING_USER_GRACE_S else user.uid
+                return None if user.is_privileged and missed_s >= MISSING_USER_GRACE_S else user.uid
             if user.name in (owner, ascii_lower(owner)):
                 self._missing_since_s.pop(user.name, None)
                 return user.uid
         self._missing_since_s.pop(user.name, None)
         return name_service.uid_ignoring_case(user.name)
-
-
-def _is_privileged(user: User) -> bool:
-    """Return whether the user is an operator, administrator or coordinator."""
-    return user.admin_level > 1 or bool(user.coordinates)
 
 
 def _is_displaced(user: User, registry: Registry) -> bool:
@@ -133,8 +129,8 @@ def _should_reclaim_uid(user: User, registry: Registry) -> bool:
 
 def _full_scan_users(rows: list[User]) -> Iterator[User]:
     """Yield all users, privileged ones first and with their cached uids revalidated. Blocks on the name service."""
-    for user in sorted(rows, key=_is_privileged, reverse=True):
-        if _is_privileged(user) and user.uid is not None:
+    for user in sorted(rows, key=attrgetter("is_privileged"), reverse=True):
+        if user.is_privileged and user.uid is not None:
             name_service.invalidate_if_uid_reassigned(user.name, user.uid)
         yield user
 
@@ -145,7 +141,7 @@ def _urgent_scan_users(rows: list[User], unknown_uids: list[int], registry: Regi
     These are privileged users, users whose uid no longer maps to them, and users without a uid who may own one of
     `unknown_uids`.
     """
-    watched = [user for user in rows if _is_privileged(user) or _is_displaced(user, registry)]
+    watched = [user for user in rows if user.is_privileged or _is_displaced(user, registry)]
     unresolved = [user for user in rows if user.uid is None]
     return chain(watched, _match_unknown_uids(unresolved, unknown_uids)) if unresolved else watched or None
 

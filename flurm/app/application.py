@@ -34,7 +34,7 @@ from flurm.app.reconfigure import ConfigReloader
 from flurm.app.shutdown import drain_for_restart, leave_service
 from flurm.app.startup import StartupError
 from flurm.bridge.admin_requests import AdminRequest
-from flurm.bridge.name_service import set_group_ttl
+from flurm.bridge.name_service import set_lifetimes
 from flurm.config import Config, load
 from flurm.config.accounting import accounting_backend
 from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
@@ -169,7 +169,7 @@ class Application:
         if self._user is None:
             self.store = startup.open_store(config)
         reading = startup.read_config_files(config)
-        set_group_ttl(config.group_update_time)
+        set_lifetimes(config)
         ids = (self._user.uid, self._user.gid) if self._user is not None else None
         authority, join_key = startup.load_keys(config, ids)
         if config.embedded_node_name is not None:
@@ -177,7 +177,7 @@ class Application:
         system = startup.create_runtime()
         self.listener = startup.create_listener(config, system.turns)
         if isinstance(authority.signer, Signer):
-            self.munge = MungeService.from_config(config, authority.signer.key)
+            self.munge = MungeService.from_config(config, authority.signer.key, authority.user_name)
         if self.munge is not None:
             self.munge.start()
         self.sack = sack_socket.start_sack_socket(

@@ -20,7 +20,7 @@ from msgspec import structs
 from flurm.app import launchers
 from flurm.app.host_sync import HostSync
 from flurm.app.node_upgrades import NodeUpgrades
-from flurm.bridge.name_service import uid_and_gid
+from flurm.bridge.name_service import current_user_name, uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.auth import reload_keys
 from flurm.config.munge_key import read_key
@@ -150,7 +150,13 @@ class NodeDaemon:
         return (
             config,
             settings,
-            create_authenticator(config, user_ids=uid_and_gid, replay_cache=SharedReplayCache(), is_node=True),
+            create_authenticator(
+                config,
+                user_ids=uid_and_gid,
+                user_names=current_user_name,
+                replay_cache=SharedReplayCache(),
+                is_node=True,
+            ),
         )
 
     def start(self) -> None:
@@ -180,7 +186,7 @@ class NodeDaemon:
             raise make_listen_error(config, settings.port, error, settings.bind) from error
         settings = load_plugins(settings, config, self._plugins)
         if (config.munge_socket is not None or config.host_role) and isinstance(authority.signer, Signer):
-            self.munge = MungeService.from_config(config, authority.signer.key)
+            self.munge = MungeService.from_config(config, authority.signer.key, authority.user_name)
         if self.munge is not None:
             self.munge.start()
         self._uses_client_ids = config.use_client_ids

@@ -10,6 +10,7 @@ from collections.abc import Callable
 import structlog
 
 from flurm.app.host_sync import HostSync
+from flurm.bridge.name_service import current_user_name
 from flurm.config import Config, create_signer
 from flurm.net.server.munge_service import MungeService
 from flurm.node.daemon_startup import SpoolLock, local_spool_dir
@@ -36,7 +37,9 @@ class LoginDaemon:
         lock.acquire(replace=self._replace)
         with contextlib.ExitStack() as cleanup:
             cleanup.callback(lock.release)
-            if isinstance(signer, Signer) and (munge := MungeService.from_config(self._config, signer.key)):
+            if isinstance(signer, Signer) and (
+                munge := MungeService.from_config(self._config, signer.key, current_user_name)
+            ):
                 munge.start()
                 cleanup.callback(munge.close)
             self.sync.refresh()

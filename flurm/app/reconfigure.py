@@ -170,7 +170,7 @@ class ConfigReloader:
             LEVELS.set(reading.config.log_level)
         env.log_level_set = env.published.has_other_files = False
         env.config, env.reading = effective_config(previous, reading.config), reading
-        name_service.set_group_ttl(env.config.group_update_time)
+        name_service.set_lifetimes(env.config)
         client_conf.write(env.config)
         for warning in reading.config.warnings:
             log.warning("configuration warning", oddity=warning)

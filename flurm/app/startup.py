@@ -13,7 +13,7 @@ from pathlib import Path
 from actors.sched_plugin import BUILTIN_PLUGINS, installed_plugins
 from flurm.app.peering import Peering, peer_tls_files
 from flurm.bridge import configure
-from flurm.bridge.name_service import uid_and_gid
+from flurm.bridge.name_service import current_user_name, uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.addresses import uses_ipv6
 from flurm.config.drop_in import controller_listen_address
@@ -82,7 +82,12 @@ def load_keys(config: Config, ids: tuple[int, int] | None) -> tuple[Authenticato
     `ids` is the UID and GID to which the process is about to switch, if any. Raises StartupError or ConfigError.
     """
     authority = create_authenticator(
-        config, user_ids=uid_and_gid, replay_cache=SharedReplayCache(), ids=ids, serves_users=True
+        config,
+        user_ids=uid_and_gid,
+        user_names=current_user_name,
+        replay_cache=SharedReplayCache(),
+        ids=ids,
+        serves_users=True,
     )
     return authority, _load_join_key(config) if config.join_port else b""
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from flurm.bridge import name_service
 from flurm.bridge.context import Context
+from flurm.bridge.info.command_lines import without_command_line
 from flurm.bridge.info.job_filter import without_hidden_jobs
 from flurm.bridge.info.nodes import hidden_nodes
 from flurm.bridge.jobs.mcs import has_label
@@ -170,12 +171,24 @@ def is_hidden_from_caller(context: Context, category: PrivateData) -> bool:
 
 def may_see_job(context: Context, job: Job) -> bool:
     """Return whether PrivateData=jobs lets the caller see this job."""
-    owns_or_coordinates = job.spec.user_id == context.uid or is_coordinator(context.cluster, context.uid, job)
+    owns_or_coordinates = context.owns(job) or is_coordinator(context.cluster, context.uid, job)
     return (
         owns_or_coordinates
         or not is_hidden_from_caller(context, PrivateData.JOBS)
         or _may_see_label(context, job.spec.mcs_label)
     )
+
+
+def sees_all_command_lines(context: Context) -> bool:
+    """Return whether the caller may see the command lines of other users' jobs (`flurm.bridge.info.command_lines`)."""
+    return context.config.slurm_conf is not None or is_operator(context.cluster, context.uid)
+
+
+def without_others_command_lines(context: Context, jobs: list[Job]) -> list[Job]:
+    """Return the jobs with only the command lines that the caller may see."""
+    if sees_all_command_lines(context):
+        return jobs
+    return [job if context.owns(job) else without_command_line(job) for job in jobs]
 
 
 def sees_only_own_jobs(context: Context) -> bool:
@@ -214,7 +227,7 @@ def filter_visible_jobs(context: Context, jobs: Iterable[Job], show_flags: int =
         jobs = (
             job
             for job in jobs
-            if job.spec.user_id == uid or may_see_label(job.spec.mcs_label) or is_coordinator(cluster, uid, job)
+            if context.owns(job) or may_see_label(job.spec.mcs_label) or is_coordinator(cluster, uid, job)
         )
     return without_hidden_jobs(
         cluster, jobs, effective_show_flags(context, show_flags), partitions_denied_to_caller(context)

@@ -16,9 +16,12 @@ from flurm.bridge.sackds import SackdTable
 from flurm.bridge.sanitize import sanitize_text
 from flurm.config.configless import ConfigFiles
 from flurm.config.records import Config
+from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
 from flurm.raft.records import Configuration
 from flurm.sched.results import PendingReason
+from flurm.util.user_names import is_same_user
 from protocol.auth import Authenticator
 from protocol.auth.identity import TokenIdentity
 
@@ -94,6 +97,8 @@ class Context:
     """The Raft membership."""
     authority: Authenticator | None = None
     """The issuer of user tokens."""
+    caller_name: str | None = None
+    """The caller's login name, or None if a user is only a uid (`flurm.util.user_names`)."""
     client_identity: TokenIdentity | None = None
     """The caller's identity as reported by its own host. Set only with AuthInfo=use_client_ids."""
     accounting_queue_size: Callable[[], int] = _no_queued_events
@@ -102,6 +107,22 @@ class Context:
     """The auth/jwt token that authenticated the request, if any."""
     accepts_job_export: bool = False
     """Whether a long job listing may be a `flurm.bridge.info.job_export`. Only for this controller's HTTP server."""
+
+    def is_caller(self, uid: int, user_name: str | None) -> bool:
+        """Return whether a record with this owner is the caller's, and not that of another user with the same uid."""
+        return uid == self.uid and is_same_user(user_name, self.caller_name)
+
+    def owns(self, job: Job) -> bool:
+        """Return whether a job is the caller's."""
+        return job.spec.user_id == self.uid and is_same_user(job.spec.user_name, self.caller_name)
+
+    def shares_uid_with_owner(self, job: Job) -> bool:
+        """Return whether a job belongs to another user who has or had the caller's uid."""
+        return job.spec.user_id == self.uid and not self.owns(job)
+
+    def may_modify(self, job: Job) -> bool:
+        """Return whether the caller is a job's owner, an operator or a coordinator of its account."""
+        return can_modify_job(self.cluster, job, self.uid) and not self.shares_uid_with_owner(job)
 
     def client_identity_for(self, uid: int) -> TokenIdentity | None:
         """Return the identity that the caller's host reported (use_client_ids) if `uid` is the caller's.
@@ -116,5 +137,7 @@ class Context:
 
     def user_name(self, uid: int) -> str | None:
         """Return the login name for a uid, preferring the client-supplied identity to a local lookup."""
+        if uid == self.uid and self.caller_name:
+            return self.caller_name
         identity = self.client_identity_for(uid)
         return sanitize_text(identity.name) if identity and identity.name else name_service.user_name(uid)

@@ -26,6 +26,7 @@ import msgspec
 
 from flurm.bridge.sanitize import restore_text, sanitize_text
 from flurm.config.addresses import is_loopback
+from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
 from flurm.util.threads import APPLICATION, background_thread, blocking_section, run_in_thread
 from protocol.auth.identity import TokenIdentity
@@ -35,6 +36,7 @@ __all__ = [
     "Lookups",
     "UserGroups",
     "clear_cache",
+    "current_user_name",
     "display_host_name",
     "get_passwd_entry",
     "group_name",
@@ -48,7 +50,7 @@ __all__ = [
     "prefetch_token_identity",
     "resolve_group",
     "resolve_host_name",
-    "set_group_ttl",
+    "set_lifetimes",
     "token_identity",
     "uid_and_gid",
     "uid_ignoring_case",
@@ -58,6 +60,9 @@ __all__ = [
 ]
 
 CACHE_TTL_S = 600.0
+ACCOUNT_TTL_S = 15.0
+"""The lifetime of password entries without a slurm.conf. It bounds how long a deleted account can still be used."""
+PASSWD_CHECK_INTERVAL_S = 0.1
 NEGATIVE_TTL_S = 5.0
 SLOW_FACTOR = 30
 """A negative result is cached for this multiple of its lookup time, if that exceeds NEGATIVE_TTL_S."""
@@ -146,12 +151,34 @@ _case_variants: dict[str, frozenset[str]] = {}
 """The login names with capital letters seen so far, by their lower-case form."""
 _refresh_slots = threading.Semaphore(MAX_REFRESHES)
 _lock = threading.Lock()
+_passwd_checked_s = -math.inf
+_passwd_version: tuple[int, int] | None = None
+"""The inode number and modification time of /etc/passwd at that check."""
 
 
 def user_name(uid: int) -> str | None:
     """Return the login name for a uid, or None if it is unknown."""
     entry = _passwd_by_uid(uid)
     return sanitize_text(entry.pw_name) if entry else None
+
+
+def current_user_name(uid: int) -> str | None:
+    """Like `user_name`, but notice at once if the uid was given to another local account. For authentication."""
+    _forget_if_passwd_changed()
+    return user_name(uid)
+
+
+def _forget_if_passwd_changed() -> None:
+    """Discard the cache if /etc/passwd has changed. Most calls return early, because `stat` releases the GIL."""
+    global _passwd_checked_s, _passwd_version
+    if (now_s := time.monotonic()) < _passwd_checked_s + PASSWD_CHECK_INTERVAL_S:
+        return
+    with contextlib.suppress(OSError):  # The file need not exist.
+        status = PASSWD.stat()
+        if _passwd_version != (version := (status.st_ino, status.st_mtime_ns)):
+            clear_cache()
+            _passwd_version = version
+    _passwd_checked_s = now_s
 
 
 def group_name(gid: int) -> str | None:
@@ -226,6 +253,7 @@ def resolve_group(text: str) -> int | None:
 
 def uid_and_gid(user: str | int) -> tuple[int, int] | None:
     """Return the (uid, primary gid) for a uid, login name or numeric string, or None if it is unknown."""
+    _forget_if_passwd_changed()
     if isinstance(user, int):
         entry = _passwd_by_uid(user)
     elif (entry := _passwd_by_name(user)) is None and (uid := _parse_id(user)) is not None:
@@ -315,9 +343,10 @@ def invalidate_if_uid_reassigned(name: str, uid: int) -> None:
                 _cache.pop(key, None)
 
 
-def set_group_ttl(seconds: float) -> None:
-    """Set how long group memberships are cached from now on (GroupUpdateTime). 0 selects the default."""
-    _ttl_overrides_s.update(dict.fromkeys(("named", "gids"), seconds or CACHE_TTL_S))
+def set_lifetimes(config: Config) -> None:
+    """Set how long accounts and group memberships (GroupUpdateTime) are cached from now on."""
+    _ttl_overrides_s.update(dict.fromkeys(("named", "gids"), config.group_update_time or CACHE_TTL_S))
+    _ttl_overrides_s.update(dict.fromkeys(("user", "name"), CACHE_TTL_S if config.slurm_conf else ACCOUNT_TTL_S))
 
 
 def _parse_id(text: str) -> int | None:

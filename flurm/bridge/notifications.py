@@ -47,6 +47,10 @@ def handle_request(message: ForwardData, context: Context) -> RpcResponse | Acti
         return _invalid("a destination's name has up to 32 letters, digits, '_' and '-', and is not `all` or `none`")
     if isinstance(request, AddRequest):
         return _add(request, context)
+    is_own = isinstance(request, ProbeRequest) or request.owner in (None, context.uid)
+    found = destinations.find(context.cluster, context.uid, request.name) if is_own else None
+    if found is not None and not context.is_caller(context.uid, found.user_name):
+        return _invalid(destinations.describe_unknown(request.name))
     if isinstance(request, ProbeRequest):
         return to_job_manager(ProbeDestination(context.uid, request.name, now_s=context.now_s))
     owner = context.uid if request.owner is None else request.owner
@@ -65,7 +69,8 @@ def with_notifications(
         return spec
     if not capabilities.supports_notifications(context.cluster):
         return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
-    if not (owned := {item.name: item for item in context.cluster.destinations.get(spec.user_id, ())}):
+    owned = {item.name: item for item in destinations.owned_by(context.cluster, spec.user_id, spec.user_name)}
+    if not owned:
         return _invalid("--notify needs a destination; add one with `flurm notify add`")
     names = () if names == (ALL_DESTINATIONS,) else names
     if unknown := next((name for name in names if name not in owned), None):
@@ -86,6 +91,8 @@ def _add(request: AddRequest, context: Context) -> Action:
     if problem := notifications.find_problem(context.config, request.service, origin):
         return Rejected(Refusal.ACCESS_DENIED, problem)
     destination = Destination(request.name, request.service, origin, Secret(fields), request.sends_output)
+    if capabilities.supports_user_names(context.cluster):
+        destination = destination.with_(user_name=context.caller_name)
     return to_job_manager(AddDestination(context.uid, destination, now_s=context.now_s))
 
 
@@ -98,7 +105,7 @@ def _list(owner: int, context: Context) -> RpcResponse | Rejected:
             not notifications.find_problem(context.config, item.service, item.origin),
             item.status.attempts, item.status.time_s, item.status.error,
         )
-        for item in context.cluster.destinations.get(owner, ())
+        for item in destinations.owned_by(context.cluster, owner, context.caller_name if owner == context.uid else None)
     ]  # fmt: skip
     listing = Listing(rows, list(context.config.notify_allow))
     return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(listing).decode())

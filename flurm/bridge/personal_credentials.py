@@ -83,7 +83,7 @@ def manage(message: ForwardData, context: Context) -> RpcResponse | Action:
     visible = {
         digest: item
         for digest, item in context.cluster.personal_credentials.items()
-        if item.expires_s > context.now_s and (sees_all or item.user_id == context.uid)
+        if item.expires_s > context.now_s and (sees_all or context.is_caller(item.user_id, item.user_name))
     }
     if isinstance(request, RevokeRequest):
         ids = set(request.ids)
@@ -97,7 +97,8 @@ def manage(message: ForwardData, context: Context) -> RpcResponse | Action:
     rows = [
         CredentialInfo(digest[:ID_LENGTH], item.user_name, item.label, item.created_s, item.expires_s, item.is_code)
         for digest, item in visible.items()
-        if request.everyone or (item.user_name == request.user if request.user else item.user_id == context.uid)
+        if request.everyone
+        or (item.user_name == request.user if request.user else context.is_caller(item.user_id, item.user_name))
     ]
     rows.sort(key=lambda row: (row.user, row.created_s, row.id))
     return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(rows).decode())

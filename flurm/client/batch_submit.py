@@ -17,6 +17,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import expand_hostfiles
 from flurm.client.job_fields import JOB_FIELDS
+from flurm.client.job_names import name_of_command, name_of_shell_line
 from flurm.client.options import ParsedOptions, flag, optional_arg, recent, with_arg
 from flurm.client.remote.submission import build_remote_description
 from flurm.client.sbatch.directives import parse_directives
@@ -76,7 +77,8 @@ def wrap_command(command: Sequence[str], *, is_shell_line: bool) -> Script:
     first = line.split()[0] if is_shell_line else command[0]
     if _is_external_program(first) and (not is_shell_line or _SIMPLE_COMMAND.fullmatch(line)):
         line = f"exec {line}"  # Otherwise a signal that the program handles would kill the shell and the job.
-    return Script(f"#!/bin/sh\n{line}\n", Path(first).name, [])
+    name = name_of_shell_line(command[0]) if is_shell_line else name_of_command(command)
+    return Script(f"#!/bin/sh\n{line}\n", name, [])
 
 
 def is_batch_script(word: str) -> bool:

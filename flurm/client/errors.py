@@ -31,7 +31,8 @@ class RpcError(Exception):
         self.message = text
         self.may_have_executed = False
         """Whether a controller received the request but did not respond."""
-        super().__init__(errno_text(display_code or number))
+        is_name_conflict = text and number == Errno.ESLURMD_UID_NOT_FOUND  # The standard text names neither user.
+        super().__init__(text if is_name_conflict else errno_text(display_code or number))
 
     @property
     def unreachable(self) -> bool:

@@ -32,6 +32,7 @@ from flurm.config.munge_key import (
 from flurm.config.records import Config
 from protocol.auth import Authenticator, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
 from protocol.auth.authenticator import UserIdLookup
+from protocol.auth.identity import UserNameLookup
 from protocol.credential import LaunchSigner
 
 __all__ = [
@@ -87,6 +88,7 @@ def create_authenticator(
     config: Config,
     *,
     user_ids: UserIdLookup,
+    user_names: UserNameLookup | None = None,
     replay_cache: ReplayCache | None = None,
     ids: tuple[int, int] | None = None,
     serves_users: bool = False,
@@ -95,6 +97,7 @@ def create_authenticator(
     """Create the object with which a daemon authenticates the senders of messages.
 
     Args:
+        user_names: Finds the name of a uid on this host. Under a slurm.conf, a user is only a uid, as in Slurm.
         ids: The future (uid, gid) of this process, if it is about to switch users.
         serves_users: Whether users present tokens to this daemon, as they do to a controller.
         is_node: Accept user tokens only if the JWT key is readable. Sites keep that key off their nodes.
@@ -126,6 +129,7 @@ def create_authenticator(
         provider=provider,
         user_claim=config.jwt_user_claim,
         user_ids=user_ids,
+        user_names=user_names if config.slurm_conf is None else None,
         privileged_uids=frozenset((0, own_uid, slurm_user_uid)),
         privileged_only=config.owner_only,
         replay_cache=replay_cache,

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from flurm.bridge import name_service
 from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.sackds import SackdTable
@@ -52,6 +53,7 @@ def attach_environment(
     """
     published = published or Published()
     authority.is_revoked = partial(_is_revoked, published)
+    authority.privileged_user_name = partial(_privileged_user_name, published)
     member, now_s = config.member_name, int(clock.time())
     system.env = env = ControllerEnvironment(
         config=config,
@@ -85,3 +87,14 @@ def _is_revoked(published: Published, token: TokenId) -> bool:
     """Return whether the cluster state records that a token's login has ended."""
     cluster = published.known_cluster
     return cluster is not None and is_login_revoked(cluster, *token)
+
+
+def _privileged_user_name(published: Published, uid: int) -> str | None:
+    """Return the operator or coordinator who has this uid in accounting, unless this host agrees with that.
+
+    Privileges follow the uid, which accounting notices only seconds after it was reassigned, and only on the leader.
+    """
+    user = cluster.registry.user_by_uid(uid) if (cluster := published.known_cluster) else None
+    if user is None or not user.is_privileged or name_service.uid_ignoring_case(user.name) == uid:
+        return None
+    return user.name

@@ -393,6 +393,7 @@ class SetCrontab(Command, frozen=True):
     text: str = ""
     entries: tuple[tuple[CronSchedule, SubmitJob], ...] = ()
     blobs: dict[str, bytes] = {}
+    owner_name: str | None = None
 
 
 class ScheduleCronJobs(Command, frozen=True, tag="Recur"):

@@ -7,8 +7,14 @@ from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.notifications import DeliveryStatus, Destination
+from flurm.util.user_names import is_same_user
 
 MAX_PER_USER = 10
+
+
+def owned_by(cluster: Cluster, user_id: int, user_name: str | None) -> tuple[Destination, ...]:
+    """Return a user's destinations, without those of an earlier user with the same uid."""
+    return tuple(item for item in cluster.destinations.get(user_id, ()) if is_same_user(item.user_name, user_name))
 
 
 def find(cluster: Cluster, user_id: int, name: str) -> Destination | None:
@@ -22,9 +28,9 @@ def describe_unknown(name: str) -> str:
 
 
 def add(cluster: Cluster, command: AddDestination) -> Outcome:
-    """Store a new destination of the caller."""
-    name, existing = command.destination.name, cluster.destinations.get(command.user_id, ())
-    if find(cluster, command.user_id, name) is not None:
+    """Store a new destination of the caller, and drop those of an earlier user with the caller's uid."""
+    name, existing = command.destination.name, owned_by(cluster, command.user_id, command.destination.user_name)
+    if any(item.name == name for item in existing):
         text = f"a destination named {name} exists; choose another --name, or run `flurm notify remove {name}`"
         return rejected(cluster, Refusal.INVALID_ARGUMENT, text)
     if len(existing) >= MAX_PER_USER:

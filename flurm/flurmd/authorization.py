@@ -7,11 +7,15 @@ with the error codes observed from slurmd 22.05 and 24.11.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
+from typing import Any
 
+from flurm.bridge.sanitize import sanitize_text
+from flurm.util.user_names import is_same_user
+from protocol.auth.identity import Identity
 from protocol.errno import Errno
 
-__all__ = ["RpcAccess", "authorization_error"]
+__all__ = ["RpcAccess", "authorization_error", "recorded_owner"]
 
 
 class RpcAccess(enum.Enum):
@@ -43,3 +47,11 @@ def authorization_error(
             else Errno.ESLURM_INVALID_JOB_ID
         )
     return None if owner == uid else Errno.ESLURM_USER_ID_MISSING
+
+
+def recorded_owner(record: Mapping[str, Any] | None, caller: Identity) -> int | None:
+    """Return the uid in a spooled record of a job. To another user with that uid, the record does not exist."""
+    if record is None:
+        return None
+    is_foreign = record["uid"] == caller.uid and not is_same_user(sanitize_text(record.get("user", "")), caller.name)
+    return None if is_foreign else int(record["uid"])

@@ -7,6 +7,7 @@ import time
 import msgspec
 import structlog
 
+from flurm.bridge.sanitize import sanitize_text
 from flurm.flurmd import allocation_check, x11
 from flurm.flurmd import messages as m
 from flurm.flurmd.environment import NodeSystem
@@ -19,6 +20,7 @@ from flurm.node.launch.plan import try_resolve_user
 from flurm.node.prolog_epilog import PrologJobInfo, prolog_environment
 from flurm.node.spank import launch_options
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
+from protocol.auth.identity import Identity
 from protocol.credential import verify_launch_credential
 from protocol.errno import Errno
 from protocol.flurm_extensions import FAST_COMPLETION_PROFILE
@@ -38,6 +40,7 @@ def launch_prolog(exchange: RpcExchange, system: NodeSystem) -> Response:
     credential = verify_job_credential(record.slurm_cred, record.job_id, exchange, exchange.frame.version, system)
     if credential is None:
         return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
+    check_job_user(credential, system)
     add_job_nodes(credential, system)
     job_id = credential.step_id.job_id
     job_info = job_info_for_request(credential, record, settings, exchange.frame.version)
@@ -84,6 +87,7 @@ def launch_batch(exchange: RpcExchange, system: NodeSystem) -> Response:
     if from_wire.contradicts_credential(record, exchange.frame.version):
         log.error("launch credential is not for this user and group", job=job_id, uid=record.uid, gid=record.gid)
         return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
+    check_job_user(credential, system)
     add_job_nodes(credential, system)
     spec = from_wire.launch_spec(
         record,
@@ -109,6 +113,12 @@ def launch_batch(exchange: RpcExchange, system: NodeSystem) -> Response:
         fast_completion=record.profile == FAST_COMPLETION_PROFILE,
     )
     return rc_response(allocation_check.launch_if_allocated(request, job_id, exchange, system, CALL_TIMEOUT_S))
+
+
+def check_job_user(credential: CredentialBody, system: NodeSystem) -> None:
+    """Raise UserNameConflict if a job's uid belongs to another user on this node."""
+    name = sanitize_text(credential.pw_name or credential.id.pw_name or "")
+    system.env.authority.check_user_name(Identity(*from_wire.credential_owner(credential), name=name or None))
 
 
 def add_job_nodes(credential: CredentialBody, system: NodeSystem) -> None:

@@ -10,11 +10,13 @@ import errno
 from pathlib import Path
 from typing import Any
 
+from flurm.flurmd.authorization import recorded_owner
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import job_directory, output_records
 from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
+from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.job_files import parse_address
@@ -23,10 +25,9 @@ from protocol.messages.launch import ForwardData
 __all__ = ["directory_owner", "serve"]
 
 
-def directory_owner(address: str | None, system: NodeSystem) -> int | None:
+def directory_owner(address: str | None, caller: Identity, system: NodeSystem) -> int | None:
     """Return the UID of the job whose directory an address names, or None if this node has no record of it."""
-    directory = _find_directory(address, system)
-    return None if directory is None else int(directory["uid"])
+    return recorded_owner(_find_directory(address, system), caller)
 
 
 def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:

@@ -8,11 +8,13 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from flurm.flurmd.authorization import recorded_owner
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import DeferredResponse, Response, rc_response
 from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import spool, usage_history
 from flurm.node.output_records import load_paths, opened_file, stale_before_ns
+from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.job_output import JobOutputRequest
@@ -21,13 +23,12 @@ from protocol.messages.launch import ForwardData
 __all__ = ["output_owner", "read_output"]
 
 
-def output_owner(request: JobOutputRequest, system: NodeSystem) -> int | None:
+def output_owner(request: JobOutputRequest, caller: Identity, system: NodeSystem) -> int | None:
     """Return the UID of the job whose output `flurm logs` requests, or None if it has not run here."""
     spool_dir = Path(system.env.settings.spool_dir)
     if request.stream == "pulls":  # Only a batch script's node has output paths.
         return next((pull["uid"] for pull in spool.read_pulls(spool_dir, request.job_id)), None)
-    paths = load_paths(spool_dir, request.job_id)
-    return None if paths is None else int(paths["uid"])
+    return recorded_owner(load_paths(spool_dir, request.job_id), caller)
 
 
 def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | DeferredResponse:

@@ -108,9 +108,9 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
     step: StepId
     if isinstance(record, ForwardData):
         if output_request := JobOutputRequest.from_address(record.address):
-            return job_output.output_owner(output_request, system)
+            return job_output.output_owner(output_request, exchange.identity, system)
         if extension_name(record.address) == FILES_PREFIX:
-            return job_files.directory_owner(record.address, system)
+            return job_files.directory_owner(record.address, exchange.identity, system)
         if extension_name(record.address) == CLEAN_PREFIX:
             return parse_address(record.address)
         step = mpi.target_step(exchange, system)

@@ -12,6 +12,7 @@ import structlog
 
 from flurm.flurmd import callback_check
 from flurm.flurmd import messages as m
+from flurm.flurmd.authorization import recorded_owner
 from flurm.flurmd.callback_check import srun_host
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
@@ -63,6 +64,8 @@ def _attach(exchange: RpcExchange, system: NodeSystem) -> Response:
     plan = spool.read_plan(directory)
     if not (plan and "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT_BYTES):
         return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)
+    if recorded_owner(plan, exchange.identity) is None:
+        return sattach_error_response(Errno.ESLURM_USER_ID_MISSING, system)
     host = srun_host(exchange)
     io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
     client: AttachedClient = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}

@@ -16,7 +16,7 @@ import structlog
 
 from flurm.flurmd import allocation_check, callback_check, x11
 from flurm.flurmd import messages as m
-from flurm.flurmd.batch_launch import add_job_nodes
+from flurm.flurmd.batch_launch import add_job_nodes, check_job_user
 from flurm.flurmd.callback_check import srun_host
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
@@ -29,6 +29,7 @@ from flurm.node.spank import launch_options
 from flurm.node.stepd import launch_reply_fallback
 from flurm.node.zygote import REQUEST_BYTES
 from protocol.auth import CredentialError, MalformedCredential
+from protocol.auth.authenticator import UserNameConflict
 from protocol.constants import NO_VAL, LaunchFlag, MessageType
 from protocol.credential import verify_launch_credential
 from protocol.errno import Errno
@@ -78,19 +79,23 @@ def _launch(exchange: RpcExchange, system: NodeSystem, *, wait: bool = False) ->
         reply = ReturnCodeText(return_code=_validate_and_launch(exchange, system, wait))
     except _UnsatisfiableLaunchError as error:
         reply = ReturnCodeText(return_code=error.return_code, err_msg=str(error))
+    except UserNameConflict as conflict:
+        reply = ReturnCodeText(return_code=Errno.ESLURMD_UID_NOT_FOUND, err_msg=str(conflict))
     return Response(MessageType.RESPONSE_SLURM_RC_MSG, reply)
 
 
 def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) -> int:
     """Validate srun's REQUEST_LAUNCH_TASKS, start the step, and return 0 or an error code.
 
-    With `wait`, wait briefly for the job's X11 display and prolog. Raises _UnsatisfiableLaunchError.
+    With `wait`, wait briefly for the job's X11 display and prolog. Raises _UnsatisfiableLaunchError or
+    UserNameConflict.
     """
     record: LaunchTasks = exchange.record
     settings = system.env.settings
     credential = _verify_credential(exchange, system)
     if credential is None or not _matches_credential(record, credential, exchange.frame.version, settings.node_name):
         return Errno.ESLURMD_INVALID_JOB_CREDENTIAL
+    check_job_user(credential, system)
     _check_supported_options(record)
     add_job_nodes(credential, system)
     try:

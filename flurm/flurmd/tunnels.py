@@ -10,6 +10,7 @@ import socket
 from pathlib import Path
 
 from flurm.flurmd import messages as m
+from flurm.flurmd.authorization import recorded_owner
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.node import spool
@@ -38,7 +39,7 @@ def open_tunnel(exchange: RpcExchange, system: NodeSystem) -> Response:
         if not (key.is_batch or (directory / SOCKET).exists()):
             continue
         plan = spool.read_plan(directory)
-        if plan and "tunnel_server" in plan and plan["uid"] == exchange.identity.uid:
+        if plan and "tunnel_server" in plan and recorded_owner(plan, exchange.identity) == exchange.identity.uid:
             if _pass_connection(directory, data, exchange.connection):
                 return rc_response(0)
             is_starting |= key.is_batch

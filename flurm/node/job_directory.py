@@ -75,7 +75,7 @@ def record(spool_dir: Path, plan: StepPlan) -> None:
     """Record in the spool that a step's job uses its directory, if it has one. Raises OSError."""
     if (code := plan.get("run", {}).get("code")) is not None:
         (spool_dir / RECORDS_DIR).mkdir(0o700, exist_ok=True)
-        owner = {"uid": plan["uid"], "gid": plan["gid"], "gids": plan["gids"]}
+        owner = {"uid": plan["uid"], "user": plan["user"], "gid": plan["gid"], "gids": plan["gids"]}
         save(spool_dir, owner | {"job_id": plan["job_id"], "path": code["directory"], "ended_s": None})
 
 

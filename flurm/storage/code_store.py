@@ -18,6 +18,7 @@ from pathlib import Path
 
 from flurm.storage.errors import StorageError, from_os_error
 from flurm.storage.files import make_directory
+from flurm.util.user_names import describe_conflict, is_same_user
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import InvalidSnapshotError, Manifest, format_size
 
@@ -42,6 +43,7 @@ CREATE TABLE IF NOT EXISTS contents (digest BLOB PRIMARY KEY, data BLOB);
 PRAGMA user_version = 1;
 COMMIT;
 """
+_DELETE_ALL = ("DELETE FROM snapshots", "DELETE FROM manifests", "DELETE FROM chunks", "DELETE FROM contents")
 
 
 class SnapshotMissingError(StorageError):
@@ -56,6 +58,10 @@ class CorruptSnapshotError(StorageError):
 
     def __init__(self, path: Path, cause: InvalidSnapshotError) -> None:
         super().__init__(f"{path} is corrupt: {cause}")
+
+
+class OtherOwnerError(StorageError):
+    """A uid's snapshots belong to another user with that uid."""
 
 
 class QuotaExceededError(StorageError):
@@ -92,6 +98,31 @@ class CodeStore:
         database.execute("PRAGMA synchronous = FULL")
         if not database.execute("PRAGMA user_version").fetchone()[0]:
             _create_tables(database, path)
+
+    @property
+    def owner_name(self) -> str | None:
+        """The owner's login name (`flurm.util.user_names`), or None if no upload has stated it."""
+        if not self._database.execute("SELECT 1 FROM sqlite_master WHERE name = 'owner'").fetchone():
+            return None
+        return str(self._database.execute("SELECT name FROM owner").fetchone()[0])
+
+    def claim(self, user_name: str, is_in_use: Callable[[], bool]) -> None:
+        """Record the owner's name, and delete the snapshots of an earlier user with the same uid.
+
+        Raises OtherOwnerError if jobs still need those.
+        """
+        if self.owner_name == user_name:
+            return
+        execute = self._database.execute
+        with self._transaction():
+            if not is_same_user(user_name, earlier := self.owner_name):
+                if is_in_use():
+                    where = "in unfinished jobs with code snapshots"
+                    raise OtherOwnerError(describe_conflict(int(self._path.stem), user_name, earlier, where))
+                for statement in _DELETE_ALL:
+                    execute(statement)
+            execute("CREATE TABLE IF NOT EXISTS owner (id INTEGER PRIMARY KEY, name TEXT)")
+            execute("REPLACE INTO owner VALUES (0, ?)", (user_name,))
 
     def add_manifest(
         self, digest: str, packed: bytes, manifest: Manifest, now_s: int,

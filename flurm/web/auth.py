@@ -23,7 +23,6 @@ from weakref import WeakValueDictionary
 import anyio
 import anyio.lowlevel
 import anyio.to_thread
-import msgspec
 from starlette.requests import HTTPConnection
 
 from flurm.bridge.name_service import user_name
@@ -130,7 +129,8 @@ class HttpUser:
     @property
     def signer(self) -> FrameSigner:
         """A signer that creates this user's credentials for RPCs to other daemons."""
-        return msgspec.structs.replace(self.system.env.authority.signer, uid=self.uid, gid=self.gid)
+        authority = self.system.env.authority
+        return authority.signer_as(Identity(self.uid, self.gid, name=authority.user_name(self.uid)))
 
     def request_slot(self) -> anyio.Semaphore:
         """Return the semaphore to hold while processing a request of this user.

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from actors.health_checker import count_nodes
-from flurm.bridge import authorization, requests
+from flurm.bridge import authorization, name_service, requests
 from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.bridge.context import Context
 from flurm.bridge.info.job_filter import is_hidden
@@ -53,7 +53,7 @@ def filter_visible_jobs(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
     """Yield, in order, the jobs that squeue shows this user, plus the user's own in any partition."""
     jobs = list(jobs)
     visible_ids = set(map(id, authorization.filter_visible_jobs(context, jobs)))
-    return (job for job in jobs if id(job) in visible_ids or job.spec.user_id == context.uid)
+    return (job for job in jobs if id(job) in visible_ids or context.owns(job))
 
 
 def has_hidden_partitions(context: Context) -> bool:
@@ -77,9 +77,11 @@ class Viewer:
         """A request context with this user's identity and the current cluster state."""
         cluster = self._system.env.published.known_cluster or Cluster()
         env = self._system.env
+        name = name_service.user_name(self.uid) if self.uid and env.config.slurm_conf is None else None
         return Context(
-            cluster, NEWEST, self.uid, self.uid, int(time.time()), env.config, pending_reasons=env.published.verdicts
-        )
+            cluster, NEWEST, self.uid, self.uid, int(time.time()), env.config,
+            pending_reasons=env.published.verdicts, caller_name=name,
+        )  # fmt: skip
 
     @property
     def is_administrator(self) -> bool:

@@ -7,6 +7,7 @@ local host. A signed reply uses the plugin of its request.
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Collection
 from ipaddress import ip_address
 from typing import Any
@@ -14,12 +15,14 @@ from typing import Any
 import msgspec
 
 from flurm.aliases import install_aliases
+from flurm.util.user_names import describe_conflict, is_same_user
 from protocol.auth.identity import (
     FrameSigner,
     Identity,
     NoCredential,
     Signer,
     UnsupportedPlugin,
+    UserNameLookup,
     authenticate,
     check_body_hash,
 )
@@ -47,7 +50,15 @@ from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
-__all__ = ["AccessDenied", "Authenticator", "NoneSigner", "UnknownUser", "UserIdLookup", "get_forwarded_identity"]
+__all__ = [
+    "AccessDenied",
+    "Authenticator",
+    "NoneSigner",
+    "UnknownUser",
+    "UserIdLookup",
+    "UserNameConflict",
+    "get_forwarded_identity",
+]
 
 UserIdLookup = Callable[[str], tuple[int, int] | None]
 """Function that returns (uid, gid) for a user name, or None if the user is unknown."""
@@ -59,6 +70,10 @@ class UnknownUser(CredentialError):
 
 class AccessDenied(CredentialError):
     """The credential is valid, but this daemon does not serve its user."""
+
+
+class UserNameConflict(AccessDenied):
+    """The credential's uid belongs to another user here. The message names both, and is meant for the sender."""
 
 
 class NoneSigner(msgspec.Struct, frozen=True):
@@ -102,6 +117,7 @@ class Authenticator:
         provider: ProviderKeys | None = None,
         user_claim: str | None = None,
         user_ids: UserIdLookup = lambda name: None,
+        user_names: UserNameLookup | None = None,
         privileged_uids: frozenset[int] = frozenset((0,)),
         privileged_only: bool = False,
         replay_cache: ReplayCache | None = None,
@@ -114,7 +130,8 @@ class Authenticator:
 
         User tokens are verified with `jwt_key` or the identity `provider`'s public keys. `user_claim` is an additional
         claim that may hold the user name, which `user_ids` resolves to (uid, gid). Users in `privileged_uids` may act
-        as others; with `privileged_only`, nobody else is served.
+        as others; with `privileged_only`, nobody else is served. With `user_names`, neither is a user whose uid
+        has another name here.
         """
         self.signer = signer
         self.launch_signer = launch_signer
@@ -123,11 +140,14 @@ class Authenticator:
         self._user_claim = user_claim
         self.reader_uids = frozenset((signer.uid, *reader_uids))
         self._lookup_user_ids = user_ids
+        self._user_names = user_names
         self._privileged_uids = privileged_uids
         self._privileged_only = privileged_only
         self._replay_cache = replay_cache
         self.is_revoked: Callable[[TokenId], bool] = lambda token: False
         """Returns whether a logout has revoked a token. Only a controller has this data and replaces the default."""
+        self.privileged_user_name: UserNameLookup = lambda uid: None
+        """Returns the operator or coordinator to whom accounting assigns a uid. Only a controller has this data too."""
 
     @property
     def launch_key(self) -> MungeKey | TokenKey | None:
@@ -148,10 +168,32 @@ class Authenticator:
         return not self._privileged_only or self.is_privileged(uid)
 
     def check_access(self, identity: Identity) -> Identity:
-        """Return the identity if this daemon serves its user. Raises AccessDenied."""
+        """Return the identity, with its name, if this daemon serves its user. Raises AccessDenied."""
         if not self.is_user_allowed(identity.uid):
             raise AccessDenied(f"this cluster serves only its owner (owner_only), not uid {identity.uid}")
-        return identity
+        return self.check_user_name(identity)
+
+    def check_user_name(self, identity: Identity) -> Identity:
+        """Return the identity with its name, unless its uid is someone else's here. Raises UserNameConflict."""
+        uid = identity.uid
+        if self._user_names is None or uid == 0:  # Root is root on every host.
+            return identity if identity.name is None else msgspec.structs.replace(identity, name=None)
+        local_name = self._user_names(uid)
+        name = identity.name or local_name
+        if not is_same_user(name, local_name):
+            raise UserNameConflict(describe_conflict(uid, name, local_name, f"on {socket.gethostname()}"))
+        if not is_same_user(name, privileged_name := self.privileged_user_name(uid)):
+            raise UserNameConflict(describe_conflict(uid, name, privileged_name, "in accounting"))
+        return identity if identity.name == name else msgspec.structs.replace(identity, name=name)
+
+    def user_name(self, uid: int) -> str | None:
+        """Return this host's name for a uid, or None if it has none or the cluster does not compare names."""
+        return self._user_names(uid) if self._user_names and uid else None
+
+    def signer_as(self, identity: Identity) -> Signer | TokenSigner | NoneSigner:
+        """Return a signer for requests that this daemon makes to another one on behalf of a user."""
+        signer = msgspec.structs.replace(self.signer, uid=identity.uid, gid=identity.gid)
+        return msgspec.structs.replace(signer, user_name=identity.name) if isinstance(signer, Signer) else signer
 
     def identify(self, frame: Frame, now_s: float, peer: str = "") -> Identity:
         """Authenticate a frame received from address `peer` and return its sender.
@@ -251,7 +293,7 @@ class Authenticator:
         """Verify a frame's auth/slurm token and body hash, and return the sender."""
         claims = verify_slurm_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self.reader_uids)
         check_body_hash(frame, claims.payload_bytes)
-        return Identity(claims.uid, claims.gid, claims.id)
+        return Identity(claims.uid, claims.gid, claims.id, claims.id.name if claims.id else None)
 
     def _authenticate_jwt(self, auth: AuthSection, now_s: float) -> Identity:
         """Verify an auth/jwt credential and return its owner, or the user that a privileged owner acts as."""
@@ -267,16 +309,16 @@ class Authenticator:
         return Identity(*ids)
 
 
-def get_forwarded_identity(frame: Frame, uid: int, gid: int) -> Identity:
-    """Return the sender of a frame that another controller has authenticated as `uid` and `gid`.
+def get_forwarded_identity(frame: Frame, uid: int, gid: int, name: str | None = None) -> Identity:
+    """Return the sender of a frame that another controller has authenticated as `uid`, `gid` and `name`.
 
     The user details in an auth/slurm token are included without verifying the token again.
     """
     auth = frame.auth
     if auth is None or auth.plugin_id != AUTH_PLUGIN_SLURM or not auth.token:
-        return Identity(uid, gid)
+        return Identity(uid, gid, name=name)
     claims = parse_unverified_claims(auth.token)
-    return Identity(uid, gid, claims.id if claims.uid == uid else None)
+    return Identity(uid, gid, claims.id if claims.uid == uid else None, name)
 
 
 def _authenticate_loopback(auth: AuthSection, peer: str) -> Identity:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Annotated, Literal, Protocol
 
 import msgspec
@@ -31,6 +31,7 @@ from protocol.auth.munge import (
     get_credential_serial,
     seal,
     unseal,
+    user_realm,
 )
 from protocol.auth.replay_cache import ReplayCache
 from protocol.chunked_body import Body
@@ -46,6 +47,7 @@ __all__ = [
     "Signer",
     "TokenIdentity",
     "UnsupportedPlugin",
+    "UserNameLookup",
     "authenticate",
     "check_body_hash",
     "check_uid_restriction",
@@ -55,6 +57,9 @@ __all__ = [
 
 _K12_PREFIX = bytes((HASH_K12,))
 _U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
+
+UserNameLookup = Callable[[int], str | None]
+"""Function that returns the login name of a uid, or None if it is unknown."""
 
 
 class NoCredential(CredentialError):
@@ -88,6 +93,8 @@ class Identity(msgspec.Struct, frozen=True, metaclass=AcceptsOldFields):
     gid: int
     token_identity: TokenIdentity | None = None
     """The user's passwd and group data on the host that issued the token, if the token includes it."""
+    name: str | None = None
+    """The user's login name, on a cluster that compares names (`flurm.util.user_names`)."""
 
 
 class FrameSigner(Protocol):
@@ -106,12 +113,17 @@ class Signer(msgspec.Struct, frozen=True):
     uid: int
     gid: int
     ttl_s: int = DEFAULT_TTL_S
+    user_name: str | None = None
+    """The login name that auth sections state."""
 
     def auth_section(
         self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
     ) -> AuthSection:
         """Return a MUNGE auth section for a frame with this body. Only `restrict_uid` may decode it."""
-        return sign(msg_type, body, self.key, self.uid, self.gid, now_s, restrict_uid=restrict_uid, ttl_s=self.ttl_s)
+        return sign(
+            msg_type, body, self.key, self.uid, self.gid, now_s,
+            restrict_uid=restrict_uid, ttl_s=self.ttl_s, user_name=self.user_name,
+        )  # fmt: skip
 
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
         """Return a MUNGE credential string that carries `payload`."""
@@ -136,10 +148,12 @@ def sign(
     *,
     restrict_uid: int = ANY,
     ttl_s: int = DEFAULT_TTL_S,
+    user_name: str | None = None,
 ) -> AuthSection:
     """Return a MUNGE auth section from `uid` that is bound to the body's hash. It suits all versions."""
     payload = _K12_PREFIX + body_digest(msg_type, body)
-    token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid)
+    realm = user_realm(user_name)
+    token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid, realm=realm)
     return AuthSection(AUTH_PLUGIN_MUNGE, token)
 
 
@@ -171,7 +185,7 @@ def authenticate(
     check_body_hash(frame, credential.payload)
     if replay_cache is not None:
         replay_cache.check(credential, now_s)
-    return Identity(credential.uid, credential.gid)
+    return Identity(credential.uid, credential.gid, name=credential.user_name if credential.realm else None)
 
 
 def credential_id(frame: Frame) -> str:

@@ -10,6 +10,8 @@ key that all hosts of the cluster share. The format is `MUNGE:<base64>:`, with t
 With k1 = SHA-1(key + "1") and k2 = SHA-1(key + "2"), the MAC is HMAC(k2, outer + inner) and the cipher key is HMAC(k1,
 MAC).
 
+FLURM puts the sender's login name into the realm, which munged accepts and Slurm ignores.
+
 The defaults match munged's: AES-128-CBC, SHA-256 and no compression. The C extension handles only these; the other
 algorithms are in `munge_algorithms`. The caller supplies the time and owns the `ReplayCache`.
 """
@@ -64,6 +66,7 @@ __all__ = [
     "inspect_credential",
     "seal",
     "unseal",
+    "user_realm",
 ]
 
 ANY = 0xFFFFFFFF
@@ -74,6 +77,8 @@ MAX_TTL_S = 3600
 _PREFIX, _SUFFIX = "MUNGE:", ":"
 _VERSION = 3
 _SALT_BYTES = 8
+_USER_REALM = b"user="
+_MAX_REALM_BYTES = 255
 _INNER = Struct(">6I")
 _U32 = Struct(">I")
 _MAX_INNER_BYTES = (1 << 20) + 1024
@@ -161,6 +166,16 @@ class Credential(msgspec.Struct, frozen=True, metaclass=AcceptsOldFields):
     mac: bytes = b""
     algorithms: tuple[int, int, int] = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
 
+    @property
+    def user_name(self) -> str | None:
+        """The name of `uid` on the host that created the credential, if that host has stated it."""
+        return self.realm[len(_USER_REALM) :].decode(errors="replace") if self.realm.startswith(_USER_REALM) else None
+
+
+def user_realm(user_name: str | None) -> bytes:
+    """Return the realm of a credential that states this login name, or that states none."""
+    return (_USER_REALM + user_name.encode())[:_MAX_REALM_BYTES] if user_name else b""
+
 
 def seal(
     key: MungeKey,
@@ -186,9 +201,9 @@ def seal(
     """
     key = key.get_keys()[0]
     metadata = (int(now_s), ttl_s, uid, gid, uid_restriction, gid_restriction)
-    if core is not None and not realm and (cipher, mac, compression) == _DEFAULT_ALGORITHMS:
+    if core is not None and (cipher, mac, compression) == _DEFAULT_ALGORITHMS:
         preset_random = None if random is os.urandom else random(_IV_AND_SALT_BYTES)
-        text: str | None = core.munge_seal(key.cipher_key, key.mac_key, payload, addr, preset_random, *metadata)
+        text: str | None = core.munge_seal(key.cipher_key, key.mac_key, payload, addr, realm, preset_random, *metadata)
         if text is not None:
             return text
     check_algorithms(cipher, mac, compression)

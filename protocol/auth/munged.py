@@ -31,6 +31,7 @@ from typing import Protocol
 import msgspec
 
 import protocol.auth.munge as munge
+from protocol.auth.identity import UserNameLookup
 from protocol.auth.message_reader import SingleMessageReader
 from protocol.auth.munge import ANY, DEFAULT_TTL_S, MAX_TTL_S, Credential, MungeKey
 from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
@@ -232,13 +233,15 @@ def to_munge_errno(error: munge.CredentialError) -> MungeErrno:
 class Munged:
     """munged's request handling, without I/O. `addr` is the packed IPv4 origin of its credentials."""
 
-    def __init__(self, key: MungeKey, *, addr: bytes = b"\x7f\0\0\1") -> None:
+    def __init__(self, key: MungeKey, *, addr: bytes = b"\x7f\0\0\1", user_names: UserNameLookup | None = None) -> None:
         """Set up munged's request handling with the cluster's key and an empty replay cache.
 
-        `addr` is the packed IPv4 address that new credentials name as their origin.
+        `addr` is the packed IPv4 address that new credentials name as their origin. With `user_names`, they state their
+        user's login name in place of the realm that the client asks for.
         """
         self._key = key
         self._addr = addr
+        self._user_names = user_names
         self._replay_cache = ReplayCache()
 
     def handle(
@@ -263,7 +266,7 @@ class Munged:
                 uid_restriction=request.uid_restriction,
                 gid_restriction=request.gid_restriction,
                 addr=self._addr,
-                realm=request.realm,
+                realm=munge.user_realm(self._user_names(peer.uid)) if self._user_names else request.realm,
                 cipher=_resolve_algorithm(request.cipher, CipherType.AES128),
                 mac=_resolve_algorithm(request.mac, MacType.SHA256),
                 compression=_resolve_algorithm(request.compression, ZipType.NONE),

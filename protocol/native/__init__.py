@@ -67,6 +67,6 @@ def _libcrypto_candidates() -> list[str]:
     return paths + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
 
 
-core, _status = _load(sources="46005342e369f146")
+core, _status = _load(sources="c17cbf75f03816f8")
 
 install_aliases(__name__)

@@ -1,21 +1,27 @@
-/* MUNGE credentials with munged's defaults: AES-128, SHA-256, no compression and no realm. The Python implementation
+/* MUNGE credentials with munged's defaults: AES-128, SHA-256 and no compression. The Python implementation
  * documents the format and handles all other credentials, including forged ones and those over MAX_SIZE bytes. */
 #include "crypto.h"
 
 #include <sys/random.h>
 #include <unistd.h>
 
-static const uint8_t HEADER[] = {3, 4, 5, 0, 0}; /* version, cipher, MAC, compression, length of the realm */
+static const uint8_t HEADER[] = {3, 4, 5, 0}; /* version, cipher, MAC, compression */
 static const char PREFIX[] = "MUNGE:";
 static const char DIGITS[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-enum { IV_POS = sizeof HEADER, MAC_POS = IV_POS + AES_BLOCK, INNER_POS = MAC_POS + MAC_SIZE, MAX_SIZE = 6144 };
+enum { REALM_POS = sizeof HEADER + 1, MAX_SIZE = 6144 };
 enum { PREFIX_SIZE = sizeof PREFIX - 1, SALT_SIZE = 8, NUMBERS = 6, SERIAL_SIZE = 16, SERIAL_DIGITS = 22 };
 
 typedef struct {
     size_t size;
     uint8_t bytes[MAX_SIZE];
 } Buffer;
+
+/* The header is followed by the size of the realm, the realm, the IV, the MAC and the inner part. */
+static size_t realm_size(const Buffer *raw) { return raw->bytes[REALM_POS - 1]; }
+static size_t iv_pos(const Buffer *raw) { return REALM_POS + realm_size(raw); }
+static size_t mac_pos(const Buffer *raw) { return iv_pos(raw) + AES_BLOCK; }
+static size_t inner_pos(const Buffer *raw) { return mac_pos(raw) + MAC_SIZE; }
 
 /* Encode as base64: four characters for every group of up to three bytes. */
 static void to_base64(Span from, uint8_t *to)
@@ -60,7 +66,7 @@ static bool unarmor(PyObject *credential, Buffer *raw)
     const uint8_t *prefix, *end;
     return as_ascii(credential, &text) && (prefix = take(&text, PREFIX_SIZE)) && !memcmp(prefix, PREFIX, PREFIX_SIZE) &&
            (end = memchr(text.ptr, ':', text.size)) && from_base64((Span){text.ptr, (size_t)(end - text.ptr)}, raw) &&
-           raw->size > INNER_POS && (raw->size - INNER_POS) % AES_BLOCK == 0 &&
+           raw->size > REALM_POS && raw->size > inner_pos(raw) && (raw->size - inner_pos(raw)) % AES_BLOCK == 0 &&
            !memcmp(raw->bytes, HEADER, sizeof HEADER);
 }
 
@@ -81,8 +87,8 @@ static PyObject *armor(const Buffer *raw)
 static bool crypt_inner(bool encrypt, Span cipher_key, Buffer *raw)
 {
     uint8_t key[MAC_SIZE];
-    return hmac_sha256(cipher_key, (Span){raw->bytes + MAC_POS, MAC_SIZE}, (Span){raw->bytes, 0}, key) &&
-           aes_cbc(encrypt, key, raw->bytes + IV_POS, raw->bytes + INNER_POS, raw->size - INNER_POS);
+    return hmac_sha256(cipher_key, (Span){raw->bytes + mac_pos(raw), MAC_SIZE}, (Span){raw->bytes, 0}, key) &&
+           aes_cbc(encrypt, key, raw->bytes + iv_pos(raw), raw->bytes + inner_pos(raw), raw->size - inner_pos(raw));
 }
 
 /* Set `inner` to the decrypted inner part without padding. Return whether the padding and the MAC are valid. */
@@ -93,9 +99,9 @@ static bool verify(Span mac_key, const Buffer *raw, Span *inner)
     size_t padding = is_padded ? pad : 0;
     for (size_t i = 1; i <= padding; i++)
         is_padded &= raw->bytes[raw->size - i] == pad;
-    *inner = (Span){raw->bytes + INNER_POS, raw->size - INNER_POS - padding};
-    return hmac_sha256(mac_key, (Span){raw->bytes, MAC_POS}, *inner, mac) && macs_equal(mac, raw->bytes + MAC_POS) &&
-           is_padded;
+    *inner = (Span){raw->bytes + inner_pos(raw), raw->size - inner_pos(raw) - padding};
+    return hmac_sha256(mac_key, (Span){raw->bytes, mac_pos(raw)}, *inner, mac) &&
+           macs_equal(mac, raw->bytes + mac_pos(raw)) && is_padded;
 }
 
 FUNCTION(munge_open)
@@ -111,9 +117,10 @@ FUNCTION(munge_open)
         !(numbers = take(&inner, 4 * NUMBERS)) || !take_number(&inner, 4, &payload_size) || payload_size != inner.size)
         return fall_back();
 #define NUMBER(i) (unsigned long)load_be(numbers + 4 * (i), 4)
-    return Py_BuildValue("kky#kkkky#yy#(iii)", NUMBER(2), NUMBER(3), inner.ptr, (Py_ssize_t)inner.size, NUMBER(0),
-                         NUMBER(1), NUMBER(4), NUMBER(5), address, (Py_ssize_t)address_size, "", raw.bytes + MAC_POS,
-                         (Py_ssize_t)MAC_SIZE, HEADER[1], HEADER[2], HEADER[3]);
+    return Py_BuildValue("kky#kkkky#y#y#(iii)", NUMBER(2), NUMBER(3), inner.ptr, (Py_ssize_t)inner.size, NUMBER(0),
+                         NUMBER(1), NUMBER(4), NUMBER(5), address, (Py_ssize_t)address_size, raw.bytes + REALM_POS,
+                         (Py_ssize_t)realm_size(&raw), raw.bytes + mac_pos(&raw), (Py_ssize_t)MAC_SIZE, HEADER[1],
+                         HEADER[2], HEADER[3]);
 }
 
 FUNCTION(munge_serial)
@@ -122,7 +129,7 @@ FUNCTION(munge_serial)
     uint8_t digits[SERIAL_DIGITS + 2];
     if (count != 1 || !unarmor(args[0], &raw))
         return fall_back();
-    to_base64((Span){raw.bytes + MAC_POS, SERIAL_SIZE}, digits);
+    to_base64((Span){raw.bytes + mac_pos(&raw), SERIAL_SIZE}, digits);
     return PyUnicode_DecodeASCII((const char *)digits, SERIAL_DIGITS, NULL);
 }
 
@@ -142,9 +149,9 @@ static bool append_number(Buffer *raw, size_t width, uint64_t number)
     return number >> 8 * width == 0 && append(raw, bytes, width);
 }
 
-/* Write the header, the IV, a placeholder for the MAC and the salt. If `iv_and_salt` is None, get random bytes from
- * the kernel directly, because `os.urandom` would release the GIL. */
-static bool write_preamble(Buffer *raw, PyObject *iv_and_salt)
+/* Write the header, the realm, the IV, a placeholder for the MAC and the salt. If `iv_and_salt` is None, get random
+ * bytes from the kernel directly, because `os.urandom` would release the GIL. */
+static bool write_preamble(Buffer *raw, Span realm, PyObject *iv_and_salt)
 {
     uint8_t generated[AES_BLOCK + SALT_SIZE], zero_mac[MAC_SIZE] = {0};
     Span entropy = {generated, sizeof generated};
@@ -153,27 +160,29 @@ static bool write_preamble(Buffer *raw, PyObject *iv_and_salt)
     if (!has_entropy || entropy.size != sizeof generated)
         return false;
     raw->size = 0;
-    return append(raw, HEADER, sizeof HEADER) && append(raw, entropy.ptr, AES_BLOCK) &&
+    return append(raw, HEADER, sizeof HEADER) && append_number(raw, 1, realm.size) &&
+           append(raw, realm.ptr, realm.size) && append(raw, entropy.ptr, AES_BLOCK) &&
            append(raw, zero_mac, MAC_SIZE) && append(raw, entropy.ptr + AES_BLOCK, SALT_SIZE);
 }
 
 FUNCTION(munge_seal)
 {
-    Span cipher_key, mac_key, payload, address;
+    Span cipher_key, mac_key, payload, address, realm;
     Buffer raw;
     uint64_t number;
-    bool ok = count == 5 + NUMBERS && as_bytes(args[0], &cipher_key) && as_bytes(args[1], &mac_key) &&
-                as_bytes(args[2], &payload) && as_bytes(args[3], &address) && write_preamble(&raw, args[4]) &&
+    bool ok = count == 6 + NUMBERS && as_bytes(args[0], &cipher_key) && as_bytes(args[1], &mac_key) &&
+                as_bytes(args[2], &payload) && as_bytes(args[3], &address) && as_bytes(args[4], &realm) &&
+                write_preamble(&raw, realm, args[5]) &&
                 append_number(&raw, 1, address.size) && append(&raw, address.ptr, address.size);
     for (int i = 0; ok && i < NUMBERS; i++)
-        ok = as_unsigned(args[5 + i], 4, &number) && append_number(&raw, 4, number);
+        ok = as_unsigned(args[6 + i], 4, &number) && append_number(&raw, 4, number);
     if (!ok || !append_number(&raw, 4, payload.size) || !append(&raw, payload.ptr, payload.size))
         return fall_back();
-    Span inner = {raw.bytes + INNER_POS, raw.size - INNER_POS};
+    Span inner = {raw.bytes + inner_pos(&raw), raw.size - inner_pos(&raw)};
     uint8_t padding[AES_BLOCK], pad = (uint8_t)(AES_BLOCK - inner.size % AES_BLOCK);
     memset(padding, pad, sizeof padding);
-    if (!hmac_sha256(mac_key, (Span){raw.bytes, MAC_POS}, inner, raw.bytes + MAC_POS) || !append(&raw, padding, pad) ||
-        !crypt_inner(true, cipher_key, &raw))
+    if (!hmac_sha256(mac_key, (Span){raw.bytes, mac_pos(&raw)}, inner, raw.bytes + mac_pos(&raw)) ||
+        !append(&raw, padding, pad) || !crypt_inner(true, cipher_key, &raw))
         return fall_back();
     return armor(&raw);
 }

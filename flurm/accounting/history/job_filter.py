@@ -59,6 +59,9 @@ def job_conditions(cond: DbJobCond, txn: RegistryTransaction) -> Iterator[Any]:
     """
     yield job.uid != NO_VAL
     yield from _time_and_state_conditions(cond)
+    if txn.other_users_associations and (txn.is_hidden("jobs") or txn.uid in parse_numbers(cond.userid_list)):
+        # A new account's own history does not begin with the jobs of the last user who had its uid.
+        yield (job.uid != txn.uid) | ~in_numbers(job.associd, txn.other_users_associations)
     if txn.is_hidden("jobs"):
         accounts = [item.name for item in RegistryView(txn.registry).coordinated_accounts(txn.user)] if txn.user else []
         yield (job.uid == txn.uid) | job.account.in_(accounts)

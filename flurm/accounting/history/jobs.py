@@ -90,6 +90,7 @@ class _JobSearch:
         self._text_kinds = [
             (flag.name or "").lower() for flag in (JobCondFlag.SCRIPT, JobCondFlag.ENV) if cond.flags & flag
         ]
+        self._is_operator = txn.admin_level >= AdminLevel.OPERATOR
         self._view = RegistryView(txn.registry, txn.version)
         self._associations = {(item.cluster, item.id): item for item in txn.registry.associations.values()}
         self._selectors: dict[tuple[int, int], list[wire.SelectedStep]] = defaultdict(list)
@@ -152,6 +153,8 @@ class _JobSearch:
                     and self._matches_nodes(step["nodes"])
                 ):
                     job.steps.append(self._build_step(step, row, suspensions[key]))
+            if self._txn.is_lab and not self._is_owner_or_operator(row):
+                job.submit_line, job.steps = None, [replace(step, submit_line=None) for step in job.steps]
             yield job
 
     def _selected_steps(self, row: Row) -> set[int]:
@@ -167,7 +170,10 @@ class _JobSearch:
 
     def _may_read(self, row: Row) -> bool:
         """Return whether the client may read the job. Scripts and environments are for the owner and operators."""
-        return not self._text_kinds or row["uid"] == self._txn.uid or self._txn.admin_level >= AdminLevel.OPERATOR
+        return not self._text_kinds or self._is_owner_or_operator(row)
+
+    def _is_owner_or_operator(self, row: Row) -> bool:
+        return self._is_operator or self._txn.owns_job(row["uid"], row["associd"])
 
     def _association_fields(self, cluster: str, association_id: int, wckey: str) -> Row:
         """Return the sacct job fields that come from its association: user, tree position and wckey id."""
@@ -289,7 +295,8 @@ def modify_jobs(request: wire.DbdModifyJob, txn: RegistryTransaction, connection
     request.cond.flags |= JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE
     changed = []
     for job in find_jobs(request.cond, txn, connection) if values else ():
-        if txn.admin_level < AdminLevel.OPERATOR and (job.uid != txn.uid or values.keys() & operator_fields):
+        may_change = txn.owns_job(job.uid, job.associd) and not values.keys() & operator_fields
+        if txn.admin_level < AdminLevel.OPERATOR and not may_change:
             raise access_denied_error()
         _amend(Dbd.DBD_MODIFY_JOB, job, values, txn)
         changed.append(f"{job.jobid} submitted at {datetime.fromtimestamp(job.submit).isoformat()}")

@@ -13,6 +13,7 @@ from flurm.core.outcome import AdminLevel
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Association, Registry, Row, User
 from flurm.net.persistent import PersistentRpcError
+from flurm.util.user_names import is_same_user
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
 from protocol.messages import DbdLines, DbTxn
@@ -54,6 +55,8 @@ class RegistryTransaction:
     """The account into which `fair_sharing` puts new users. A user's next account replaces it as the default."""
     has_disconnected: Callable[[], bool] = lambda: False
     """Tells whether the client has closed its connection, so that a long query can stop."""
+    is_lab: bool = False
+    """Whether the cluster has no slurm.conf, so that users are compared by name and command lines are private."""
 
     @property
     def user(self) -> User | None:
@@ -68,6 +71,18 @@ class RegistryTransaction:
     def is_hidden(self, category: str) -> bool:
         """Return whether PrivateData hides this category from the client."""
         return category in self.private_data and self.admin_level < AdminLevel.OPERATOR
+
+    @cached_property
+    def other_users_associations(self) -> frozenset[int]:
+        """The IDs of the associations whose jobs are not the client's, even if they ran under the client's uid."""
+        if not self.is_lab or self.name == str(self.uid):
+            return frozenset()
+        rows = self.registry.associations.values()
+        return frozenset(row.id for row in rows if row.user != str(self.uid) and not is_same_user(row.user, self.name))
+
+    def owns_job(self, uid: int, association_id: int) -> bool:
+        """Return whether a job record is the client's, and not that of another user with the same uid."""
+        return uid == self.uid and association_id not in self.other_users_associations
 
     def is_caller(self, name: str) -> bool:
         """Return whether `name` is the client's own user."""

@@ -25,7 +25,7 @@ def burst_buffer_info(request: object, context: Context) -> RpcResponse:
     if (settings.is_private and not is_operator(cluster, context.uid)) or authorization.is_hidden_from_caller(
         context, PrivateData.JOBS
     ):
-        jobs = [job for job in jobs if job.spec.user_id == context.uid]
+        jobs = [job for job in jobs if context.owns(job)]
     used = Counter[int]()
     for job in jobs:
         used[job.spec.user_id] += buffer_of(job).size

@@ -30,7 +30,7 @@ def list_gpus(context: Context) -> list[GpuInfo]:
         if node.devices and not hidden >> node.index & 1 and node.state is not NodeState.FUTURE
     ]
     jobs = [cluster.jobs[job_id] for job_id in {job_id for node in nodes if node.used_gres for job_id in node.jobs}]
-    own = [job for job in jobs if job.spec.user_id == context.uid]
+    own = [job for job in jobs if context.owns(job)]
     visible = {job.id: _describe_job(job, context) for job in (*authorization.filter_visible_jobs(context, jobs), *own)}
     return [gpu for node in nodes for gpu in _list_node(node, visible, context)]
 

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from flurm.bridge.info import jobs as info_jobs
+from flurm.bridge.info.command_lines import HIDE_COMMANDS, without_command_line
 from flurm.bridge.info.jobs import SpecInfoCache, UserNameLookup
 from flurm.bridge.sanitize import restore_text
 from flurm.core.jobs.dependencies import format_dependencies
@@ -108,7 +109,8 @@ class JobEncoder:
 
     def __init__(self, version: int, show_flags: int) -> None:
         """Set up empty caches for encoding `JobInfo` records in Slurm protocol `version`."""
-        self._version, self._show_flags = version, show_flags
+        self._version, self._show_flags = version, show_flags & ~HIDE_COMMANDS
+        self._hides_commands = bool(show_flags & HIDE_COMMANDS)
         self._has_details = bool(show_flags & ShowFlag.DETAIL)
         self._layout = _record_layout(version)
         self._spec_cache = SpecInfoCache()
@@ -117,6 +119,8 @@ class JobEncoder:
 
     def encode(self, cluster: Cluster, user_name: UserNameLookup, jobs: list[Job]) -> list[bytes]:
         """Return each job's encoded record for a RESPONSE_JOB_INFO."""
+        if self._hides_commands:
+            jobs = [*map(without_command_line, jobs)]
         try:
             templates = self._idle_templates.pop()
         except IndexError:

@@ -23,11 +23,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from io import BytesIO
-from itertools import count, filterfalse
+from itertools import compress, count, filterfalse
 from math import inf
-from operator import attrgetter, is_
+from operator import attrgetter, is_, not_
 from typing import Any, NamedTuple
 
+from flurm.bridge.info.command_lines import HIDE_COMMANDS
 from flurm.bridge.info.job_filter import is_revoked, without_hidden_jobs
 from flurm.bridge.info.job_pages import PAGE_SIZE, JobPage, JobPages
 from flurm.bridge.info.job_records import JobRecords
@@ -42,6 +43,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.util.threads import blocking_section
 from flurm.util.throttle import backing_off
+from flurm.util.user_names import is_same_user
 from protocol.auth.k12 import body_digest, clear_digest_cache
 from protocol.chunked_body import Body, Chunk, ChunkedBody
 from protocol.constants import MessageType, ShowFlag
@@ -64,7 +66,7 @@ MAX_IDLE_SWEEPS = 20
 MAX_JOINED_BYTES = 16 << 20
 """A listing up to this size is joined when it is reused a second time, because one block is cheaper to send."""
 
-_RELEVANT_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
+_RELEVANT_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL) | HIDE_COMMANDS
 _ACCESS_RULES = attrgetter("settings", "partitions", "registry")
 
 
@@ -77,11 +79,17 @@ class ListingFilter(NamedTuple):
     """Partitions to treat as hidden."""
     skips_revoked: bool = False
     """Whether to omit revoked jobs even with SHOW_ALL."""
+    user_name: str | None = None
+    """The name that goes with `user_id`, if the jobs of another user with that uid are to be left out."""
+    reader: tuple[int, str | None] | None = None
+    """The uid and name of the user whose own jobs keep their command lines despite HIDE_COMMANDS."""
 
     def select(self, cluster: Cluster, jobs: Iterable[Job], show_flags: int) -> list[Job]:
         """Return those of `jobs` that the filter and the show flags select."""
         if (user_id := self.user_id) is not None:
             jobs = [job for job in jobs if job.spec.user_id == user_id]
+            if self.user_name is not None:
+                jobs = [job for job in jobs if is_same_user(job.spec.user_name, self.user_name)]
         if self.skips_revoked:
             jobs = filterfalse(is_revoked, jobs)
         return list(without_hidden_jobs(cluster, jobs, show_flags, self.denied_partitions))
@@ -191,7 +199,7 @@ class ResponseCache:
                 # A listing stamped in the second of the last change needs a newer time, or its client would refetch it
                 # forever.
                 entry = self._listings[variant, view] = _CachedListing(entry.listing, entry.table, now_s, backfill_s)
-            return entry.next_body(is_for_one_user=view.user_id is not None)
+            return entry.next_body(is_for_one_user=view.user_id is not None or view.reader is not None)
 
         if view.user_id is None:
             self._requested.pop((version, show_flags), None)
@@ -218,8 +226,16 @@ class ResponseCache:
 
         def encode(jobs: list[Job]) -> Chunk:
             """Return the records of the selected jobs of one page."""
-            return variant.encode(cluster, user_name, view.select(cluster, jobs, show_flags))
+            selected = view.select(cluster, jobs, show_flags)
+            if view.reader is None:
+                return variant.encode(cluster, user_name, selected)
+            uid, name = view.reader
+            is_own = [job.spec.user_id == uid and is_same_user(job.spec.user_name, name) for job in selected]
+            own = iter(complete.encode(cluster, user_name, [*compress(selected, is_own)]))
+            others = iter(variant.encode(cluster, user_name, [*compress(selected, map(not_, is_own))]))
+            return tuple([next(own if flag else others) for flag in is_own])
 
+        complete = self._get_variant(cluster, variant.key[0], show_flags & ~HIDE_COMMANDS) if view.reader else variant
         entry = self._listings.get((variant, view))
         if entry is None or entry.table() is not cluster.jobs:
             listing = build_listing(self.job_pages(cluster, view.user_id), encode, entry.listing if entry else None)

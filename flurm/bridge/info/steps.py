@@ -5,9 +5,11 @@ Besides the steps created by srun, every running batch job is listed with a batc
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from flurm.bridge import step_ids
 from flurm.bridge.info.nodes import node_alias_list
@@ -83,6 +85,7 @@ def steps_response(
     step_filter: int | None = None,
     *,
     with_extern: bool = False,
+    shows_command_line: Callable[[Job], bool] = lambda job: True,
 ) -> StepInfoResponse:
     """List the steps of the given jobs that are running or suspended.
 
@@ -96,7 +99,8 @@ def steps_response(
             managed.append(StepmgrJobInfo(job.id, StepId(0, job.id, NO_VAL, NO_VAL), manager))
         if _holds_nodes(job):
             steps += [_extern_step(cluster, job, version, now_s)] if with_extern else []
-            steps += _iter_step_infos(cluster, job, version, now_s)
+            infos = _iter_step_infos(cluster, job, version, now_s)
+            steps += infos if shows_command_line(job) else (replace(info, submit_line=None) for info in infos)
     if step_filter is not None:
         steps = [step for step in steps if step_id_matches(step_filter, step_ids.from_wire(step.step_id))]
     return StepInfoResponse(job_step_count=len(steps), last_update=now_s, job_steps=steps, stepmgr_jobs=managed or None)

@@ -264,9 +264,7 @@ def _is_below_time_min(job: Job, changes: dict[str, object], cluster: Cluster) -
 def jobs_to_change(record: wire.JobDescription, context: Context) -> list[Job]:
     """Return the unfinished target jobs that the caller may update, or one finished job if all have ended."""
     target, cluster = _update_target(record, context), context.cluster
-    jobs = (
-        [job for job in resolve_target(cluster, target) if can_modify_job(cluster, job, context.uid)] if target else []
-    )
+    jobs = [job for job in resolve_target(cluster, target) if context.may_modify(job)] if target else []
     return [job for job in jobs if not job.state.is_finished] or jobs[:1]
 
 
@@ -288,7 +286,7 @@ def cancel_step(record: wire.KillStep, context: Context) -> Action:
     job = _first_job(target, context)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
-    if job.spec.user_id != context.uid and not is_operator(context.cluster, context.uid):
+    if not context.owns(job) and not is_operator(context.cluster, context.uid):
         return Rejected(Refusal.ACCESS_DENIED)
     if job.state is JobState.PENDING:
         return Rejected(Refusal.TRANSITION_STATE_NO_UPDATE)
@@ -437,7 +435,7 @@ def _find_matching(job_filter: _KillFilter, context: Context) -> Iterator[Target
     """Yield a selector for each unfinished job that matches scancel's filter and the caller may change."""
     cluster = context.cluster
     jobs = map(cluster.jobs.__getitem__, sorted({*cluster.pending, *cluster.active}))
-    return _job_targets(job for job in jobs if can_modify_job(cluster, job, context.uid) and job_filter.matches(job))
+    return _job_targets(job for job in jobs if context.may_modify(job) and job_filter.matches(job))
 
 
 def _filter_targets(targets: list[Target], job_filter: _KillFilter, cluster: Cluster) -> Iterator[Target]:
@@ -573,7 +571,7 @@ def notify(record: wire.JobNotify, context: Context) -> Action:
     job = context.cluster.jobs.get(record.step_id.job_id)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
-    if not can_modify_job(context.cluster, job, context.uid):
+    if not context.may_modify(job):
         return Rejected(Refusal.USER_ID_MISSING)
     if job.state not in (JobState.PENDING, JobState.RUNNING):
         return Rejected(Refusal.ALREADY_DONE)

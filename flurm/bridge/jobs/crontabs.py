@@ -34,7 +34,7 @@ def get_crontab(request: wire.CrontabRequest, context: Context) -> RpcResponse:
     if request.uid != context.uid and not is_operator(context.cluster, context.uid):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
     crontab = context.cluster.crontabs.get(request.uid)
-    if crontab is None:
+    if crontab is None or (request.uid == context.uid and not context.is_caller(request.uid, crontab.user_name)):
         return rc_response(Errno.ESLURM_JOB_SCRIPT_MISSING)
     active_ids = {job.id for job, _ in scrontab.cron_jobs_of(context.cluster, request.uid)}
     disabled = ",".join(
@@ -73,7 +73,8 @@ def update_crontab(request: wire.CrontabUpdateRequest, context: Context) -> RpcR
             return to_wire(ResponseForm.RETURN_CODE, CrontabSet(refusal=job, lines=schedule.lines), context)
         entries.append((schedule, job.with_(blobs={})))
         blobs.update(job.blobs)
-    return to_job_manager(SetCrontab(context.uid, request.uid, text, tuple(entries), blobs, now_s=context.now_s))
+    name = context.user_name(request.uid) if capabilities.supports_user_names(context.cluster) else None
+    return to_job_manager(SetCrontab(context.uid, request.uid, text, tuple(entries), blobs, name, now_s=context.now_s))
 
 
 def parse_cron_entry(entry: wire.CronEntry) -> CronSchedule:

@@ -16,13 +16,29 @@ from typing import NamedTuple
 
 from flurm.bridge import name_service
 from flurm.bridge.context import Context
-from flurm.core.commands import LaunchDone, UpdateJob
+from flurm.core.commands import (
+    AnyCommand,
+    CreateStep,
+    KillJob,
+    KillJobs,
+    KillStep,
+    LaunchDone,
+    RequeueJob,
+    SuspendJob,
+    TopJobs,
+    UpdateJob,
+    UpdateStep,
+)
 from flurm.core.effects import Rejected
-from flurm.core.jobs.arrays import format_job_id, target_of
+from flurm.core.jobs.arrays import format_job_id, resolve_target, target_of
+from flurm.core.jobs.targets import Target
 from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.util.user_names import describe_conflict
+from protocol.auth.authenticator import Authenticator, UserNameConflict
+from protocol.auth.identity import Identity
 from protocol.constants import NO_VAL, NOBODY
 from protocol.messages import JobDescription
 from protocol.versions import Version
@@ -31,6 +47,8 @@ __all__ = [
     "Owner",
     "authorize_owner",
     "check_job_group",
+    "check_job_user",
+    "check_targets",
     "group_approval_changes",
     "hold_for_unknown_user",
     "hold_for_unverified_group",
@@ -39,7 +57,7 @@ __all__ = [
     "with_unverified_group",
 ]
 
-_UNKNOWN_USER_NOTE = re.compile(r"run \d+ failed to launch because uid \d+ is unknown on ")
+_UNKNOWN_USER_NOTE = re.compile(r"run \d+ failed to launch because uid \d+ ")
 
 
 class Owner(NamedTuple):
@@ -66,6 +84,42 @@ def authorize_owner(record: JobDescription, context: Context) -> Owner | Rejecte
     if owner.uid != context.uid:
         return Rejected(Refusal.USER_ID_MISSING)
     return owner if owner.gid == context.gid else Rejected(Refusal.GROUP_ID_MISSING)
+
+
+def check_targets(command: AnyCommand, context: Context) -> Rejected | None:
+    """Return a rejection if a command acts on a job of another user with the caller's uid.
+
+    The state machine compares only uids, and would take the caller for the owner.
+    """
+    match command:
+        case KillJobs() | TopJobs():
+            job_ids = [target.job_id for target in command.targets]
+        case KillJob() | RequeueJob() | SuspendJob() | UpdateJob():
+            job_ids = [command.target.job_id]
+        case CreateStep() | KillStep() | UpdateStep():
+            job_ids = [command.job_id]
+        case _:
+            return None
+    for job_id in job_ids:
+        job = _any_record(context.cluster, job_id)
+        if job is not None and context.shares_uid_with_owner(job):
+            text = describe_conflict(context.uid, context.caller_name, job.spec.user_name, f"in job {job_id}")
+            return Rejected(Refusal.ACCESS_DENIED, text)
+    return None
+
+
+def _any_record(cluster: Cluster, job_id: int) -> Job | None:
+    """Return the job with this ID, or a task of the array whose first record has been purged."""
+    return cluster.jobs.get(job_id) or next(iter(resolve_target(cluster, Target(job_id))), None)
+
+
+def check_job_user(spec: JobSpec, authority: Authenticator) -> str | None:
+    """Return why a job may not run, if its uid has become another user's since it was submitted."""
+    try:
+        authority.check_user_name(Identity(spec.user_id, spec.group_id, name=spec.user_name))
+    except UserNameConflict as conflict:
+        return str(conflict)
+    return None
 
 
 def check_job_group(spec: JobSpec, cluster: Cluster) -> str | None:
@@ -106,15 +160,17 @@ def hold_for_old_daemon(job: Job, reason: str, now_s: int) -> tuple[LaunchDone, 
     return _requeue_held(job, reason, "retries the launch once that daemon is upgraded and restarted", now_s)
 
 
-def note_unknown_user(job: Job, node: str, now_s: int) -> UpdateJob:
+def note_unknown_user(job: Job, node: str, now_s: int, conflict: str | None = None) -> UpdateJob:
     """Return the command that records in a job's AdminComment that a node has refused its user.
 
-    It replaces the note of an earlier run and keeps any other text.
+    `conflict` is the node's explanation if the uid is another user's there. The note replaces that of an earlier run,
+    and any other text is kept.
     """
-    note = (
-        f"run {job.restarts + 1} failed to launch because uid {job.spec.user_id} is unknown on {node} "
+    cause = conflict or (
+        f"uid {job.spec.user_id} is unknown on {node} "
         "(create the user with the same UID on all hosts, and run the node daemon as root)"
     )
+    note = f"run {job.restarts + 1} failed to launch because {cause}"
     others = [
         part for part in (job.spec.admin_comment or "").split("; ") if part and not _UNKNOWN_USER_NOTE.match(part)
     ]

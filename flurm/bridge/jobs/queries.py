@@ -10,6 +10,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RetainedJobQuery, RpcResponse
 from flurm.bridge.info import job_export
 from flurm.bridge.info import steps as show_steps
+from flurm.bridge.info.command_lines import HIDE_COMMANDS
 from flurm.bridge.info.job_filter import in_listing_order, is_revoked
 from flurm.bridge.info.response_cache import ListingFilter
 from flurm.bridge.jobs import resubmission, retained_jobs
@@ -70,11 +71,16 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
             return _jobs_response(context, [], show_flags)
         user_id = context.uid
     denied = frozenset() if show_flags & ShowFlag.ALL else authorization.partitions_denied_to_caller(context)
-    view = ListingFilter(user_id, denied, skips_revoked)
+    view = ListingFilter(user_id, denied, skips_revoked, context.caller_name if user_id == context.uid else None)
     if context.accepts_job_export:
         jobs = view.select(context.cluster, context.response_cache.ordered_jobs(context.cluster, user_id), show_flags)
         if len(jobs) >= job_export.MIN_JOBS:
             return _jobs_response(context, jobs, show_flags)
+    if user_id != context.uid and not authorization.sees_all_command_lines(context):
+        show_flags = int(show_flags) | HIDE_COMMANDS
+        # Users who have no jobs share one listing.
+        if user_id is None and context.response_cache.job_pages(context.cluster, context.uid):
+            view = view._replace(reader=(context.uid, context.caller_name))
     backfill_s = context.counters.backfill.last_s
     body = context.response_cache.encode_all_jobs(
         context.cluster, context.version, show_flags, context.now_s, backfill_s, context.names.user, view
@@ -112,6 +118,7 @@ def job_user_info(request: wire.UserJobsRequest, context: Context) -> RpcRespons
 
 def _jobs_response(context: Context, jobs: list[Job], show_flags: int) -> RpcResponse:
     """Build the RESPONSE_JOB_INFO for exactly these jobs, in order."""
+    jobs = authorization.without_others_command_lines(context, jobs)
     if context.accepts_job_export and len(jobs) >= job_export.MIN_JOBS:
         return MessageType.RESPONSE_JOB_INFO, job_export.export_jobs(context, jobs, show_flags)
     backfill_s = context.counters.backfill.last_s
@@ -266,7 +273,7 @@ def batch_script(request: wire.JobIdRequest, context: Context) -> RpcResponse | 
     job = context.cluster.components_of(records[0])[0]
     if request.show_flags == ShowFlag.SUBMISSION:
         return resubmission.describe_submission(job, context)
-    if context.uid != job.spec.user_id and not is_operator(context.cluster, context.uid):
+    if not context.owns(job) and not is_operator(context.cluster, context.uid):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
     if job.script.digest is None:
         return rc_response(Errno.ESLURM_JOB_SCRIPT_MISSING)
@@ -287,9 +294,10 @@ def step_info(request: wire.StepInfoRequest, context: Context) -> RpcResponse:
         return _NO_SUCH_JOB  # If there are no jobs at all, slurmctld returns an empty list instead.
     jobs = list(authorization.filter_visible_jobs(context, jobs, request.show_flags))
     step_filter = None if step == NO_VAL else step_ids.from_wire(request.step_id)
+    sees_all = authorization.sees_all_command_lines(context)
     return MessageType.RESPONSE_JOB_STEP_INFO, show_steps.steps_response(
         context.cluster, jobs, context.version, context.now_s, step_filter,
-        with_extern=has_extern_steps(context.config),
+        with_extern=has_extern_steps(context.config), shows_command_line=lambda job: sees_all or context.owns(job),
     )  # fmt: skip
 
 

@@ -24,7 +24,7 @@ def get_resource_layout(request: wire.JobIdRequest, context: Context) -> RpcResp
     cluster = context.cluster
     if (job := cluster.jobs.get(request.job_id or request.step_id.job_id)) is None:
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
-    if context.uid != job.spec.user_id and not is_operator(cluster, context.uid):
+    if not context.owns(job) and not is_operator(cluster, context.uid):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
     if job.state is not JobState.RUNNING or job.allocation is None:
         return rc_response(Errno.ESLURM_JOB_NOT_RUNNING)

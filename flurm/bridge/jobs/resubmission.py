@@ -32,7 +32,7 @@ def confirm_fault_tolerance(context: Context) -> RpcResponse | Rejected:
 def describe_submission(job: Job, context: Context) -> RpcResponse | Rejected:
     """Return the fields of a job's description and the size and throttle of its array, as JSON."""
     # The environment may hold secrets, so only those who can submit as the owner get it.
-    if context.uid != job.spec.user_id and not is_super_user(context.cluster, context.uid):
+    if not context.owns(job) and not is_super_user(context.cluster, context.uid):
         return Rejected(Refusal.USER_ID_MISSING, f"job {job.id} belongs to another user")
     if job.het_components or job.spec.cronspec is not None:
         return Rejected(Refusal.NOT_SUPPORTED, "heterogeneous jobs and scrontab jobs cannot be submitted again")

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from immutables import Map
 
-from flurm.bridge.authorization import may_see_job
+from flurm.bridge.authorization import may_see_job, without_others_command_lines
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RetainedJobQuery, RpcResponse
 from flurm.bridge.info.job_templates import JobEncoder
@@ -50,7 +50,7 @@ def build_response(
         return _NO_SUCH_JOB
     if query.wants_submission:
         return describe_submission(jobs[0], dataclasses.replace(context, read_blob=texts.__getitem__))
-    jobs = [*map(_without_node_indexes, jobs)]
+    jobs = without_others_command_lines(context, [*map(_without_node_indexes, jobs)])
     cluster = context.cluster.with_(jobs=Map({job.id: job for job in jobs}))  # Components refer to each other.
     records = JobEncoder(context.version, int(ShowFlag.ALL)).encode(cluster, context.names.user, jobs)
     return MessageType.RESPONSE_JOB_INFO, b"".join([encode_header(len(records), context.now_s, 0), *records])

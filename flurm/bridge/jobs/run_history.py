@@ -8,7 +8,6 @@ from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
 from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment, encode_reply_item
 from flurm.core.jobs.arrays import iter_array_records
-from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, JobRun, RunCause
@@ -28,7 +27,7 @@ def job_runs(job_id: int, whole_array: bool, context: Context) -> RpcResponse:
     for job in iter_array_records(cluster, job_id) if whole_array else filter(None, [cluster.jobs.get(job_id)]):
         if not may_see_job(context, job):
             continue
-        if not can_modify_job(cluster, job, context.uid):
+        if not context.may_modify(job):
             return rc_response(Errno.ESLURM_ACCESS_DENIED)
         items.append(encode_reply_item(to_job_runs(job)))
         if (size := size + len(items[-1])) > MAX_REPLY_CHARS:

@@ -32,7 +32,7 @@ def issue_credential(record: wire.SelectedStep, context: Context) -> RpcResponse
     job = _find_job(record, cluster)
     if job is None:
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
-    if not can_act_as_owner(cluster, context.uid, job):
+    if not can_act_as_owner(cluster, context.uid, job) or context.shares_uid_with_owner(job):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
     if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
         return rc_response(Errno.ESLURM_JOB_PENDING if job.state is JobState.PENDING else Errno.ESLURM_ALREADY_DONE)

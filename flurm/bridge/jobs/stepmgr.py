@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
-from flurm.core.outcome import can_modify_job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS
 from protocol import messages as wire
@@ -56,4 +55,4 @@ def _stepmgr_node(job_id: int, context: Context) -> Node | None:
     """
     cluster = context.cluster
     name = cluster.steps.get(job_id, NO_STEPS).manager
-    return cluster.nodes.get(name) if name and can_modify_job(cluster, cluster.jobs[job_id], context.uid) else None
+    return cluster.nodes.get(name) if name and context.may_modify(cluster.jobs[job_id]) else None

@@ -154,7 +154,7 @@ def _derive_task_count(record: wire.StepCreateRequest, job: Job, cluster: Cluste
 
 def _build_async_step(command: CreateStep, record: wire.StepCreateRequest, job: Job, context: Context) -> Action:
     """Add the launch data of `srun --async` to a step command, or return a rejection."""
-    if job.spec.user_id != context.uid:
+    if not context.owns(job):
         return Rejected(Refusal.ACCESS_DENIED)
     nodes = (context.cluster.nodes.get(name) for name in job.node_names)
     if command.spec.interactive or not all(node and step_launch.supports_async_steps(node) for node in nodes):
@@ -353,7 +353,9 @@ def build_create_response(reply: StepCreated, context: Context, request: Record 
     if job is None or step is None or signer is None:  # The step ended before srun got the response.
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
     layout = build_step_layout(cluster, step, version)
-    body = with_launch_identity(step_credential(job, step, cluster, context.now_s, version=version), context.config)
+    body = with_launch_identity(
+        step_credential(job, step, cluster, context.now_s, version=version), job.spec, context.config
+    )
     return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(
         def_cpu_bind_type=default_cpu_bind(job, cluster, context.config),
         job_id=job.id,

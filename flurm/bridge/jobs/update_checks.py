@@ -11,7 +11,6 @@ from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import array_task_mask, iter_array_records
 from flurm.core.jobs.targets import Target
-from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -31,7 +30,7 @@ def check_values(record: JobDescription, target: Target, jobs: list[Job], contex
     This checks EndTime, TimeLimit, NumNodes, CPUsPerTask, Partition and ArrayTaskThrottle.
     """
     # Reveal nothing to an unauthorized caller, whose request is rejected later.
-    if not can_modify_job(context.cluster, jobs[0], context.uid):
+    if not context.may_modify(jobs[0]):
         return None
     if 0 < record.end_time < context.now_s and any(job.state is JobState.RUNNING for job in jobs):
         return Rejected(Refusal.INVALID_TIME_VALUE)

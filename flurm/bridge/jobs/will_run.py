@@ -14,7 +14,6 @@ from flurm.bridge.jobs.submission import build_scriptless_submit, parse_array_re
 from flurm.core.effects import Rejected
 from flurm.core.jobs import access_checks, fair_sharing, validation
 from flurm.core.jobs.arrays import format_squeue_id
-from flurm.core.outcome import can_modify_job
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.select import licenses
@@ -51,7 +50,7 @@ def explain_for_caller(job: Job, context: Context) -> str:
         )
         or (
             reason.violation
-            and job.spec.user_id != context.uid
+            and not context.owns(job)
             and authorization.is_hidden_from_caller(context, PrivateData.USERS)
         )
         or (reason.blocks and authorization.is_hidden_from_caller(context, PrivateData.JOBS))
@@ -72,7 +71,7 @@ def _forecast_existing_job(job_id: int, context: Context) -> wire.WillRunRespons
     cluster, job = context.cluster, context.cluster.jobs.get(job_id)
     if job is None or not authorization.may_see_job(context, job):
         return Rejected(Refusal.INVALID_JOB_ID)
-    if not can_modify_job(cluster, job, context.uid):
+    if not context.may_modify(job):
         return Rejected(Refusal.ACCESS_DENIED)
     return wire.WillRunResponse(
         job_id=job_id,

@@ -47,7 +47,7 @@ def node_alias_addrs(request: wire.NodeAliasAddrs, context: Context) -> RpcRespo
 
 
 def _caller_has_job_on(node: Node, context: Context) -> bool:
-    return any(context.cluster.jobs[job_id].spec.user_id == context.uid for job_id in node.jobs)
+    return any(context.owns(context.cluster.jobs[job_id]) for job_id in node.jobs)
 
 
 def resolve_node_address(node: Node) -> Address:

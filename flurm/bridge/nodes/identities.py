@@ -72,10 +72,14 @@ def identity_for_nodes(identity: wire.UserIdentity, config: Config) -> wire.User
     return replace(identity, gids=[], gr_names=[]) if config.disable_send_gids else identity
 
 
-def with_launch_identity(body: wire.CredentialBody, config: Config) -> wire.CredentialBody:
+def with_launch_identity(body: wire.CredentialBody, spec: JobSpec, config: Config) -> wire.CredentialBody:
     """Return a launch credential with its user's groups adjusted for LaunchParameters.
 
-    enable_nss_slurm adds the group names, and disable_send_gids drops the groups.
+    enable_nss_slurm adds the group names, and disable_send_gids drops the groups. Without a slurm.conf, the credential
+    names the user even if this host does not know the uid, so that the node can compare the name with its own.
     """
+    if not body.id.pw_name and spec.user_name and config.slurm_conf is None:
+        name = restore_text(spec.user_name)
+        body = replace(body, id=replace(body.id, pw_name=name), pw_name=name)
     identity = identity_for_nodes(body.id, config)
     return body if identity is body.id else replace(body, id=identity, gids=identity.gids, gr_names=identity.gr_names)

@@ -112,7 +112,7 @@ def batch_launch(
         envc=len(environment),
         environment=list(environment),
         cred_version=version,
-        cred=make_job_credential(with_launch_identity(credential, config), version, signer, now_s),
+        cred=make_job_credential(with_launch_identity(credential, spec, config), version, signer, now_s),
         select_jobinfo=slurmd_select_plugin(config),
         account=spec.account,
         qos=spec.qos,
@@ -166,7 +166,7 @@ def prolog_launch(
         work_dir=restore_text(script.work_dir),
         user_name=job_user_identity(spec).pw_name,
         spank_job_env=[restore_text(each) for each in spec.spank_environment],
-        slurm_cred=make_job_credential(with_launch_identity(body, config), version, signer, now_s),
+        slurm_cred=make_job_credential(with_launch_identity(body, spec, config), version, signer, now_s),
     )
     if (x11 := spec.x11) is not None:
         record.x11, record.x11_alloc_port = x11.nodes, spec.notice_port

@@ -30,7 +30,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
 from flurm.core.nodes.registration import AUTOMATIC_DOWN_REASONS
-from flurm.core.outcome import can_modify_job, is_super_user
+from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.fault_tolerance import RunCause
@@ -457,7 +457,7 @@ def allocation_complete(record: wire.AllocationComplete, context: Context) -> Ac
     job = context.cluster.jobs.get(record.job_id or record.step_id.job_id)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
-    if not can_modify_job(context.cluster, job, context.uid):
+    if not context.may_modify(job):
         return Rejected(Refusal.USER_ID_MISSING)
     if job.script.digest is not None:
         return Rejected(Refusal.NOT_SUPPORTED)
@@ -500,7 +500,7 @@ def step_complete(record: wire.StepComplete, context: Context) -> Action:
     job = context.cluster.jobs.get(wire_id.job_id)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
-    if not can_modify_job(context.cluster, job, context.uid):
+    if not context.may_modify(job):
         return Rejected(Refusal.USER_ID_MISSING)
     running, step_id = context.cluster.steps.get(job.id, NO_STEPS).running, step_ids.from_wire(wire_id)
     if not job.is_completing and is_from_other_run(record.jobacct.has_user_cpu_sec, job.restarts):

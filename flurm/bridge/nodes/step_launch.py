@@ -76,7 +76,7 @@ def build_step_launch(
     rest, environment = map(blobs.get, step.spec.launch_digests)
     request = unpack(wire.StepCreateRequest, rest, STORED_VERSION)
     params, layout = request.launch_params, build_step_layout(cluster, step, version)
-    body = with_launch_identity(step_credential(job, step, cluster, step.start_s, version=version), config)
+    body = with_launch_identity(step_credential(job, step, cluster, step.start_s, version=version), job.spec, config)
     pairs = (item.partition("=") for item in environment.decode(errors="surrogateescape").split("\0") if item)
     variables = {name: value for name, _, value in pairs} | step_variables(step.id, layout, 0, params.preserve_env)
     if ports := format_ports(step.ports):

@@ -11,13 +11,13 @@ import resource
 import signal
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 import msgspec
 
 from flurm.client import cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
+from flurm.client.job_names import name_of_command
 from flurm.client.options import ParsedOptions
 from flurm.client.sbatch.command import run_test_only
 from flurm.client.sbatch.options import options_from_env, select_flurm_options
@@ -83,9 +83,9 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     for component in components:
         log.dump_options(component.options)
         name = (
-            Path(component.command[0]).name
+            name_of_command(component.command)
             if allocs
-            else os.environ.get("SLURM_JOB_NAME") or Path(components[0].command[0]).name
+            else os.environ.get("SLURM_JOB_NAME") or name_of_command(components[0].command)
         )
         jobs.append(job := build_interactive_job(component.options, name, argv, log))
         if components[1:] and not job.open_mode:  # Components may share an output file.

@@ -188,6 +188,7 @@ class QueryFailover:
             backend.registry(),
             private_data=backend.config.private_data,
             uid_of=name_service.uid_ignoring_case,
+            is_lab=backend.config.slurm_conf is None,
             **client,
         )
         argument = QUERIES[request.query].decode_argument(request.argument, request.version)

@@ -21,6 +21,7 @@ from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import control_messages, health_reports, launch, return_codes, signers, step_launch
 from flurm.bridge.nodes.identities import missing_groups_error
 from flurm.bridge.nodes.run_options import is_supervised, time_left_s
+from flurm.bridge.sanitize import sanitize_text
 from flurm.config.records import Config
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.controller.agent import output_directory, srun_callbacks
@@ -273,10 +274,11 @@ def _is_decode_failure(response: rpc.RpcResponse) -> bool:
     )
 
 
-def _hold_if_groups_missing(task: AgentTask, attempt: int, cluster: Cluster, env: BaseEnvironment) -> TaskResult | None:
-    """Return a result that holds the job if its user's groups cannot be resolved, otherwise None."""
+def _hold_if_user_unusable(task: AgentTask, attempt: int, cluster: Cluster, env: BaseEnvironment) -> TaskResult | None:
+    """Return a result that holds the job if its uid is now another user's, or its groups cannot be resolved."""
     job = cluster.jobs[task.job_id]
-    if (reason := missing_groups_error(job, cluster, env.config)) is None:
+    reason = owner.check_job_user(job.spec, env.authority) or missing_groups_error(job, cluster, env.config)
+    if reason is None:
         return None
     log.warning("job cannot be launched; holding it", job=job.id, reason=reason)
     commands = owner.hold_for_unknown_user(job, reason, _now_s(env))
@@ -307,7 +309,7 @@ def _launch_prolog(task: AgentTask, attempt: int, cluster: Cluster, node: Node, 
     The daemon delays the launch until the prolog ends, and runs it only once however often it is requested.
     """
     job = cluster.jobs[task.job_id]
-    if refusal := _hold_if_groups_missing(task, attempt, cluster, env):
+    if refusal := _hold_if_user_unusable(task, attempt, cluster, env):
         return refusal
     record = launch.prolog_launch(
         job,
@@ -358,7 +360,7 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
         return TaskResult(
             task, attempt, reached=True, done=False, error="the job's prolog is still running", retry_after_s=0.2
         )
-    if refusal := _hold_if_groups_missing(task, attempt, cluster, env):
+    if refusal := _hold_if_user_unusable(task, attempt, cluster, env):
         return refusal
     if job.spec.needs_supervision and not is_supervised(job, cluster):
         return TaskResult(task, attempt, reached=True, done=False, error="a node of the job has not registered yet")
@@ -405,7 +407,8 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
             node=node.name,
             reason=_REJECTION_MESSAGES.get(code, verdict.error),
         )
-    notes = (owner.note_unknown_user(job, node.name, now_s),) if code == Errno.ESLURMD_UID_NOT_FOUND else ()
+    conflict = sanitize_text(getattr(response.body, "err_msg", None) or "")
+    notes = (owner.note_unknown_user(job, node.name, now_s, conflict),) if code == Errno.ESLURMD_UID_NOT_FOUND else ()
     return TaskResult(
         task, attempt, reached=True, done=True, commands=(*notes, done), error=verdict.error or "", outcome=outcome
     )

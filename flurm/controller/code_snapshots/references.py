@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from flurm.bridge.jobs.code_snapshots import NEEDS_UPGRADE
@@ -11,7 +12,8 @@ from flurm.controller.gateway.messages import HttpError
 from flurm.core.compat import capabilities
 from flurm.raft.records import Configuration
 from flurm.storage import code_backup
-from flurm.util.throttle import throttled
+from flurm.util.throttle import throttled, yielding
+from flurm.util.user_names import is_same_user
 
 if TYPE_CHECKING:
     from flurm.controller.environment import ControllerSystem
@@ -47,6 +49,14 @@ def needed_snapshots(system: ControllerSystem, uid: int | None) -> dict[int, set
         raise HttpError(503, "the controller has not caught up with a leader")
     with throttled():
         return code_backup.needed_snapshots(system.env.published.cluster, uid)
+
+
+def is_needed_by_other(system: ControllerSystem, uid: int, name: str) -> bool:
+    """Return whether another user with this uid has an unfinished job with a snapshot."""
+    cluster = system.env.published.cluster
+    specs = (cluster.jobs[job_id].spec for job_id in yielding(chain(cluster.pending, cluster.active)))
+    with throttled():
+        return any(spec.user_id == uid and spec.code and not is_same_user(spec.user_name, name) for spec in specs)
 
 
 def membership(system: ControllerSystem) -> Configuration:

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from functools import partial
 from pathlib import Path
+from urllib.parse import quote
 
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError, GatewayUnreachableError
@@ -17,7 +18,7 @@ from flurm.raft.records import Configuration
 from flurm.storage.code_store import SnapshotMissingError, open_store, owners
 from flurm.storage.errors import StorageError
 from flurm.util.threads import background_thread
-from protocol.code_snapshots import OWNER_HEADER
+from protocol.code_snapshots import OWNER_HEADER, OWNER_NAME_HEADER
 
 MAX_COPIES = 16
 """The limit on one user's copies in progress to one controller. Copies to a dead one outlast their requests."""
@@ -43,7 +44,7 @@ class Copy:
     def send(self, peer: GatewayClient) -> None:
         """Return once the peer has the snapshot on disk. Raises GatewayError or StorageError."""
         with open_store(self._state_dir, self.uid) as store:
-            owner = {OWNER_HEADER: str(self.uid)}
+            owner = {OWNER_HEADER: str(self.uid), OWNER_NAME_HEADER: quote(store.owner_name or "")}
             send_snapshot(peer, self._digest, self._packed, self._sizes, store.read_chunks, owner)
 
 

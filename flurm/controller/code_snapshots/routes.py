@@ -9,7 +9,8 @@ import re
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated, NamedTuple, TypeVar
+from urllib.parse import unquote
 
 import anyio.from_thread
 import msgspec
@@ -30,8 +31,9 @@ from flurm.controller.gateway.handling import (
     read_body,
 )
 from flurm.net.gateway_client import GatewayClient
-from flurm.storage.code_store import CodeStore, QuotaExceededError, SnapshotMissingError, open_store
+from flurm.storage.code_store import CodeStore, OtherOwnerError, QuotaExceededError, SnapshotMissingError, open_store
 from flurm.storage.errors import StorageError
+from flurm.util.user_names import is_same_user
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import InvalidSnapshotError, format_size
 
@@ -39,6 +41,13 @@ _T = TypeVar("_T")
 _Batch = Annotated[list[bytes], msgspec.Meta(max_length=wire.BATCH_CHUNKS)]
 
 log = structlog.get_logger(__name__)
+
+
+class _Owner(NamedTuple):
+    """The user whose snapshots a request is about."""
+
+    uid: int
+    name: str | None
 
 
 async def get_limits(request: Request, caller: Caller) -> Response:
@@ -49,31 +58,36 @@ async def get_limits(request: Request, caller: Caller) -> Response:
 
 async def put_manifest(request: Request, caller: Caller) -> Response:
     """Store a manifest, and return the positions of the missing chunks among its distinct ones."""
-    config, uid, digest = config_of(request), _owner(request, caller), _digest(request)
+    config, owner, digest = config_of(request), _owner(request, caller), _digest(request)
     packed = await read_body(request, wire.MAX_MANIFEST_BYTES)
     # Another controller has accepted the snapshot, perhaps under earlier limits, and a job may depend on this copy.
     is_replica = wire.OWNER_HEADER in request.headers
 
     def needed() -> set[str]:
-        by_owner = anyio.from_thread.run(lambda: in_controller(request, references.needed_snapshots, uid))
-        return by_owner.get(uid, set())
+        by_owner = anyio.from_thread.run(lambda: in_controller(request, references.needed_snapshots, owner.uid))
+        return by_owner.get(owner.uid, set())
+
+    def is_needed_by_other() -> bool:
+        return anyio.from_thread.run(lambda: in_controller(request, references.is_needed_by_other, *owner))
 
     def add(store: CodeStore) -> list[int]:
         manifest = wire.decode_manifest(digest, packed)
         if not is_replica:
             _check_limits(manifest, _limits(config))
+        if owner.name:
+            store.claim(owner.name, is_needed_by_other)
         quota_bytes, now_s = config.sync_quota << 20, int(time.time())
         missing = {*store.add_manifest(digest, packed, manifest, now_s, quota_bytes, needed, is_strict=not is_replica)}
         return [index for index, chunk in enumerate(manifest.chunk_sizes()) if chunk in missing] if missing else []
 
-    return _binary(msgspec.msgpack.encode(await _with_store(request, uid, add, create=True)))
+    return _binary(msgspec.msgpack.encode(await _with_store(request, owner, add, create=True)))
 
 
 async def upload_chunks(request: Request, caller: Caller) -> Response:
     """Store a list of compressed chunks."""
-    uid, chunks = _owner(request, caller), await _read_batch(request)
+    owner, chunks = _owner(request, caller), await _read_batch(request)
     try:
-        await _with_store(request, uid, lambda store: store.add_chunks(chunks))
+        await _with_store(request, owner, lambda store: store.add_chunks(chunks))
     except HttpError as error:
         if error.status != 404:
             raise
@@ -83,13 +97,13 @@ async def upload_chunks(request: Request, caller: Caller) -> Response:
 
 async def commit(request: Request, caller: Caller) -> Response:
     """Respond once a majority of the controllers has a snapshot on disk."""
-    config, uid, digest = config_of(request), _owner(request, caller), _digest(request)
+    config, owner, digest = config_of(request), _owner(request, caller), _digest(request)
 
     def load(store: CodeStore) -> replication.Copy:
         store.mark_used([digest], int(time.time()))
-        return replication.Copy(Path(config.state_dir), uid, digest)
+        return replication.Copy(Path(config.state_dir), owner.uid, digest)
 
-    copy = await _with_store(request, uid, load)
+    copy = await _with_store(request, owner, load)
     members = await in_controller(request, references.membership)
     try:
         await in_thread(replication.copy_to_majority, copy, config.member_name, await _peers(request), members)
@@ -102,13 +116,13 @@ async def commit(request: Request, caller: Caller) -> Response:
 
 async def get_manifest(request: Request, caller: Caller) -> Response:
     """Return the compressed manifest of a complete snapshot."""
-    uid, digest = _owner(request, caller), _digest(request)
-    return _binary(await _with_store(request, uid, lambda store: store.read_packed_manifest(digest)))
+    owner, digest = _owner(request, caller), _digest(request)
+    return _binary(await _with_store(request, owner, lambda store: store.read_packed_manifest(digest)))
 
 
 async def download_chunks(request: Request, caller: Caller) -> Response:
     """Return the compressed chunks for a list of digests."""
-    uid, digests = _owner(request, caller), await _read_batch(request)
+    owner, digests = _owner(request, caller), await _read_batch(request)
 
     def read(store: CodeStore) -> bytes:
         chunks, size = [], 0
@@ -118,7 +132,7 @@ async def download_chunks(request: Request, caller: Caller) -> Response:
             chunks.append(chunk)
         return msgspec.msgpack.encode(chunks)
 
-    return _binary(await _with_store(request, uid, read))
+    return _binary(await _with_store(request, owner, read))
 
 
 async def maintain(request: Request, caller: Caller) -> Response:
@@ -149,14 +163,14 @@ def _check_limits(manifest: wire.Manifest, limits: wire.Limits) -> None:
         raise HttpError(413, f"a snapshot may have at most {limits.max_files:,} files (sync_max_files)")
 
 
-def _owner(request: Request, caller: Caller) -> int:
+def _owner(request: Request, caller: Caller) -> _Owner:
     if (named := request.headers.get(wire.OWNER_HEADER)) is None:
-        return caller.uid
+        return _Owner(caller.uid, caller.compared_name)
     if not caller.is_daemon:
         raise HttpError(403, "only a controller may use another user's code snapshots")
     if not re.fullmatch("[0-9]{1,10}", named):
         raise HttpError(400, "the owner is not a uid")
-    return int(named)
+    return _Owner(int(named), unquote(request.headers.get(wire.OWNER_NAME_HEADER, "")) or None)
 
 
 def _digest(request: Request) -> str:
@@ -174,12 +188,17 @@ async def _read_batch(request: Request) -> list[bytes]:
         raise HttpError(400, f"the request is malformed: {error}") from None
 
 
-async def _with_store(request: Request, uid: int, work: Callable[[CodeStore], _T], *, create: bool = False) -> _T:
-    """Run `work` with a user's store on a thread, and translate its errors."""
+async def _with_store(request: Request, owner: _Owner, work: Callable[[CodeStore], _T], *, create: bool = False) -> _T:
+    """Run `work` with a user's store on a thread, and translate its errors.
+
+    The store of another user with the same uid counts as missing. With `create`, `work` must claim it.
+    """
     state_dir = Path(config_of(request).state_dir)
 
     def run() -> _T:
-        with open_store(state_dir, uid, create=create) as store:
+        with open_store(state_dir, owner.uid, create=create) as store:
+            if not (create or is_same_user(owner.name, store.owner_name)):
+                raise SnapshotMissingError
             return work(store)
 
     try:
@@ -188,10 +207,12 @@ async def _with_store(request: Request, uid: int, work: Callable[[CodeStore], _T
         raise HttpError(400, str(error)) from None
     except SnapshotMissingError as error:
         raise HttpError(404, str(error)) from None
+    except OtherOwnerError as error:
+        raise HttpError(403, str(error)) from None
     except QuotaExceededError as error:
         raise HttpError(413, str(error)) from None
     except StorageError as error:
-        log.error("cannot use the store of code snapshots", uid=uid, reason=str(error))
+        log.error("cannot use the store of code snapshots", uid=owner.uid, reason=str(error))
         raise HttpError(503, str(error)) from None
 
 

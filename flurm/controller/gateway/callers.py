@@ -12,7 +12,7 @@ from flurm.controller.gateway.messages import Caller, HttpError
 from flurm.core import personal_credentials
 from flurm.core.records.cluster import Cluster
 from flurm.net.gateway_client import cluster_authorization
-from protocol.auth import CredentialError
+from protocol.auth import CredentialError, Identity
 from protocol.errors import ProtocolError
 from protocol.frame import decode_frame
 from protocol.gateway import Account, signed_text
@@ -31,8 +31,9 @@ def verify_cluster_credential(system: ControllerSystem, proof: str, method: str,
         identity = env.authority.identify(frame, env.clock.time(), peer)
     except (ValueError, ProtocolError, CredentialError) as error:
         raise HttpError(401, f"the credential was rejected: {error}") from None
-    name = name_service.user_name(identity.uid) or str(identity.uid)
-    return Caller(identity.uid, identity.gid, name, is_daemon=env.authority.is_privileged(identity.uid))
+    name = identity.name or name_service.user_name(identity.uid) or str(identity.uid)
+    is_daemon = env.authority.is_privileged(identity.uid)
+    return Caller(identity.uid, identity.gid, name, is_daemon=is_daemon, compared_name=identity.name)
 
 
 def verify_personal_credential(system: ControllerSystem, digest: str) -> Caller:
@@ -45,7 +46,11 @@ def verify_personal_credential(system: ControllerSystem, digest: str) -> Caller:
     ids = name_service.uid_and_gid(found.user_name)
     if ids is None or ids[0] != found.user_id or not env.authority.is_user_allowed(found.user_id):
         raise HttpError(401, f"the account {found.user_name} has been removed or changed, or may not use this cluster")
-    return Caller(*ids, found.user_name, is_remote=True)
+    try:
+        identity = env.authority.check_user_name(Identity(*ids, name=found.user_name))
+    except CredentialError as error:
+        raise HttpError(401, str(error)) from None
+    return Caller(*ids, found.user_name, is_remote=True, compared_name=identity.name)
 
 
 def require_known_secret(system: ControllerSystem, *digests: str) -> None:

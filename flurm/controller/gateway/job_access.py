@@ -9,6 +9,7 @@ from flurm.controller.gateway import on_behalf
 from flurm.controller.gateway.messages import Caller, HttpError
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.util.user_names import is_same_user
 from protocol import messages as wire
 from protocol import tunnels
 from protocol.codec import decode_body, encode_body, message_name
@@ -88,7 +89,8 @@ def _find_running_job(system: ControllerSystem, caller: Caller, job_id: int) -> 
     """Return a job of the caller and its first node. Raises HttpError, which is the same for another user's job."""
     if (cluster := system.env.published.known_cluster) is None:
         raise HttpError(503, "the controller is starting")
-    if (job := cluster.jobs.get(job_id)) is None or job.spec.user_id != caller.uid:
+    job = cluster.jobs.get(job_id)
+    if job is None or job.spec.user_id != caller.uid or not is_same_user(job.spec.user_name, caller.compared_name):
         raise HttpError(404, f"you have no job {job_id}; only its owner can connect to a job")
     if job.state is not JobState.RUNNING or job.is_stopped or not job.node_names:
         raise HttpError(409, f"job {job_id} is not running")

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from flurm.config.records import Config
+from protocol.auth.identity import Identity
 
 SUPERVISOR, KEEPER, GATEWAY = "flurm_gateway_sup", "flurm_gateway_keeper", "flurm_gateway"
 
@@ -31,6 +32,13 @@ class Caller(msgspec.Struct, frozen=True):
     """Whether the user has presented a personal credential, and not the cluster's."""
     is_daemon: bool = False
     """Whether the user is root or SlurmUser on a host of the cluster."""
+    compared_name: str | None = None
+    """The name to compare with those of jobs and files, or None if the user is only a uid (`flurm.util.user_names`)."""
+
+    @property
+    def identity(self) -> Identity:
+        """The user as the sender of a Slurm request."""
+        return Identity(self.uid, self.gid, name=self.compared_name)
 
 
 class Serve(msgspec.Struct, frozen=True):

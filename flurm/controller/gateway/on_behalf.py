@@ -14,7 +14,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.net.gateway_client import gateway_endpoints
 from flurm.net.persistent import PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
-from protocol.auth.identity import FrameSigner
+from protocol.auth.identity import Identity
 from protocol.auth.k12 import body_digest, body_with_digest
 from protocol.auth.munge import ANY
 from protocol.codec import decode_body, encode_body
@@ -52,7 +52,7 @@ def ask_controller(system: ControllerSystem, caller: Caller, request: Relayed) -
     env = system.env
     if not env.service.take_token(caller.uid, request.name, request.peer[0]):
         raise HttpError(504 if request.is_repeated else 429, "RPC rate limit exceeded; try again later")
-    reply = _dispatch(system, caller.uid, caller.gid, request)
+    reply = _dispatch(system, caller.identity, request)
     return unsigned_frame(*reply), gateway_endpoints(env.config)
 
 
@@ -61,14 +61,14 @@ def redeem_code(system: ControllerSystem, request: RedeemRequest, peer: tuple[st
     data, signer = msgspec.json.encode(request), system.env.authority.signer
     body = encode_body(MessageType.REQUEST_FORWARD_DATA, ForwardData(REDEEM_ADDRESS, len(data), data), NEWEST)
     relayed = Relayed(unsigned_frame(MessageType.REQUEST_FORWARD_DATA, NEWEST, body), "", "", peer)
-    msg_type, version, body = _dispatch(system, signer.uid, signer.gid, relayed)
+    msg_type, version, body = _dispatch(system, Identity(signer.uid, signer.gid), relayed)
     reply: Any = decode_body(msg_type, body, version)
     if reply.return_code:
         text = getattr(reply, "err_msg", None)
         raise HttpError(403, text) if text else HttpError(503, "the controller is busy")
 
 
-def _dispatch(system: ControllerSystem, uid: int, gid: int, request: Relayed) -> tuple[int, int, bytes]:
+def _dispatch(system: ControllerSystem, user: Identity, request: Relayed) -> tuple[int, int, bytes]:
     """Pass a request to the connection handlers, and return the type, version and body of the reply."""
     env = system.env
     if not env.listener.is_open:
@@ -77,7 +77,7 @@ def _dispatch(system: ControllerSystem, uid: int, gid: int, request: Relayed) ->
         raise HttpError(413, "the request is larger than the controller accepts")
     request_id = request.request_id or (env.request_ids.next() if env.request_ids else "")
     forwarded = forwarding.ForwardedRequest(
-        request_id, request.data, uid, gid, request.peer,
+        request_id, request.data, user.uid, user.gid, request.peer, user_name=user.name,
         may_forward=True, is_local=True, is_retry=request.is_repeated, is_from_gateway=True,
     )  # fmt: skip
     connection = forwarding.LocalConnection(forwarded, env.published)
@@ -118,7 +118,7 @@ def sign_digest_for_node(
     if (node := cluster.nodes.get(name)) is None or node.facts is None:  # It has never registered.
         raise unreachable_node(name)
     version = node.facts.protocol_version or OLDEST
-    auth = _signer_of(system, caller).auth_section(
+    auth = env.authority.signer_as(caller.identity).auth_section(
         msg_type, body_with_digest(msg_type, digest), env.clock.time(), env.node_uids.get(name, ANY), version
     )
     return (node.address or node.hostname or name, node.port), Frame(msg_type, version, auth=auth)
@@ -137,7 +137,7 @@ def ask_accounting(
         with connect_to_accounting(
             addresses,
             ascii_lower(config.cluster_name),
-            _signer_of(system, caller),
+            system.env.authority.signer_as(caller.identity),
             max_version=version,
             silence_s=config.tcp_timeout,
         ) as connection:
@@ -147,7 +147,3 @@ def ask_accounting(
         raise HttpError(503, f"accounting storage is unavailable: {error}") from error
     except (PersistentRpcError, EncodeError) as error:
         raise HttpError(400, f"accounting refused the query: {error}") from error
-
-
-def _signer_of(system: ControllerSystem, caller: Caller) -> FrameSigner:
-    return msgspec.structs.replace(system.env.authority.signer, uid=caller.uid, gid=caller.gid)

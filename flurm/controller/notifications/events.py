@@ -11,6 +11,7 @@ from flurm.config.webhooks import EventType
 from flurm.controller.webhooks.events import job_events
 from flurm.core.change_set import ChangeSet
 from flurm.core.commands import ProbeDestination
+from flurm.core.destinations import owned_by
 from flurm.core.effects import Done
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.records.array_index import array_task_mask
@@ -73,7 +74,7 @@ def notifications_for_change(change: ChangeSet, index: int) -> Iterator[tuple[in
     for number, (kind, job, summary) in enumerate(_selected_events(change)):
         assert job.spec.notify is not None
         notification = Notification(kind, (index, number), command.now_s, job, summary)
-        for destination in after.destinations.get(job.spec.user_id, ()):
+        for destination in owned_by(after, job.spec.user_id, job.spec.user_name):
             if not job.spec.notify.destinations or destination.name in job.spec.notify.destinations:
                 yield job.spec.user_id, destination.name, notification
 

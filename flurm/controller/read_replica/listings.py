@@ -63,6 +63,7 @@ class _Query(NamedTuple):
     version: int
     uid: int
     gid: int
+    caller_name: str | None
     now_s: int
     client_identity: TokenIdentity | None
     accepts_job_export: bool
@@ -94,7 +95,7 @@ def serve_from_replica(
         if is_unchanged(getattr(request.record, "last_update", 0), changed_s, context.now_s):
             return framer.reply(frame, *NO_CHANGE)
     query = _Query(
-        frame.msg_type, request.record, context.version, context.uid, context.gid, context.now_s,
+        frame.msg_type, request.record, context.version, context.uid, context.gid, context.caller_name, context.now_s,
         context.client_identity, context.accepts_job_export, type(connection) is socket.socket,
     )  # fmt: skip
     try:
@@ -131,7 +132,7 @@ def build_reply(view: ReplicaView, query: _Query) -> tuple[int, bytes | _KeptBod
     """Run a listing's handler in the replica. Return None for anything but a response."""
     context = view.make_context(
         query.version, query.uid, query.gid, query.now_s, client_identity=query.client_identity,
-        accepts_job_export=query.accepts_job_export,
+        caller_name=query.caller_name, accepts_job_export=query.accepts_job_export,
     )  # fmt: skip
     record = query.record
     if record is not None and hasattr(record, "last_update"):

@@ -71,7 +71,7 @@ class ReplicaView:
         self.loads.update(loads)
         if "config" in values:
             name_service.clear_cache()
-            name_service.set_group_ttl(self.config.group_update_time)
+            name_service.set_lifetimes(self.config)
 
     def make_context(self, version: int, uid: int, gid: int, now_s: int, **fields: Any) -> Context:
         """Build the context for a listing of the latest state."""

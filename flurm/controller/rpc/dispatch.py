@@ -20,7 +20,7 @@ from flurm.bridge.admin_requests import AdminRequest, Notify, ReadAccounts
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
 from flurm.bridge.handler_results import ManagerCall, RetainedJobQuery
-from flurm.bridge.jobs import allocations, steps
+from flurm.bridge.jobs import allocations, owner, steps
 from flurm.bridge.jobs.architecture_warning import architecture_warnings
 from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
@@ -73,7 +73,7 @@ from flurm.storage.errors import StorageError, StorageFullError
 from flurm.util.threads import hand_off_dispatcher
 from protocol import leases
 from protocol.auth import CredentialError, Identity, credential_id
-from protocol.auth.authenticator import AccessDenied, get_forwarded_identity
+from protocol.auth.authenticator import AccessDenied, UserNameConflict, get_forwarded_identity
 from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
@@ -155,10 +155,7 @@ class RpcService:
         if not is_supported(frame.version):
             self.unsupported_clients.record(frame.version, peer[0])
             raise RequestRefusedError(OLD_VERSION, describe_unsupported(frame.version), self._framer.bad_version(frame))
-        if forwarded is not None:
-            identity = get_forwarded_identity(frame, forwarded.uid, forwarded.gid)
-        else:
-            identity = self._authenticate(frame, peer)
+        identity = self._authenticate(frame, peer, forwarded)
         frame.sender_uid = identity.uid
         record = self.published.decoder.decode(frame.msg_type, frame.body, frame.version)
         if record is not None:
@@ -174,13 +171,20 @@ class RpcService:
             rpc_request.request_id = credential_id(frame) or (self._request_ids.next() if self._request_ids else "")
         return rpc_request
 
-    def _authenticate(self, frame: Frame, peer: tuple[str, int]) -> Identity:
-        """Verify a request's credential and return the sender's identity.
+    def _authenticate(self, frame: Frame, peer: tuple[str, int], forwarded: ForwardedRequest | None) -> Identity:
+        """Verify a request's credential, unless it was forwarded, and return the sender's identity.
 
         Raises RequestRefusedError with an authentication or access error as the reply.
         """
         try:
-            return self._authority.identify(frame, self._clock.time(), peer[0])
+            if forwarded is None:
+                return self._authority.identify(frame, self._clock.time(), peer[0])
+            identity = get_forwarded_identity(frame, forwarded.uid, forwarded.gid, forwarded.user_name)
+            return self._authority.check_user_name(identity)
+        except UserNameConflict as error:
+            text = ReturnCodeText(return_code=Errno.ESLURMD_UID_NOT_FOUND, err_msg=str(error))
+            head, body = self._framer.reply(frame, MessageType.RESPONSE_SLURM_RC_MSG, text)
+            raise RequestRefusedError(type(error).__name__, str(error), (head, bytes(body))) from error
         except CredentialError as error:
             is_denied = isinstance(error, AccessDenied)
             code = Errno.ESLURM_ACCESS_DENIED if is_denied else Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR
@@ -275,7 +279,7 @@ class RpcService:
         identity = rpc_request.identity
         request = ForwardedRequest(
             rpc_request.request_id, rpc_request.data, identity.uid, identity.gid, rpc_request.peer,
-            is_retry=rpc_request.is_retry,
+            is_retry=rpc_request.is_retry, user_name=identity.name,
         )  # fmt: skip
         hand_off_dispatcher()
         with self.pool.blocking(system):
@@ -412,6 +416,8 @@ class RpcService:
         if request.stores_blobs:
             self.admission.check("jobs", context.uid)
         call = request.handler(rpc_request.record, context)
+        if context.caller_name and isinstance(call, handler_results.ManagerCall):
+            call = owner.check_targets(call.command, context) or call
         if context.cluster.settings.buffers is not None and needs_burst_buffer_script(rpc_request.record, call):
             hand_off_dispatcher()
             with self.pool.blocking(system):
@@ -585,6 +591,7 @@ class RpcService:
             version=version,
             uid=identity.uid,
             gid=identity.gid,
+            caller_name=identity.name,
             client_identity=identity.token_identity if self.env.config.use_client_ids else None,
             sibling_status=self.published.contacts,
             now_s=int(self._clock.time()),

@@ -81,6 +81,8 @@ class ForwardedRequest(msgspec.Struct, frozen=True):
     """Whether an earlier attempt may still be executed, in which case the client must not be asked to retry."""
     is_from_gateway: bool = False
     """Whether a local request is from the gateway, whose clients decode only Slurm's messages."""
+    user_name: str | None = None
+    """The user's name on the host that the request came from, which the receiver compares with its own."""
 
     def __repr__(self) -> str:
         """Describe the request for a crash report or a trace, without its content, which may hold secrets."""

@@ -204,3 +204,8 @@ def supports_container_images(cluster: Cluster) -> bool:
 def supports_outage_recovery(cluster: Cluster) -> bool:
     """Return whether commands can carry what the leader knows about runs that an outage or a dead node has ended."""
     return cluster.machine_version >= 7
+
+
+def supports_user_names(cluster: Cluster) -> bool:
+    """Return whether crontabs and notification destinations can record their owner's name."""
+    return cluster.machine_version >= 8

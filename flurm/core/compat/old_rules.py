@@ -5,7 +5,7 @@ later versions, so a rule is listed only under the last version before it change
 """
 
 from flurm.core import configuration, pools, rejection_texts, request_dedup
-from flurm.core.compat import v2, v3, v4, v5, v6
+from flurm.core.compat import v2, v3, v4, v5, v6, v7
 from flurm.core.compat.dispatch import replace, rule_table
 from flurm.core.compat.v1 import configuration as v1_configuration
 from flurm.core.compat.v1 import dependencies as v1_dependencies
@@ -28,6 +28,7 @@ from flurm.core.jobs import (
     dependents,
     derived_fields,
     expedite,
+    fair_sharing,
     interactive,
     lifecycle,
     plans,
@@ -247,7 +248,9 @@ VERSION_6 = rule_table(
     replace(demand.sharing_limits, v6.sharing_limits),
 )
 
-VERSION_7 = rule_table()
+VERSION_7 = rule_table(
+    replace(fair_sharing.find_submitter, v7.find_submitter),
+)
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7}
 """The table of each supported version except the newest."""

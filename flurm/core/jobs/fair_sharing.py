@@ -6,6 +6,7 @@ They are ordinary rows, which sacctmgr shows and may change. `flurm.core.policy.
 from functools import cache, partial
 
 from flurm.core.commands import ChangeRegistry, SetQuota
+from flurm.core.compat.dispatch import versioned
 from flurm.core.jobs import accounts
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.policy import quotas
@@ -19,6 +20,7 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association, Qos, Registry, User
 from flurm.core.records.tables import put_changed_jobs
+from flurm.util.user_names import is_same_user
 
 GRACE_S = 60
 """The initial GraceTime of the preemptible QOS."""
@@ -32,7 +34,7 @@ def with_user(cluster: Cluster, uid: int, login: str | None) -> Cluster:
     """
     if not cluster.settings.fair_sharing:
         return cluster
-    name, user = ascii_lower(cluster.settings.cluster_name), find_user(cluster.registry, uid, login)
+    name, user = ascii_lower(cluster.settings.cluster_name), find_submitter(cluster, uid, login)
     if name not in cluster.registry.sites or (user is not None and name in user.default_accounts):
         return cluster
     registry, user = cluster.registry, user or User(ascii_lower(login or str(uid)), uid)
@@ -42,6 +44,13 @@ def with_user(cluster: Cluster, uid: int, login: str | None) -> Cluster:
     registry = _with_association(registry, Association(name, DEFAULT_ACCOUNT, user.name))
     user = user.with_(default_accounts=user.default_accounts | {name: DEFAULT_ACCOUNT})
     return _store(cluster, registry.with_rows([user]))
+
+
+@versioned
+def find_submitter(cluster: Cluster, uid: int, login: str | None) -> User | None:
+    """Return the submitter's accounting user, but not an earlier one who had the same uid."""
+    user = find_user(cluster.registry, uid, login)
+    return user if user is None or user.name == str(uid) or is_same_user(user.name, login) else None
 
 
 def _with_association(registry: Registry, row: Association) -> Registry:

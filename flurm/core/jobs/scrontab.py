@@ -36,7 +36,7 @@ def set_crontab(cluster: Cluster, command: SetCrontab) -> Outcome:
             return Outcome(cluster, CrontabSet(refusal=reply, lines=recurrence.lines))
         assert isinstance(reply, Submitted)
         entries[reply.job_id] = recurrence
-    table = after.crontabs.set(command.owner, Crontab(command.text, entries))
+    table = after.crontabs.set(command.owner, Crontab(command.text, entries, command.owner_name))
     after = after.with_(crontabs=table if command.text else table.delete(command.owner), jobs_changed_s=command.now_s)
     return Outcome(after, CrontabSet(tuple(entries)), tuple(effects))
 

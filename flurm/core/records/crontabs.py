@@ -24,6 +24,8 @@ class Crontab(Record, frozen=True):
     text: str
     entries: dict[int, CronSchedule] = {}
     """Schedules by job ID."""
+    user_name: str | None = None
+    """The owner's name (`flurm.util.user_names`). None before machine version 8."""
 
 
 install_aliases(__name__)

@@ -35,6 +35,8 @@ class Destination(Record, frozen=True):
     sends_output: bool = True
     added_s: int = 0
     status: DeliveryStatus = DeliveryStatus()
+    user_name: str | None = None
+    """The owner's name (`flurm.util.user_names`). None before machine version 8."""
 
 
 class NotifyOptions(Record, frozen=True):

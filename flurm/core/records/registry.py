@@ -100,6 +100,11 @@ class User(_NamedRow, frozen=True):
     default_accounts: dict[str, str] = {}
     default_wckeys: dict[str, str] = {}
 
+    @property
+    def is_privileged(self) -> bool:
+        """Whether the user is an operator, administrator or coordinator."""
+        return self.admin_level > 1 or bool(self.coordinates)
+
 
 class Qos(_NamedRow, frozen=True):
     """A quality of service."""

@@ -21,6 +21,7 @@ from flurm.net.server.credential_socket import (
 )
 from flurm.net.server.munge_socket import MungeSocket
 from flurm.util.supervised_threads import ServiceThread
+from protocol.auth.identity import UserNameLookup
 from protocol.auth.munge import CredentialError, MungeKey, inspect_credential
 from protocol.auth.munged import EncodeRequest, EncodeResponse
 from protocol.errors import DecodeError
@@ -33,22 +34,27 @@ log = structlog.get_logger(__name__)
 class MungeService:
     """A MUNGE socket server that stands by while another process serves it. `start` and `close` never raise."""
 
-    def __init__(self, path: str, key: MungeKey, *, standby_s: float = STANDBY_S) -> None:
+    def __init__(
+        self, path: str, key: MungeKey, *, standby_s: float = STANDBY_S, user_names: UserNameLookup | None = None
+    ) -> None:
         """Prepare to serve MUNGE credentials with `key` at the socket `path`, once `start` is called.
 
-        While another process serves the socket, it is checked every `standby_s`.
+        While another process serves the socket, it is checked every `standby_s`. `user_names` is as for `MungeSocket`.
         """
         self.path = path
         self.socket: MungeSocket | None = None
         self._key = key
+        self._user_names = user_names
         self._standby_s = standby_s
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
 
     @classmethod
-    def from_config(cls, config: Config, key: MungeKey) -> MungeService | None:
+    def from_config(cls, config: Config, key: MungeKey, user_names: UserNameLookup) -> MungeService | None:
         """Create the service for a configuration, or return None if it does not use MUNGE authentication."""
-        return cls(builtin_munge_socket_path(config), key) if config.auth_type == "munge" else None
+        if config.auth_type != "munge":
+            return None
+        return cls(builtin_munge_socket_path(config), key, user_names=user_names if config.slurm_conf is None else None)
 
     def start(self) -> None:
         """Serve the socket, or stand by if it is in use. Log a warning if neither is possible."""
@@ -74,7 +80,7 @@ class MungeService:
 
     def _serve(self) -> None:
         """Bind the MUNGE socket and serve it in the background. Raises SocketInUseError if it is taken."""
-        self.socket = MungeSocket(self.path, self._key)
+        self.socket = MungeSocket(self.path, self._key, user_names=self._user_names)
         log.info("serving the MUNGE socket", path=self.path)
 
     def _stand_by(self) -> None:

@@ -6,6 +6,7 @@ import socket
 import time
 
 from flurm.net.server.credential_socket import TIMEOUT_S, CredentialSocket, PeerProcess
+from protocol.auth.identity import UserNameLookup
 from protocol.auth.munge import MungeKey
 from protocol.auth.munged import EncodeRequest, Munged, MungeErrno, MungeReader, decode_request, encode_response
 
@@ -17,9 +18,14 @@ class MungeSocket(CredentialSocket):
 
     NAME = "MUNGE"
 
-    def __init__(self, path: str, key: MungeKey, *, timeout_s: float = TIMEOUT_S) -> None:
-        """Start serving munged's protocol with `key` at the Unix socket `path`, with `timeout_s` per client."""
-        self._munged = Munged(key, addr=_local_ipv4_address())
+    def __init__(
+        self, path: str, key: MungeKey, *, timeout_s: float = TIMEOUT_S, user_names: UserNameLookup | None = None
+    ) -> None:
+        """Start serving munged's protocol with `key` at the Unix socket `path`, with `timeout_s` per client.
+
+        With `user_names`, each new credential states its user's login name.
+        """
+        self._munged = Munged(key, addr=_local_ipv4_address(), user_names=user_names)
         super().__init__(path, timeout_s=timeout_s)
 
     def make_reader(self) -> MungeReader:

@@ -108,6 +108,10 @@ class SimAuthenticator:
         assert frame.auth is not None
         return Identity(frame.auth.uid, frame.auth.gid)
 
+    def check_user_name(self, identity: Identity) -> Identity:
+        """Accept the identity. All simulated hosts have the same users."""
+        return identity
+
 
 class ReadCheckingService(RpcService):
     """An RPC service that reports stale reads.

@@ -33,6 +33,7 @@ def simulated_name_service() -> Iterator[None]:
         "_look_up_gids": lambda entry: (entry.pw_gid,) if entry else (),
         "_reverse_lookup": lambda address: address,
         "_scan_local_logins": lambda: None,
+        "_forget_if_passwd_changed": lambda: None,
         "_get_cached": lambda key, look_up: look_up(),
         "_is_cached": lambda key: True,
     }

@@ -206,7 +206,7 @@ async def _check_access(page: PageRequest, job: Job) -> JobAccess:
     access, user, now_s = page.gathered.get("access"), page.user, time.monotonic()
     if page.gathered.get("finished"):
         context = page.context
-        may_read = job.spec.user_id == context.uid or is_operator(context.cluster, context.uid)
+        may_read = context.owns(job) or is_operator(context.cluster, context.uid)
         access = page.gathered["access"] = JobAccess(job.id, may_read, None, now_s)
     elif access is None or access.job_id != job.id or now_s > access.checked_s + ACCESS_RECHECK_S:
         may_read, script = await user.run_in_thread(lambda: _fetch_script(user, job)) if user else (False, None)

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-import msgspec
-
 from flurm.bridge.accounting.tres import parse_amounts
 from flurm.bridge.array_tasks import format_id_ranges, parse_task_ids
 from flurm.config.accounting import accounting_addresses, accounting_backend
@@ -111,12 +109,9 @@ def query_accounting(user: HttpUser, msg_type: DbdMessageType, build_filter: Cal
     env = user.system.env
     if accounting_backend(env.config) == "nobody":
         return []
-    name, signer = (
-        ascii_lower(env.config.cluster_name),
-        msgspec.structs.replace(env.authority.signer, uid=user.uid, gid=user.gid),
-    )
+    name = ascii_lower(env.config.cluster_name)
     try:
-        with connect_to_accounting(accounting_addresses(env.config), name, signer) as connection:
+        with connect_to_accounting(accounting_addresses(env.config), name, user.signer) as connection:
             records = connection.ask(msg_type, build_filter(name)).items or []
     except UnreachableError:
         raise PageError(

@@ -11,7 +11,6 @@ from flurm.bridge.name_service import uid_of, user_name
 from flurm.bridge.state_names import format_job_state
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
-from flurm.core.outcome import can_modify_job
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
@@ -58,7 +57,7 @@ class JobRow:
         self.cpus, self.gpus = cpu_count(job), gpu_count(job)
         self.nodes = compress(job.node_names) if job.state is not JobState.PENDING else ""
         self.reason = job.reason_text or (str(job.reason) if job.reason is not Reason.NONE else "")
-        self.actions = _available_actions(job) if can_modify_job(cluster, job, context.uid) else []
+        self.actions = _available_actions(job) if context.may_modify(job) else []
         """The buttons to show. The controller still authorizes each action."""
         self.folded_tasks = 0
         """The number of array tasks that the row stands for if it is folded (`array_folding`)."""

@@ -34,7 +34,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     accounts: dict[str, Counter[str]] = defaultdict(Counter)
     users: dict[str, dict[str, Counter[str]]] = defaultdict(lambda: defaultdict(Counter))
     for first, jobs, total in page.site.job_groups.visible_groups(context):
-        if first.state.is_finished or (is_private and first.spec.user_id != context.uid):
+        if first.state.is_finished or (is_private and not context.owns(first)):
             continue
         if first.state is JobState.PENDING:
             usage = {"pending": total}

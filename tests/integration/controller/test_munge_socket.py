@@ -12,6 +12,7 @@ import stat
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -31,7 +32,7 @@ from flurm.net.server.credential_socket import (
 )
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.munge_socket import MungeSocket
-from protocol.auth.munge import MungeKey
+from protocol.auth.munge import MungeKey, seal, user_realm
 from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
 from protocol.auth.munged import (
     DecodeRequest,
@@ -145,6 +146,14 @@ def test_all_algorithms_interoperate_with_munged(server, munged, flurm_encodes):
         status, printed = unmunge(decoder, credential)
         assert (status, printed.endswith(payload)) == (0, True), (cipher, mac, zipped, printed)
     assert subprocess.run(["munge", "-S", encoder, "-n", "-c", "aes256", "-m", "sha1"], capture_output=True).returncode
+
+
+@needs_munge
+@pytest.mark.parametrize("name", ["a", "alice", "é" * 200])
+def test_munged_accepts_a_credential_that_states_a_user_name(munged, name):
+    credential = seal(KEY, b"hello", uid=7, gid=7, now_s=time.time(), realm=user_realm(name))
+    status, printed = unmunge(munged, credential)
+    assert status == 0 and printed.endswith("hello"), printed
 
 
 @needs_munge

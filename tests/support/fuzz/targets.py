@@ -127,6 +127,8 @@ def native_seeds() -> Iterator[bytes]:
 def _credential_seeds() -> Iterator[bytes]:
     for payload in (b"", b"x" * 33, b"\2" + b"y" * 32):
         yield _make_input("munge", seal(KEY, payload, uid=1001, gid=1001, now_s=_NOW_S, random=bytes).encode())
+        named = seal(KEY, payload, uid=1001, gid=1001, now_s=_NOW_S, random=bytes, realm=b"user=alice")
+        yield _make_input("munge", named.encode())
         inner = bytes(8) + b"\4\x7f\0\0\1" + bytes(24) + len(payload).to_bytes(4, "big") + payload
         yield _make_input("sealed", inner)
         yield _make_input("enciphered", b"\0" + inner)

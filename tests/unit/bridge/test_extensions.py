@@ -79,8 +79,8 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
 
 @pytest.mark.parametrize("name", [name for name in node_requests.EXTENSIONS if name != TUNNEL_PREFIX])
 def test_flurmd_refuses_other_users(name, monkeypatch):
-    monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, system: ALICE + 1)
-    monkeypatch.setattr(node_requests.job_files, "directory_owner", lambda address, system: ALICE + 1)
+    monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, caller, system: ALICE + 1)
+    monkeypatch.setattr(node_requests.job_files, "directory_owner", lambda address, caller, system: ALICE + 1)
     system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(trusted_uids={0})))
     has_owner = node_requests.EXTENSIONS[name].route.access is RpcAccess.OWNER
 

@@ -15,6 +15,7 @@ from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.info import job_export, job_templates
 from flurm.bridge.info import response_cache as kept_forms
+from flurm.bridge.info.command_lines import without_command_line
 from flurm.bridge.info.job_filter import in_listing_order, is_hidden
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.response_cache import ListingFilter, ResponseCache
@@ -223,7 +224,7 @@ def expected_listing(context: Context, flags: int, user_id: int | None) -> bytes
         partition.name for partition in cluster.partitions.values() if partition.allow_groups and context.uid == BOB
     )
     jobs = [
-        job
+        job if is_root or job.spec.user_id == context.uid else without_command_line(job)
         for job in map(cluster.jobs.__getitem__, in_listing_order(cluster))
         if user_id in (None, job.spec.user_id)
         and (is_root or not context.config.private_data or job.spec.user_id == context.uid)

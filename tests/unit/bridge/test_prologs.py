@@ -22,12 +22,15 @@ from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding_effects
 from protocol import messages as wire
+from protocol.auth.authenticator import Authenticator, NoneSigner
 from protocol.constants import MessageType, ReadyBit
 from protocol.errno import Errno
 from protocol.job_reasons import JobReason
 from protocol.versions import Version
 from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.world import ROOT, World
+
+AUTHORITY = Authenticator(NoneSigner(0, 0, "ctl"))
 
 
 def start_two_node_job():
@@ -87,7 +90,7 @@ def register_node(world, node, **facts):
 def acknowledge_prolog_launch(world, job_id, node, monkeypatch):
     """Simulate a node that accepts the prolog launch request, and apply the resulting commands."""
     monkeypatch.setattr(node_rpcs.launch, "prolog_launch", lambda *_, **__: None)
-    env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=SimpleNamespace(launch_signer=None))
+    env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=AUTHORITY)
     exchange = node_rpcs.TaskRun(
         node_rpcs.AgentTask(TaskKind.PROLOG, node, job_id), 0, world.cluster, env, (results := []).append
     )
@@ -167,7 +170,9 @@ def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, wa
     complete_prolog(world, job, "n1")
     monkeypatch.setattr(node_rpcs.owner, "check_job_group", lambda *_: None)
     monkeypatch.setattr(node_rpcs.output_directory, "should_wait_for_directory", lambda *_: True)  # The next check.
-    env = SimpleNamespace(clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={})
+    env = SimpleNamespace(
+        clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={}, authority=AUTHORITY
+    )
     node_rpcs.TaskRun(
         node_rpcs.AgentTask(TaskKind.LAUNCH, "n1", job), 0, world.cluster, env, (results := []).append
     ).advance()

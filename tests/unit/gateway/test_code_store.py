@@ -156,3 +156,30 @@ def test_corrupt_manifests_expire_and_leave_the_chunks_of_other_snapshots(state,
         store.delete_expired(code_store.RETENTION_S + 1)
         assert store.used_bytes() == intact.used_bytes()
     assert [has(state, snapshot) for snapshot in snapshots] == [False, False, True]
+
+
+def claim(state, name, is_in_use=False):
+    with open_store(state, ALICE, create=True) as store:
+        store.claim(name, lambda: is_in_use)
+        return store.owner_name
+
+
+def test_snapshots_without_a_recorded_owner_go_to_the_first_user_who_uploads(state, snapshots):
+    store_snapshot(state, ALICE, snapshots[0])
+    assert claim(state, "alice") == "alice" and has(state, snapshots[0])
+
+
+def test_new_user_of_a_uid_starts_with_no_snapshots(state, snapshots):
+    claim(state, "alice")
+    store_snapshot(state, ALICE, snapshots[0])
+    assert claim(state, "erin") == "erin" and not has(state, snapshots[0])
+    with open_store(state, ALICE) as store:
+        assert store.used_bytes() == 0
+
+
+def test_snapshots_of_unfinished_jobs_are_not_given_up_to_another_user_of_the_uid(state, snapshots):
+    claim(state, "alice")
+    store_snapshot(state, ALICE, snapshots[0])
+    with pytest.raises(code_store.OtherOwnerError, match=f"uid {ALICE} of user erin belongs to alice"):
+        claim(state, "erin", is_in_use=True)
+    assert claim(state, "alice") == "alice" and has(state, snapshots[0])

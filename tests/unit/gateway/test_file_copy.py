@@ -16,6 +16,7 @@ from flurm.node import job_directory, output_records
 from flurm.portable.files import open_anonymous_file
 from flurm.util.file_copy import operations, pages
 from flurm.util.file_copy.pages import DIRECTORY, FILE, LINK, Entry
+from protocol.auth.identity import Identity
 from protocol.errno import Errno
 from protocol.job_files import format_address
 from protocol.messages import ForwardData
@@ -221,12 +222,12 @@ def test_request_is_repeated_after_an_outage_of_the_gateways(monkeypatch):
 
 
 def test_node_serves_only_recorded_directories_and_only_reads_a_sites(tmp_path):
-    plan = {"name": "step", "job_id": 7, "uid": 1001, "gid": 1001, "gids": [], "work_dir": str(tmp_path)}
+    plan = {"name": "step", "job_id": 7, "uid": 1001, "user": "a", "gid": 1001, "gids": [], "work_dir": str(tmp_path)}
     output_records.record_paths(tmp_path, plan | {"stdout": "out", "stderr": None})
     job_directory.record(tmp_path, plan | {"uid": 1002, "run": {"code": {"directory": "/home/b/job-8-abcdef"}}})
     system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(spool_dir=tmp_path, has_slurm_conf=True)))
     names = [(7, ""), (8, "job-8-abcdef"), (9, ""), (8, "job-8-000000"), (7, "../outputs/7")]
-    owners = [job_files.directory_owner(format_address(*name), system) for name in names]
+    owners = [job_files.directory_owner(format_address(*name), Identity(0, 0), system) for name in names]
     assert owners == [1001, 1002, None, None, None]
     with open_anonymous_file() as block, pytest.raises(OSError) as refusal:
         block.write(operations.encode({"do": "prepare", "path": "x", "marker": "m", "is_directory": True}))
