@@ -126,12 +126,13 @@ def check(as_json: bool, file: Path) -> None:
     "--force", is_flag=True, help="Replace existing state. It is moved to `replaced-TIME` in the state directory."
 )
 @click.option(
-    "--hold",
-    is_flag=True,
-    help="Hold the restored jobs. Otherwise, jobs that finished after the backup was taken run again.",
+    "--hold/--no-hold",
+    default=None,
+    help="Hold the restored jobs, so that those that finished after the backup was taken do not run again. This is the "
+    "default without a slurm.conf.",
 )
 @file_argument
-def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, file: Path) -> None:
+def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool | None, file: Path) -> None:
     """Restore a backup into this controller's state directory.
 
     Stop all controllers first. The backup is verified before anything is changed, and existing state is only replaced
@@ -139,7 +140,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
 
     \b
     Example:
-      flurm backup restore --hold flurm.tar.gz
+      flurm backup restore flurm.tar.gz
     """
     config = read_config(config_path)
     set_safe_umask()
@@ -148,6 +149,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
         with contextlib.nullcontext(file) if site_config is None else _rereadable_file(file) as source:
             if site_config is not None and backup.check(source).cluster == site_config.cluster_name:
                 config = site_config
+            hold = config.slurm_conf is None if hold is None else hold
             manifest = backup.restore(
                 source, Path(config.state_dir), force, single_member_configuration(config), hold=hold
             )
@@ -155,6 +157,8 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _print_summary({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
+    if hold and not as_json:
+        click.echo("Restored jobs are held. Cancel those that have finished since, and `scontrol release` the rest.")
     if config is site_config:
         click.echo(
             f"The backup was restored to {config.state_dir} for `slurmctld`, because its cluster name matches "

@@ -388,8 +388,8 @@ def test_backup_overwrites_only_backups_and_empty_files(tmp_path, source, file, 
     assert "is not a FLURM backup" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("options", [[], ["--hold"]])
-def test_restore_holds_pending_jobs_only_with_hold_option(tmp_path, world, options):
+@pytest.mark.parametrize("options", [(), ("--hold",), ("--no-hold",)])
+def test_restore_without_a_slurm_conf_holds_pending_jobs_unless_told_not_to(tmp_path, world, options):
     pending_id = world.submit(digest=hashlib.sha256(SCRIPTS[0]).hexdigest())
     source, file, config = (
         write_state_directory(tmp_path / "source", world),
@@ -400,7 +400,7 @@ def test_restore_holds_pending_jobs_only_with_hold_option(tmp_path, world, optio
     config.write_text(f'[flurm]\nstate_dir = "{source}"\n')
     assert flurm(["backup", "restore", "--force", *options, "--config", str(config), str(file)]) == 0
     store = Store(source)
-    assert load_latest_state(store).cluster.jobs[pending_id].hold == ("user" if options else None)
+    assert load_latest_state(store).cluster.jobs[pending_id].hold == (None if "--no-hold" in options else "user")
     store.close()
 
 
