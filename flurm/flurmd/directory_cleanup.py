@@ -21,11 +21,13 @@ import msgspec
 
 from flurm.flurmd import messages as m
 from flurm.flurmd.allocation_check import JobPhase, query_job_phase
+from flurm.flurmd.authorization import recorded_owner
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.job_directories import note_phase
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
 from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import job_directory
+from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, parse_address
 from protocol.errno import Errno
@@ -60,6 +62,7 @@ def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredRespo
             active_ids={key.job_id for key in system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)},
             query_phase=partial(query_job_phase, system=system),
             run_as_user=lambda operation, block: request_file_op(operation, system, block),
+            caller=exchange.identity,
         )
         data = msgspec.json.encode(cleaner.answer(request))
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
@@ -76,6 +79,7 @@ class Cleaner(NamedTuple):
     """The jobs that have steps here. Those of a cancelled job may still be saving their results."""
     query_phase: Callable[[int], JobPhase | None]
     run_as_user: Callable[[dict[str, object], bytes], tuple[int, bytes]]
+    caller: Identity
 
     def answer(self, request: Request) -> Reply:
         """Do as much of a request as the time allows."""
@@ -113,7 +117,7 @@ class Cleaner(NamedTuple):
 
     def _load(self, names: Iterable[str]) -> Iterator[Record]:
         records = (job_directory.load_record(self.spool_dir, name) for name in names)
-        return (record for record in records if record and record["uid"] == self.uid)
+        return (record for record in records if record and recorded_owner(record, self.caller) == self.uid)
 
     def _refresh(self, records: list[Record], *, trusts_purge: bool) -> Iterator[Record]:
         """Yield the first records with the current state of their jobs. Raises CleanupError."""

@@ -78,11 +78,14 @@ def test_new_account_with_a_reused_uid_works_and_inherits_nothing(lab, rename_bo
     erin = lab.controllers[0]
     for command in (
         f"flurm retry {failed}", f"flurm logs {failed}", f"flurm cp {failed}:idea.txt copy", f"scancel {held}",
-        f"scontrol release {held}", f"scontrol requeue {failed}", f"scontrol write batch_script {held} -",
+        f"flurm clean {failed}", f"scontrol release {held}",
+        f"scontrol requeue {failed}", f"scontrol write batch_script {held} -",
     ):  # fmt: skip
         result = erin.run(command, "bob")
         assert result.stderr and "secret" not in result.stdout and "copy" not in erin.check("ls", "bob"), result
     assert erin.check(f"squeue -h -t all -j {failed},{held} -o %T").split() == ["FAILED", "PENDING"]
+    assert "job-" not in erin.check("flurm clean", "bob")
+    assert f"job-{failed}-" in erin.check("flurm clean --user erin")
     assert project.check("flurm run --sync id -un") == "erin\n"
     own = wait_until(lambda: "COMPLETED" in (text := erin.check("flurm history", "bob")) and text, 30)
     assert "FAILED" not in own and "secret" not in erin.check("sacct -a -P -o ALL; scontrol show job", "bob")

@@ -21,6 +21,7 @@ from flurm.flurmd.directory_cleanup import Cleaner
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
 from flurm.portable.files import open_anonymous_file
+from protocol.auth.identity import Identity
 from protocol.directory_cleanup import Request, format_address, parse_address
 from protocol.messages import ForwardData
 from tests.support.code_snapshots import write_tree
@@ -48,7 +49,8 @@ class Lab:
         return path
 
     def cleaner(self, node, uid):
-        return Cleaner(self.root / node, uid, self.active_ids, self._query_phase, self._run_as_user)
+        caller = Identity(uid, uid)
+        return Cleaner(self.root / node, uid, self.active_ids, self._query_phase, self._run_as_user, caller)
 
     def _query_phase(self, job_id):
         return self.phases.get(job_id, JobPhase.FINISHED)
