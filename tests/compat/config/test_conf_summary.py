@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import pwd
 import random
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +17,8 @@ from tests.support.config import conf_summary
 from tests.support.slurm import chroots
 from tests.thorough import thorough_only
 
+RECORDED_UIDS = {"root": 0, "slurm": 64030}
+"""The accounts of the host on which slurmctld was recorded."""
 CASES = [
     (release, name)
     for release in conf_summary.RELEASES
@@ -24,7 +28,8 @@ CASES = [
 
 
 @pytest.mark.parametrize(("release", "name"), CASES)
-def test_summary_matches_slurmctld(tmp_path, release, name):
+def test_summary_matches_slurmctld(tmp_path, monkeypatch, release, name):
+    monkeypatch.setattr(pwd, "getpwnam", lambda user: SimpleNamespace(pw_uid=RECORDED_UIDS[user]))
     actual = conf_summary.summarize_flurm(name, release, tmp_path)
     diffs = conf_summary.differences(name, release, actual)
     skipped = conf_summary.SKIPPED_SECTIONS[release].get(name, ())

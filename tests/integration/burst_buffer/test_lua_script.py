@@ -22,6 +22,7 @@ from protocol.messages import BurstBufferStatusRequest
 from protocol.versions import NEWEST
 from tests.support.burst_buffer.virtual_cluster import BurstBufferSite
 from tests.support.core.world import ALICE, BOB
+from tests.support.lua_posix import needs_lua_posix
 from tests.support.module_python import require_library_path
 from tests.thorough import thorough_only
 
@@ -101,7 +102,7 @@ def test_status_request_is_rejected_at_concurrency_limit(tmp_path, monkeypatch):
         ("return '0', 5", None),
         ("return 1, string.format('%s %s %u', nil, true, '7')", "nil true 7"),
         ("return 7 // 7, 'of Lua 5.4'", "of Lua 5.4"),
-        ("return 1, tostring(require('posix').getpid() ~= nil)", "true"),
+        pytest.param("return 1, tostring(require('posix').getpid() ~= nil)", "true", marks=needs_lua_posix),
         ("return 1, io.popen('ls /proc/self/fd; env | grep -e ANSWER -e CALL'):read('*a')", "0\n1\n2\n3\n"),
         (
             "local f = io.popen('sleep 0.2; rev > $SLURM_CONF', 'w'); f:write('ab'); f:close()\n"

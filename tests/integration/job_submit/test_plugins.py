@@ -20,6 +20,7 @@ from flurm.otp import Overloaded
 from protocol.errno import Errno
 from protocol.messages import JobDescription
 from tests.support.core.world import spec_and_script
+from tests.support.lua_posix import needs_lua_posix
 from tests.support.waiting import wait_until
 
 LUA_MODIFY = "\nfunction slurm_job_modify(job_desc, job_rec, part_list, uid) return slurm.SUCCESS end\n"
@@ -127,6 +128,7 @@ def test_unclosed_lua_pipes_do_not_leak(tmp_path):
     assert 1 <= site.run_plugins().code < pipes + 10
 
 
+@needs_lua_posix
 def test_lua_loads_system_modules_and_can_switch_to_newer_version(tmp_path):
     site = PluginHarness(tmp_path, "lua")
     site.write_lua("return require('posix.unistd').getpid()")
