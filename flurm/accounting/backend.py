@@ -98,6 +98,11 @@ class AccountingBackend(ABC):
         """Whether other controllers keep the same job and usage history in their own databases."""
         return False
 
+    @property
+    def marks_coordinator_limits(self) -> bool:
+        """Whether associations record the limits that coordinators set, to tell them from quotas."""
+        return False
+
     def queue_events(self, index: int, time_s: int, events: Sequence[AccountingEvent]) -> None:
         """Queue the accounting events of one Raft log entry without blocking."""
         self.store.outbox.add(index, time_s, events)

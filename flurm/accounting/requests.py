@@ -23,6 +23,7 @@ from flurm.accounting.registry import (
     wckeys,
 )
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error
+from flurm.accounting.registry import quota_guard
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting.name_filters import matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
@@ -267,11 +268,15 @@ def _dispatch(message_type: int, record: Any, session: ClientSession) -> Any:
 
 
 def _authorize_and_run(request: RequestSpec, record: Any, session: ClientSession) -> Any:
-    """Check the client's role and PrivateData, then call the request's handler."""
+    """Check the client's role and PrivateData, call the request's handler, and check its effect on quotas."""
     txn = session.txn
+    is_limited = txn.admin_level < AdminLevel.OPERATOR
     is_coordinator = request.role is Role.COORDINATORS and txn.can_manage_any()
     if txn.admin_level < _ADMIN_LEVEL_BY_ROLE[request.role] and not is_coordinator:
         raise access_denied_error()
     if txn.is_hidden(request.private_data):
         raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED)
-    return request.handler(record, session)
+    before, result = txn.registry, request.handler(record, session)
+    if is_limited and session.backend.config.fair_sharing:
+        quota_guard.check_quotas_kept(before, txn.registry)
+    return result

@@ -144,6 +144,7 @@ class ClientSession:
             private_data=config.private_data,
             preserves_user_case=config.preserve_case_user,
             provisional_account=DEFAULT_ACCOUNT if config.fair_sharing else None,
+            marks_coordinator_limits=self.backend.marks_coordinator_limits,
             uid_of=name_service.uid_ignoring_case,
             jobs_of=self._active_jobs_of,
             jobs_in=self._active_jobs_in_qos,

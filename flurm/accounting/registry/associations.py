@@ -22,8 +22,9 @@ from flurm.accounting.registry.transaction import (
 from flurm.bridge.accounting import limits, unknown_tres
 from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.core.outcome import AdminLevel
+from flurm.core.policy.quotas import GROUP_LIMIT, amounts_in
 from flurm.core.records.name_case import ascii_lower
-from flurm.core.records.registry import ROOT, Account, Association, ClusterRecord, User, apply_id_changes
+from flurm.core.records.registry import ROOT, Account, Association, ClusterRecord, Limits, User, apply_id_changes
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
@@ -118,7 +119,9 @@ def update(
     unknown_tres.reject(record, txn.registry)
     qos = _merge_qos(row.qos, validate_qos_ids(record.qos_list, txn)) if record.qos_list else row.qos
     comment = row.comment if record.comment is None else record.comment
-    txn.update_row(action, row, limits=limits.apply_record(row.limits, record), qos=qos, comment=comment, **changes)
+    new_limits = limits.apply_record(row.limits, record)
+    marked = row.with_(coordinator_tres=_coordinator_tres(row, new_limits, txn))
+    txn.update_row(action, marked, limits=new_limits, qos=qos, comment=comment, **changes)
     after = txn.registry.associations[row.key]
     if txn.admin_level < AdminLevel.OPERATOR:
         _, *ancestors = txn.registry.lineage(after)
@@ -137,6 +140,15 @@ def update(
     if row.user and record.is_def == 1:
         _make_default(row, txn)
     return after
+
+
+def _coordinator_tres(row: Association, new_limits: Limits, txn: RegistryTransaction) -> tuple[int, ...]:
+    """Return the TRES whose GrpTRES a coordinator was the last to change, once the client has set `new_limits`."""
+    old, new = amounts_in(row.limits, GROUP_LIMIT), amounts_in(new_limits, GROUP_LIMIT)
+    is_marked = txn.marks_coordinator_limits and txn.admin_level < AdminLevel.OPERATOR
+    return tuple(
+        tres for tres in sorted(new) if (tres in row.coordinator_tres if new[tres] == old.get(tres) else is_marked)
+    )
 
 
 def validate_qos_ids(requested: Sequence[str | None], txn: RegistryTransaction) -> tuple[str, ...]:

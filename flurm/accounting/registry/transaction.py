@@ -53,6 +53,8 @@ class RegistryTransaction:
     """Whether new users keep the capitals in their names (PreserveCaseUser). Lookups always ignore case."""
     provisional_account: str | None = None
     """The account into which `fair_sharing` puts new users. A user's next account replaces it as the default."""
+    marks_coordinator_limits: bool = False
+    """Whether `Association.coordinator_tres` can be stored."""
     has_disconnected: Callable[[], bool] = lambda: False
     """Tells whether the client has closed its connection, so that a long query can stop."""
     is_lab: bool = False

@@ -10,6 +10,7 @@ import re
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import array_task_mask, iter_array_records
+from flurm.core.jobs.accounts import with_account_defaults
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -27,8 +28,10 @@ _MAX_THROTTLE = 0x7FFFFFFF
 def check_values(record: JobDescription, target: Target, jobs: list[Job], context: Context) -> Rejected | None:
     """Return a rejection if a job update's values are invalid for the selected jobs, otherwise None.
 
-    This checks EndTime, TimeLimit, NumNodes, CPUsPerTask, Partition and ArrayTaskThrottle.
+    This checks EndTime, TimeLimit, NumNodes, CPUsPerTask, Partition, Account and ArrayTaskThrottle.
     """
+    if record.account is not None and any(_leaves_own_accounts(job, record.account, context) for job in jobs):
+        return Rejected(Refusal.ACCESS_DENIED, "a coordinator can move a job only to an account that they coordinate")
     # Reveal nothing to an unauthorized caller, whose request is rejected later.
     if not context.may_modify(jobs[0]):
         return None
@@ -48,6 +51,13 @@ def check_values(record: JobDescription, target: Target, jobs: list[Job], contex
             "ArrayTaskThrottle applies to a whole array; specify the array's job id without a task id",
         )
     return None
+
+
+def _leaves_own_accounts(job: Job, account: str, context: Context) -> bool:
+    """Return whether the caller may modify a job now, but not in `account`, which is empty for the owner's default."""
+    cluster, uid = context.cluster, context.uid
+    moved = job.with_(spec=with_account_defaults(cluster, job.spec.with_(account=account or None)))
+    return can_modify_job(cluster, job, uid) and not can_modify_job(cluster, moved, uid)
 
 
 def check_gres_node_count(old_spec: JobSpec, spec: JobSpec) -> Rejected | None:

@@ -30,6 +30,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import proposals
 from flurm.controller.peers import PeerError, Responder
 from flurm.core import commands
+from flurm.core.compat import capabilities
 from flurm.core.effects import Done
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, Row
@@ -101,6 +102,11 @@ class EmbeddedBackend(AccountingBackend):
     def has_replicas(self) -> bool:
         """Whether other controllers keep their own SQLite copies of the accounting history."""
         return bool(self._peer_names()) and (self.store.url or "sqlite").startswith("sqlite")
+
+    @property
+    def marks_coordinator_limits(self) -> bool:
+        """Whether all controllers can store which limits coordinators set."""
+        return capabilities.supports_coordinator_limits(self._env.published.cluster)
 
     def registry(self) -> Registry:
         """Return the users, accounts, associations and QOS from the replicated cluster state."""

@@ -209,3 +209,13 @@ def supports_outage_recovery(cluster: Cluster) -> bool:
 def supports_user_names(cluster: Cluster) -> bool:
     """Return whether crontabs and notification destinations can record their owner's name."""
     return cluster.machine_version >= 8
+
+
+def supports_coordinator_limits(cluster: Cluster) -> bool:
+    """Return whether an association can record which of its limits a coordinator set."""
+    return cluster.machine_version >= 8
+
+
+def supports_reported_end_times(cluster: Cluster) -> bool:
+    """Return whether the report of a script's or step's end can say when that was."""
+    return cluster.machine_version >= 8

@@ -142,7 +142,12 @@ def _rows_of(cluster: Cluster, command: SetQuota) -> list[Qos | Association]:
 def _with_amounts(cluster: Cluster, row: Qos | Association, changes: dict[str, int | None]) -> Qos | Association:
     """Return a row with its quota changed. None removes the amount of a TRES."""
     name = PER_USER_LIMIT if isinstance(row, Qos) else GROUP_LIMIT
-    merged = quotas.amounts_in(row.limits, name) | {cluster.registry.tres[key].id: n for key, n in changes.items()}
+    by_id = {cluster.registry.tres[key].id: amount for key, amount in changes.items()}
+    if isinstance(row, Association):
+        if row.user:  # Removing a user's quota leaves the limits of coordinators, which are no part of it.
+            by_id = {tres: n for tres, n in by_id.items() if n is not None or tres not in row.coordinator_tres}
+        row = row.with_(coordinator_tres=tuple(tres for tres in row.coordinator_tres if tres not in by_id))
+    merged = quotas.amounts_in(row.limits, name) | by_id
     amounts = {tres: amount for tres, amount in sorted(merged.items()) if amount is not None}
     others = {key: value for key, value in row.limits.items() if key != name}
     return row.with_(limits=others | {name: amounts} if amounts else others)

@@ -9,13 +9,15 @@
 Slurm's rules for these limits change in two ways. A user's own quota replaces the per-user quota, so it can also be
 higher, and it counts the user's jobs in all accounts. Jobs in the QOS `preemptible` are exempt from all quotas and do
 not use them up, because otherwise they would block the very jobs that may preempt them.
+
+A GrpTRES amount that a coordinator set is not a quota. It limits only its own association, in addition to the quotas.
 """
 
 from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, AppliedLimit, UsageGroup, limit_reason_name
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.name_case import ascii_lower
-from flurm.core.records.registry import NORMAL_QOS_ID, Association, Limits, Qos
+from flurm.core.records.registry import NORMAL_QOS_ID, Association, Limits, Qos, Registry
 from flurm.core.records.scheduling import LimitKey
 from flurm.core.records.state_cache import StateCache
 
@@ -43,17 +45,27 @@ def normal_qos(cluster: Cluster) -> Qos:
     return cluster.registry.qos["normal"]
 
 
-def user_quotas(cluster: Cluster) -> dict[str, dict[int, int]]:
+def quota_in(row: Association) -> dict[int, int]:
+    """Return the amounts of an association's GrpTRES that no coordinator set, by TRES ID."""
+    return {tres: n for tres, n in amounts_in(row.limits, GROUP_LIMIT).items() if tres not in row.coordinator_tres}
+
+
+def quotas_by_user(registry: Registry, cluster_name: str) -> dict[str, dict[int, int]]:
     """Return the users' own quotas by name. If a user's associations differ, the highest amount counts."""
+    by_user: dict[str, dict[int, int]] = {}
+    for row in registry.associations.values():
+        if row.user and row.limits and row.cluster == cluster_name and not row.deleted:
+            for tres, amount in quota_in(row).items():
+                quota = by_user.setdefault(row.user, {})
+                quota[tres] = max(amount, quota.get(tres, 0))
+    return by_user
+
+
+def user_quotas(cluster: Cluster) -> dict[str, dict[int, int]]:
+    """Return `quotas_by_user` for this cluster, cached until an association changes."""
     cache, cluster_name = _USER_QUOTAS.for_state(cluster), ascii_lower(cluster.settings.cluster_name)
     if cluster_name not in cache:
-        by_user: dict[str, dict[int, int]] = {}
-        for row in cluster.registry.associations.values():
-            if row.user and row.cluster == cluster_name and not row.deleted:
-                for tres, amount in amounts_in(row.limits, GROUP_LIMIT).items():
-                    quota = by_user.setdefault(row.user, {})
-                    quota[tres] = max(amount, quota.get(tres, 0))
-        cache[cluster_name] = by_user
+        cache[cluster_name] = quotas_by_user(cluster.registry, cluster_name)
     return cache[cluster_name]
 
 

@@ -144,6 +144,8 @@ class Association(_Row, frozen=True):
     """QOS IDs. A `+` or `-` prefix modifies the inherited set."""
     limits: Limits = {}
     comment: str = ""
+    coordinator_tres: tuple[int, ...] = ()
+    """The TRES whose GrpTRES a coordinator set. They are no quota (`flurm.core.policy.quotas`)."""
 
     @property
     def key(self) -> str:

@@ -1,0 +1,37 @@
+"""Keeps coordinators from changing the quotas of `fair_sharing` (`flurm.core.policy.quotas`).
+
+Quotas are stored in associations that coordinators manage. Many requests can reach one: they change a limit, remove
+an association or a user, or move an account. The check therefore looks at a request's result instead of its kind.
+"""
+
+from __future__ import annotations
+
+from flurm.accounting.registry.transaction import access_denied_error
+from flurm.core.policy.quotas import quota_in, quotas_by_user
+from flurm.core.records.registry import Association, Registry
+
+__all__ = ["check_quotas_kept"]
+
+
+def check_quotas_kept(before: Registry, after: Registry) -> None:
+    """Raise `PersistentRpcError` if a change sets, alters or removes a quota, or takes an account out of one."""
+    rows = [row for row in after.rows_since(before) if isinstance(row, Association)]
+    remaining = {name: quotas_by_user(after, name) for name in {row.cluster for row in rows if row.deleted}}
+    for row in rows:
+        old = before.association(row.cluster, row.account, row.user, row.partition)
+        quota = quota_in(old) if old else {}
+        if row.deleted:  # Another association of the user may hold the same quota.
+            is_kept = quota.items() <= remaining[row.cluster].get(row.user, {}).items()
+        else:
+            is_kept = quota_in(row) == quota
+        if not is_kept:
+            owner = f"user {row.user}" if row.user else f"account {row.account}"
+            raise access_denied_error(f"This would change the quota of {owner}; ask an administrator")
+        if not row.deleted and (left := _accounts_with_quota(before, old) - _accounts_with_quota(after, row)):
+            raise access_denied_error(
+                f"This would take {row.account} out of the quota of account {min(left)}; ask an administrator"
+            )
+
+
+def _accounts_with_quota(registry: Registry, row: Association | None) -> set[str]:
+    return {ancestor.account for ancestor in registry.lineage(row) if quota_in(ancestor)}
