@@ -75,6 +75,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Action:
         return unsupported.reject_option(option)
     if isinstance(spec := _with_ports(_build_step_spec(record, context), record, context), Rejected):
         return spec
+    if spec.overlap and _repeats_default_memory(spec, job, context):
+        spec = spec.with_(memory_per_cpu_mib=None)
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive_spec(spec, job)
     component = step_ids.het_component_of(record.step_id)
@@ -256,6 +258,16 @@ def _gres_fields(record: wire.StepCreateRequest, version: int) -> dict[str, Any]
     if version < Version.V23_02 and not has_devices:
         requested.pop("cpus_per_tres", None)  # This srun sends the job's value even if -c should override it.
     return requested
+
+
+def _repeats_default_memory(spec: StepSpec, job: Job, context: Context) -> bool:
+    """Return whether a step's memory is only its job's default, which srun reads from SLURM_MEM_PER_CPU.
+
+    Without a slurm.conf, a cluster can have such a default although nobody set one. It must not keep a step with
+    --overlap from running beside another. A site's DefMemPerCPU does that, as in Slurm.
+    """
+    is_default = job.spec.memory_is_default and spec.memory_per_cpu_mib == job.spec.memory_per_cpu_mib
+    return is_default and context.config.slurm_conf is None
 
 
 def _task_cpu_count(record: wire.StepCreateRequest, version: int) -> int:

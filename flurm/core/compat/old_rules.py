@@ -61,6 +61,7 @@ from flurm.core.nodes.health import quarantine
 from flurm.core.policy import priority, usage
 from flurm.core.records import tables
 from flurm.core.reservations import maintenance
+from flurm.core.reservations import updates as reservation_updates
 from flurm.core.scripts import mail, prolog_epilog, triggers
 from flurm.core.select import (
     changeable_features,
@@ -73,6 +74,7 @@ from flurm.core.select import (
 )
 from flurm.core.steps import last_step
 from flurm.core.steps import lifecycle as step_lifecycle
+from flurm.core.steps import select as step_select
 
 VERSION_1 = rule_table(
     # Job submission, defaults and the reply cache
@@ -250,6 +252,9 @@ VERSION_6 = rule_table(
 
 VERSION_7 = rule_table(
     replace(fair_sharing.find_submitter, v7.find_submitter),
+    replace(step_select.repeats_per_socket_request, v7.repeats_per_socket_request),
+    replace(step_select.without_per_socket_gres, v7.without_per_socket_gres),
+    replace(reservation_updates.has_cores_for_each_node, v7.has_cores_for_each_node),
 )
 
 OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7}

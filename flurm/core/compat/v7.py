@@ -8,3 +8,27 @@ from flurm.core.records.registry import User
 def find_submitter(cluster: Cluster, uid: int, login: str | None) -> User | None:
     """Take a new login for the accounting user who has its uid."""
     return find_user(cluster.registry, uid, login)
+
+
+from flurm.core.compat.dispatch import as_of
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
+from flurm.core.records.reservations import Reservation, ReservationRequest
+from flurm.core.records.steps import StepSpec
+from flurm.core.steps import select as step_select
+
+
+def repeats_per_socket_request(cluster: Cluster, job: Job, spec: StepSpec) -> bool:
+    """Treat the --gpus-per-socket of a step in a whole-node job as the step's own request."""
+    has_whole_nodes = job.allocation is not None and job.allocation.whole_nodes
+    return not has_whole_nodes and as_of(8, step_select.repeats_per_socket_request)(cluster, job, spec)
+
+
+def without_per_socket_gres(cluster: Cluster, spec: StepSpec) -> StepSpec:
+    """Keep a step's --gpus-per-socket, which then counts only the job's --sockets-per-node."""
+    return spec
+
+
+def has_cores_for_each_node(cluster: Cluster, new: Reservation, request: ReservationRequest) -> bool:
+    """Accept too few cores, so that the reservation leaves out some of its nodes."""
+    return True

@@ -2,6 +2,7 @@
 
 from flurm.core import rejection_texts
 from flurm.core.commands import DeleteReservation, SetReservation
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Done, ReservationCreated
 from flurm.core.jobs.accounts import are_associations_enforced
 from flurm.core.jobs.defaults import default_partition
@@ -237,6 +238,8 @@ def _with_resources(
         if not old.end_s:  # as in Slurm, Nodes wins on creation and NodeCnt on update
             return new
     new = _with_counts(new, request)
+    if not has_cores_for_each_node(cluster, new, request):
+        raise _InvalidRequestError(Refusal.INVALID_CORE_CNT)
     if _needs_selection(new, old, request):
         return _with_selected_nodes(cluster, new, old, now_s)
     if not new.nodes and not (new.licenses and new.has_flag("ANY_NODES")):
@@ -270,6 +273,15 @@ def _with_counts(new: Reservation, request: ReservationRequest) -> Reservation:
     if "gres" in request.plain or (request.core_counts and not new.gres):
         new = new.with_(has_gres_per_node=request.is_per_node, node_count=new.node_count or int(request.is_per_node))
     return new
+
+
+@versioned
+def has_cores_for_each_node(cluster: Cluster, new: Reservation, request: ReservationRequest) -> bool:
+    """Return whether the core counts that a request leaves cover all named or counted nodes. GRES bring their own."""
+    if new.gres or not new.core_counts or not (request.nodes or request.node_count or request.core_counts):
+        return True
+    nodes = max(new.node_count, len(new.nodes) if request.nodes else 0)
+    return nodes <= (new.core_counts[0] if len(new.core_counts) == 1 else len(new.core_counts))
 
 
 def _needs_selection(new: Reservation, old: Reservation, request: ReservationRequest) -> bool:

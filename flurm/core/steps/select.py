@@ -8,6 +8,7 @@ from collections import Counter
 from itertools import accumulate
 from typing import NamedTuple
 
+from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import GPU, Device, Devices, Grants
@@ -123,8 +124,8 @@ def _inherits_all_gres(spec: StepSpec) -> bool:
 
 
 def _gres_requests(cluster: Cluster, job: Job, spec: StepSpec) -> tuple[GresRequest, ...]:
-    """Parse a step's GRES requests, converting per-socket counts to per-node counts. Raises `InvalidGresError`."""
-    sockets = job.spec.sockets_per_node or 1
+    """Parse a step's GRES requests. Raises `InvalidGresError`."""
+    sockets = job.spec.sockets_per_node or 1  # Only old machine versions leave a per-socket count in a step.
     return tuple(
         gres._replace(per_node=gres.per_node or gres.per_socket * sockets, per_socket=0, policy=gres_policy(cluster))
         for gres in gres_requests_of(spec)
@@ -139,8 +140,10 @@ def _inherit_job_gres(cluster: Cluster, job: Job, spec: StepSpec) -> StepSpec:
     """
     if spec.external:
         return spec
-    if spec.tres_per_socket and _repeats_per_socket_request(cluster, job, spec):
-        return spec.with_(tres_per_socket=None, tres_per_node=None)
+    if spec.tres_per_socket:
+        if repeats_per_socket_request(cluster, job, spec):
+            return spec.with_(tres_per_socket=None, tres_per_node=None)
+        spec = without_per_socket_gres(cluster, spec)
     if not _inherits_all_gres(spec):
         return spec.with_(tres_per_task=None) if _conflicts_with_job_gres(job, spec) else spec
     requests, tasks = (
@@ -160,14 +163,20 @@ def _inherit_job_gres(cluster: Cluster, job: Job, spec: StepSpec) -> StepSpec:
     return spec if requests else spec.with_(tres_per_node="none")
 
 
-def _repeats_per_socket_request(cluster: Cluster, job: Job, spec: StepSpec) -> bool:
+@versioned
+def repeats_per_socket_request(cluster: Cluster, job: Job, spec: StepSpec) -> bool:
     """Return whether a step only repeats its job's --gpus-per-socket and --gres, and so gets all of its devices."""
     return (
         gres_policy(cluster).counts_allocated_sockets
-        and not (job.allocation and job.allocation.whole_nodes)
         and valid_gres_requests_of(spec) == valid_gres_requests_of(job.spec)
         and _inherits_all_gres(spec.with_(tres_per_socket=None, tres_per_node=None))
     )
+
+
+@versioned
+def without_per_socket_gres(cluster: Cluster, spec: StepSpec) -> StepSpec:
+    """Drop a step's --gpus-per-socket. As in Slurm, the option applies only to a job."""
+    return spec.with_(tres_per_socket=None)
 
 
 def _conflicts_with_job_gres(job: Job, spec: StepSpec) -> bool:
