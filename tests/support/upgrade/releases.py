@@ -51,6 +51,8 @@ def unpack_release(directory: Path, commit: str = FIRST_RELEASE) -> Path:
 
 def extract_commit(commit: str, directory: Path, *paths: str) -> None:
     """Write a commit's files, or those below `paths`, into `directory`. Skip the test if git history lacks it."""
+    if not shutil.which("git"):
+        pytest.skip("needs git")
     command = ["git", "-C", str(CURRENT_SOURCE), "archive", commit, *paths]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode:
