@@ -37,6 +37,19 @@ def test_gpus_per_socket_counts_allocated_sockets(version, cpus, gpus):
     assert len(site.create_step(job, tres_per_socket="gres/gpu:1").shares[0].gres) == gpus
 
 
+@pytest.mark.old_machine_version
+@pytest.mark.parametrize(("version", "gpus"), [(NEWEST_VERSION, 4), (7, 1)])
+@pytest.mark.parametrize(
+    "request_fields", [{"tres_per_socket": "gres/gpu:1"}, {"tres_per_node": "gres/gpu:4"}], ids=str
+)
+def test_step_with_gpus_per_socket_sees_all_gpus_of_an_exclusive_job(request_fields, version, gpus):
+    site = GpuSite()
+    site.cluster = site.cluster.with_(machine_version=version)
+    job = site.run(1, sockets_per_node=1, max_nodes=1, exclusive=0, **request_fields)
+    grants = site.create_step(job, tres_per_socket="gres/gpu:1").shares[0].gres
+    assert gres_totals(grants)["gpu"] == gpus
+
+
 def test_exclusive_job_gets_only_the_requested_amount_of_explicit_gres():
     site = GpuSite(detected=tuple(e.with_(is_explicit=e.name == "scratch") for e in DETECTED))
     totals = gres_totals(site.job(site.run_gres("scratch:5", exclusive=0)).allocation.gres)

@@ -112,6 +112,40 @@ def test_larger_nodes_supply_remaining_cores(fields, cores):
     assert (reservation and [mask.bit_count() for mask in reservation.cores.values()]) == cores
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"nodes": "n[1-2]", "core_counts": (1,)},
+        {"nodes": "ALL", "core_counts": (2,)},
+        {"nodes": "ALL", "core_counts": (1, 1)},
+        {"nodes": "n[1-2]", "node_count": 1, "core_counts": (1,)},
+        {"node_count": 2, "core_counts": (1,)},
+    ],
+    ids=str,
+)
+def test_fewer_cores_than_nodes_are_refused(fields):
+    site = SchedulingSite("NodeName=wide CPUs=6")
+    assert site.reserve(**fields).code is Refusal.INVALID_CORE_CNT
+
+
+@pytest.mark.parametrize("fields", [{"nodes": "ALL"}, {"node_count": 3}, {"core_counts": (1,)}], ids=str)
+def test_update_to_fewer_cores_than_nodes_is_refused(fields):
+    site = SchedulingSite("NodeName=wide CPUs=6")
+    site.reserve(nodes="n[1-2]", core_counts=(2,))
+    reply = site.execute(SetReservation(0, "r", ReservationRequest(**fields), now_s=site.now_s))
+    assert reply.code is Refusal.INVALID_CORE_CNT
+
+
+@pytest.mark.old_machine_version
+def test_reservation_of_version_7_with_too_few_cores_can_still_be_extended():
+    site = SchedulingSite()
+    newest, site.cluster = site.cluster.machine_version, site.cluster.with_(machine_version=7)
+    site.reserve(nodes="n[1-2]", core_counts=(1,))
+    assert site.cluster.reservations["r"].nodes == ("n1",)
+    site.cluster = site.cluster.with_(machine_version=newest)
+    assert site.execute(SetReservation(0, "r", ReservationRequest(longer_s=60), now_s=site.now_s)) == Done()
+
+
 def make_n1_unusable(site, cause):
     """Remove n1 from its partition or set its state to `cause`, and return the reservation."""
     if cause == "partition":
