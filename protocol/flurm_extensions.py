@@ -2,12 +2,25 @@
 
 They let a job complete when its batch script exits, without a terminate request, and they identify the run (restart
 count) to which a completed script or step belongs. They use fields that other daemons ignore, so slurmd, slurmctld and
-earlier FLURM releases follow the standard protocol.
+earlier FLURM releases follow the standard protocol. The exception is a report's delay, which only FLURM's controller
+may get.
 """
 
 from typing import NamedTuple
 
-__all__ = ["FAST_COMPLETION_PROFILE", "BatchCompletionInfo", "encode_run_marker", "is_from_other_run", "is_run_marker"]
+from msgspec.structs import replace
+
+from protocol.messages.steps import JobAccounting
+
+__all__ = [
+    "FAST_COMPLETION_PROFILE",
+    "BatchCompletionInfo",
+    "encode_run_marker",
+    "is_from_other_run",
+    "is_run_marker",
+    "report_delay_s",
+    "with_report_delay",
+]
 
 FAST_COMPLETION_PROFILE = 0x464C524D
 """Value of a batch launch's `profile` field, which flurmd does not otherwise use.
@@ -40,6 +53,19 @@ def is_from_other_run(marker: int, restart_count: int) -> bool:
     False.
     """
     return is_run_marker(marker) and marker != encode_run_marker(restart_count)
+
+
+def with_report_delay(usage: JobAccounting, delay_s: int) -> JobAccounting:
+    """Encode how long ago a script or step ended in the CPU frequency of its usage, which flurmd does not measure.
+
+    Unlike a time, a delay does not depend on the difference between the clocks of node and controller.
+    """
+    return replace(usage, act_cpufreq=delay_s)
+
+
+def report_delay_s(usage: JobAccounting) -> int:
+    """Return how long before flurmd sent a completion message the script or step ended, or 0 if it was prompt."""
+    return usage.act_cpufreq
 
 
 class BatchCompletionInfo(NamedTuple):

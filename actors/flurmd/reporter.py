@@ -11,6 +11,7 @@ The reporter stores nothing durably. After a crash, the steps actor resends all 
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from typing import Any
 
@@ -27,10 +28,15 @@ from flurm.util.linked_pool import LinkedPool
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
+from protocol.flurm_extensions import with_report_delay
+from protocol.messages.launch import BatchComplete
 from protocol.messages.steps import StepComplete
+from protocol.schema import Record
 
 SENDERS = 4
 MAX_RETRY_DELAY_S = 15.0
+MIN_DELAY_S = 2
+"""A completion that is reported sooner counts as prompt."""
 NO_REPLY_TYPES = frozenset({MessageType.MESSAGE_EPILOG_COMPLETE})
 FINAL_CODES = frozenset(
     {
@@ -178,7 +184,7 @@ def deliver(report: m.Report, controllers: ControllerClient, tree: StepCompletio
     try:
         if isinstance(report.record, StepComplete) and tree.report_to_parent(report.record, PARENT_TIMEOUT_S):
             return DeliveryResult(report.job_id, True)
-        response = controllers.call(report.msg_type, report.record)
+        response = controllers.call(report.msg_type, _with_delay(report, controllers))
     except rpc.NoResponseError as error:
         return DeliveryResult(report.job_id, report.msg_type in NO_REPLY_TYPES, str(error))
     except (rpc.UnreachableError, ProtocolError) as error:
@@ -192,3 +198,11 @@ def deliver(report: m.Report, controllers: ControllerClient, tree: StepCompletio
     reason = describe_controller_error(code)
     is_final = report.accepts_any_reply or code in FINAL_CODES or (report.is_optional and code in REFUSAL_CODES)
     return DeliveryResult(report.job_id, is_final, reason, refused=code in REFUSAL_CODES)
+
+
+def _with_delay(report: m.Report, controllers: ControllerClient) -> Record:
+    """Return a report's message. A late completion tells FLURM's controller how long ago the work ended."""
+    record, delay_s = report.record, int(time.time() - report.ended_s) if report.ended_s else 0
+    if delay_s >= MIN_DELAY_S and isinstance(record, BatchComplete | StepComplete) and controllers.detect_flurm():
+        return msgspec.structs.replace(record, jobacct=with_report_delay(record.jobacct, delay_s))
+    return record

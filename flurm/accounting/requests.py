@@ -18,12 +18,12 @@ from flurm.accounting.registry import (
     federations,
     filters,
     qos,
+    quota_guard,
     resources,
     users,
     wckeys,
 )
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error
-from flurm.accounting.registry import quota_guard
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting.name_filters import matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView

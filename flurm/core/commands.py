@@ -202,6 +202,8 @@ class StepEnded(Command, frozen=True):
     exit_status: int = 0
     """The highest wait(2) status among the tasks."""
     used: StepUsage = NO_USAGE
+    ended_s: int = 0
+    """When the tasks ended, which is before `now_s` if the report was delayed. It requires version 8."""
 
 
 class KillStep(Command, frozen=True):
@@ -431,6 +433,8 @@ class BatchEnded(Command, frozen=True):
     """STALL or TIMEOUT if the node itself ended the run. It requires `capabilities.supports_fault_tolerance`."""
     probe_nodes: bool = False
     """Whether a failure takes effect only after `NodesProbed`. It requires version 5."""
+    ended_s: int = 0
+    """When the script ended, if the report was delayed. It requires version 8."""
 
 
 class NodesProbed(Command, frozen=True):

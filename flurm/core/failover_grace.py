@@ -101,10 +101,10 @@ def last_alive_s(cluster: Cluster, node: Node, leader_since_s: int, now_s: int) 
 
 
 def delays_usage_update(cluster: Cluster, registered_s: Mapping[str, float], leader_since_s: int, now_s: int) -> bool:
-    """Return whether the usage update must wait, because it would charge an outage to jobs that died in it."""
+    """Return whether the usage update must wait, because it would charge an outage to jobs that ended in it."""
     if not (cluster.active and _is_after_outage(cluster, cluster.priority_state.calculated_s, leader_since_s, now_s)):
         return False
-    return any(
+    return now_s < leader_since_s + NODE_GRACE_S or any(
         last_alive_s(cluster, node, leader_since_s, now_s)
         for node in cluster.nodes.values()
         if node.jobs and not _has_registered(node.name, registered_s, leader_since_s, now_s)

@@ -102,6 +102,22 @@ class ControllerClient:
         """Whether the controller is Slurm's slurmctld instead of FLURM's."""
         return self._has_config_hash or self.version < PREFERRED_VERSION
 
+    def detect_flurm(self) -> bool:
+        """Return whether the controller is FLURM's, asking it if this daemon has not registered yet.
+
+        Raises `flurm.net.rpc.UnreachableError` if none can be asked.
+        """
+        failure = None
+        for address in self.addresses:
+            if self._version is None:
+                try:
+                    self._probe_controller(address)
+                except rpc.UnreachableError as error:
+                    failure = error
+        if self._version is None and failure:
+            raise failure
+        return self._version is not None and not self.is_slurmctld
+
     def record_contact(self) -> None:
         """Record that a controller has just been in contact."""
         self.last_contact_s, self.last_contact_monotonic_s = time.time(), time.monotonic()

@@ -266,6 +266,8 @@ class Report(msgspec.Struct, frozen=True):
     """Whether a refusal counts as delivery."""
     accepts_any_reply: bool = False
     """Whether every error code counts as delivery, so that the report cannot hold up the job's later ones."""
+    ended_s: float = 0.0
+    """For the completion of a script or step, when it ended by this node's clock, or 0 if that is unknown."""
 
 
 class StepResult(msgspec.Struct, frozen=True):

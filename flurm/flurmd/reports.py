@@ -34,7 +34,9 @@ def batch_complete(result: m.StepResult, node_name: str) -> m.Report:
     )
     name = f"end {event.key.restart_count} {event.key.step_id}"
     done = m.Acknowledged(event.key, result.nothing_left)
-    return m.Report(event.key.job_id, name, MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, record, done)
+    return m.Report(
+        event.key.job_id, name, MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, record, done, ended_s=_ended_s(result)
+    )
 
 
 def step_complete(result: m.StepResult, node_id: int) -> m.Report:
@@ -51,7 +53,13 @@ def step_complete(result: m.StepResult, node_id: int) -> m.Report:
     if record.jobacct.has_user_cpu_sec:
         record.jobacct.has_user_cpu_sec = encode_run_marker(key.restart_count)
     name = f"end {key.restart_count} {key.step_id}"
-    return m.Report(key.job_id, name, MessageType.REQUEST_STEP_COMPLETE, record, m.Acknowledged(key))
+    return m.Report(
+        key.job_id, name, MessageType.REQUEST_STEP_COMPLETE, record, m.Acknowledged(key), ended_s=_ended_s(result)
+    )
+
+
+def _ended_s(result: m.StepResult) -> float:
+    return result.event.usage.ended_s if isinstance(result.event, StepEnded) else 0.0
 
 
 def run_report(message: RunMessage) -> m.Report:

@@ -81,11 +81,11 @@ def make_db_index(job_id: int, queued_s: int) -> int:
 
 
 def run_end_s(old_job: Job | None, change: ChangeSet) -> int:
-    """Return when a change took effect on a job's run: now, unless it ends a run that was lost in an outage."""
+    """Return when a change took effect on a job's run: now, unless it ends a run that was over earlier."""
     job = change.outcome.cluster.jobs.get(old_job.id) if old_job and is_running_or_suspended(old_job) else None
     if old_job and job and job.runs and job.runs[-1].number == old_job.restarts:
         return min(job.runs[-1].end_s, change.command.now_s)
-    return change.command.now_s
+    return job.end_s if job and job.end_reported_s else change.command.now_s
 
 
 def format_node_indexes(cluster: Cluster, names: Iterable[str]) -> str:
@@ -111,7 +111,7 @@ def job_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[Acc
     if old_job is None:
         yield from _current_run_events(None, job, change)
     elif old_job.state.is_finished and job.state.is_finished:
-        yield from _derived_exit_code_events(old_job, job, change)
+        yield from _late_report_events(old_job, job, change)
     elif _has_reportable_change(old_job, job):
         if is_running_or_suspended(old_job):
             if old_job.state is not job.state and JobState.SUSPENDED in (old_job.state, job.state):
@@ -168,13 +168,13 @@ def _current_run_events(old_job: Job | None, job: Job, change: ChangeSet) -> Ite
         )
 
 
-def _derived_exit_code_events(old_job: Job, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
-    """Yield a finished job's completion again if its derived exit code has changed.
+def _late_report_events(old_job: Job, job: Job, change: ChangeSet) -> Iterator[AccountingEvent]:
+    """Yield a finished job's completion again if its derived exit code or its end time has changed.
 
     A node may report a failed step after the script has ended, and slurmdbd 22.05 does not derive the code itself.
     """
     exited = job.state in (JobState.COMPLETED, JobState.FAILED) and not (job.federation and job.federation.requeue)
-    if exited and job.derived_exit_status != old_job.derived_exit_status:
+    if exited and (job.derived_exit_status, job.end_s) != (old_job.derived_exit_status, old_job.end_s):
         yield _completion_event(job.with_(end_s=max(job.end_s, job.queued_s)), job.state, change)
 
 

@@ -27,7 +27,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.resources import NO_RESOURCES
 from flurm.core.records.steps import NO_STEPS, Step, StepShare, StepSpec
 from flurm.core.steps.completion import extern_step
-from flurm.core.steps.lifecycle import SIGKILL, merge_completion
+from flurm.core.steps.lifecycle import SIGKILL, merge_completion, step_end_s
 from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
@@ -54,13 +54,13 @@ def step_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iterator[Ac
         step = merge_completion(old_steps[step_id], command) if isinstance(command, StepEnded) else old_steps[step_id]
         if old_job is not None and job.resized_s > old_job.resized_s:  # the step lost its last node in a resize
             step = step.with_(exit_status=max(step.exit_status, SIGKILL))
-        yield _step_completion_event(
-            job, step, max(run_end_s(old_job, change), step.start_s), has_result=isinstance(command, StepEnded)
-        )
+        end_s = step_end_s(step, command) if isinstance(command, StepEnded) else run_end_s(old_job, change)
+        yield _step_completion_event(job, step, max(end_s, step.start_s), has_result=isinstance(command, StepEnded))
     if isinstance(command, StepEnded):
         late = (step for step in job.ending_steps if step.id == command.step_id)
         yield from (
-            _step_completion_event(job, step, max(command.now_s, step.start_s), has_result=True) for step in late
+            _step_completion_event(job, step, max(step_end_s(step, command), step.start_s), has_result=True)
+            for step in late
         )
 
 
@@ -87,7 +87,7 @@ def _batch_step_events(old_job: Job | None, job: Job, change: ChangeSet) -> Iter
         yield _step_completion_event(
             job,
             step.with_(exit_status=command.exit_status, used=command.used),
-            _end_s(old_job, change),
+            max(command.ended_s, (old_job or job).start_s) if command.ended_s else _end_s(old_job, change),
             has_result=True,
         )
     elif old_job and _is_launched(old_job) and not is_running_or_suspended(job) and not old_job.unconfirmed_cause:

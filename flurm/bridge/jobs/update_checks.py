@@ -9,8 +9,8 @@ import re
 
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
-from flurm.core.jobs.arrays import array_task_mask, iter_array_records
 from flurm.core.jobs.accounts import with_account_defaults
+from flurm.core.jobs.arrays import array_task_mask, iter_array_records
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal

@@ -42,7 +42,7 @@ from flurm.core.steps import completion_tree, last_step
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
-from protocol.flurm_extensions import BatchCompletionInfo, is_from_other_run, is_run_marker
+from protocol.flurm_extensions import BatchCompletionInfo, is_from_other_run, is_run_marker, report_delay_s
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -398,9 +398,16 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
         return to_job_manager(command.with_(slurm_rc=int(Errno.ESLURMD_CREDENTIAL_REVOKED), is_cleaned_up=False))
     if script_end.cause and capabilities.supports_fault_tolerance(context.cluster):
         command = command.with_(cause=RunCause(script_end.cause))
+    if script_end.restart_count is not None and (delay_s := report_delay_s(record.jobacct)):
+        command = command.with_(ended_s=_ended_s(delay_s, context))
     if _should_probe_nodes(command, context):
         command = command.with_(probe_nodes=True)
     return to_job_manager(command)
+
+
+def _ended_s(delay_s: int, context: Context) -> int:
+    """Return when work ended whose report was delayed this long, or 0 if a command cannot carry that yet."""
+    return max(1, context.now_s - delay_s) if capabilities.supports_reported_end_times(context.cluster) else 0
 
 
 def _is_unknown_fenced_run(command: BatchEnded, cluster: Cluster) -> bool:
@@ -510,13 +517,15 @@ def step_complete(record: wire.StepComplete, context: Context) -> Action:
     if len(matches) > 1 or not (matches or job.is_completing):
         return Done()
     is_trusted = is_super_user(context.cluster, context.uid)
+    is_from_flurmd = is_run_marker(record.jobacct.has_user_cpu_sec)
     ended = StepEnded(
         now_s=context.now_s, job_id=wire_id.job_id, step_id=min(matches, default=step_id), first=record.range_first,
         last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MAX_STATUS else _FAILED,
         used=_reported_usage(record.jobacct, context.cluster) if is_trusted else NO_USAGE,
+        ended_s=_ended_s(report_delay_s(record.jobacct) if is_trusted and is_from_flurmd else 0, context),
     )  # fmt: skip
     # flurmd reports only its own node.
-    if ended.used != NO_USAGE and not is_run_marker(record.jobacct.has_user_cpu_sec):
+    if ended.used != NO_USAGE and not is_from_flurmd:
         rank = completion_tree.find_echoing_rank(context.cluster, job.id, ended.step_id, ended.first, ended.last)
         ended = ended if rank is None else ended.with_(first=rank, last=rank)
     return to_job_manager(ended)

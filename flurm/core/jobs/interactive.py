@@ -26,6 +26,7 @@ __all__ = [
     "client_endpoint",
     "has_srun_step_ended",
     "is_inactive",
+    "is_own_step",
     "notify_client",
     "record_client_contact",
     "record_srun_step_end",
@@ -80,15 +81,18 @@ def record_client_contact(cluster: Cluster, command: SubmitterSeen) -> Outcome:
     return Outcome(put_job(cluster, job.with_(pinged_by=command.controller)))
 
 
-def record_srun_step_end(job: Job, steps: JobSteps, ended: Step, now_s: int) -> JobSteps:
-    """Record a finished step's time and status if it belongs to the srun that created the allocation.
+def is_own_step(job: Job, step: Step) -> bool:
+    """Return whether a step belongs to the srun that created the allocation.
 
     That is step 0 with the same submit line as the job. A step stores only a prefix of a long line.
     """
-    line = ended.spec.submit_line
-    if ended.id == 0 and job.is_interactive and line and (job.script.submit_line or "").startswith(line):
-        return steps.with_(own_end_s=now_s, own_status=ended.exit_status)
-    return steps
+    line = step.spec.submit_line
+    return bool(step.id == 0 and job.is_interactive and line and (job.script.submit_line or "").startswith(line))
+
+
+def record_srun_step_end(job: Job, steps: JobSteps, ended: Step, now_s: int) -> JobSteps:
+    """Record a finished step's time and status if it belongs to the srun that created the allocation."""
+    return steps.with_(own_end_s=now_s, own_status=ended.exit_status) if is_own_step(job, ended) else steps
 
 
 def has_srun_step_ended(cluster: Cluster, job: Job) -> bool:

@@ -206,6 +206,9 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
         if command.slurm_rc in _SPANK_ERRORS:
             return handle_spank_rejection(cluster, job, command)
         return hold_failed_launch(cluster, job, command.now_s)
+    if command.ended_s:
+        for component in (job,) if job.is_het_follower else cluster.components_of(job):
+            cluster = run_reports.record_late_end(cluster, component, command.ended_s)
     job = job.with_(exit_status=command.exit_status)
     cause = command.cause or _CAUSE_BY_EXIT_STATUS.get(job.exit_status, RunCause.EXIT)
     if command.probe_nodes and can_hide_dead_node(cluster, cause) and not (job.preempted_s or job.kill_requested_s):
@@ -344,6 +347,8 @@ def _account_run_end(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         cluster = cluster.with_(
             reservations=cluster.reservations.set(reservation.name, reservation.with_(used_s=now_s))
         )
+    if ended_s := run_reports.late_end_s(cluster, job):
+        return usage.charge_until(cluster, job, ended_s)
     return usage.charge_job(cluster, job, now_s)
 
 
@@ -366,7 +371,8 @@ def finish(
     assert job.allocation is not None
     mask = job.allocation.node_mask
     job = with_failure_status(cluster, job) if event == "lose node" else job
-    end_s = end_time_s(cluster, job, now_s)
+    late_end_s = run_reports.late_end_s(cluster, job)
+    end_s = end_time_s(cluster, job, late_end_s or now_s)
     cluster, job = runs.record_run(cluster, job, cause or _CAUSE_BY_END_EVENT[event], failed_nodes, end_s)
     ended = job.with_(
         state=next_state(job.state, event),
@@ -374,6 +380,7 @@ def finish(
         reason=reason,
         reason_text=text,
         end_s=end_s,
+        end_reported_s=now_s if late_end_s else 0,
         # adds no run time
         suspension=job.suspension.with_(since_s=end_s) if job.state is JobState.SUSPENDED else job.suspension,
         launch=None,
@@ -432,7 +439,7 @@ def requeue(
         return finish(cluster, job, "cancel", now_s, reason=reason, cause=cause, failed_nodes=failed_nodes)
     assert job.allocation is not None
     mask = job.allocation.node_mask
-    cluster, job = runs.record_run(cluster, job, cause, failed_nodes, now_s)
+    cluster, job = runs.record_run(cluster, job, cause, failed_nodes, run_reports.late_end_s(cluster, job) or now_s)
     if is_expedited := expedite.applies(cluster, job, cause):
         job = expedite.with_top_priority(job) if job.priority else job
         delay = retries.needs_requeue_delay(cluster, job)
@@ -512,6 +519,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         prolog_accepted=0,
         start_s=0,
         end_s=0,
+        end_reported_s=0,
         eligible_s=max(begin_s, now_s),
         submit_s=job.submit_s,
         time_limit_min=None,

@@ -1,9 +1,12 @@
-"""The measurements that nodes add to a job's run history: peak memory and the positions of its output."""
+"""The measurements that nodes add to a job's run: its end time, peak memory and the positions of its output."""
 
 from flurm.core.commands import RecordOutputEnd
 from flurm.core.compat.dispatch import versioned
 from flurm.core.outcome import Outcome
+from flurm.core.policy import usage
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job
 from flurm.core.records.registry import MEMORY
 from flurm.core.records.step_usage import MAX_USAGE, StepUsage
 from flurm.core.records.steps import NO_STEPS
@@ -20,6 +23,25 @@ def record_output_end(cluster: Cluster, command: RecordOutputEnd) -> Outcome:
         for run in job.runs
     )
     return Outcome(put_job(cluster, job.with_(runs=runs)))
+
+
+def record_late_end(cluster: Cluster, job: Job, ended_s: int) -> Cluster:
+    """Note that a job's work ended while a daemon was unavailable. Its run ends, and is charged, as of that time."""
+    ended_s = max(ended_s, job.start_s, job.queued_s, job.suspension.since_s)
+    if job.state in (JobState.RUNNING, JobState.SUSPENDED):
+        steps = cluster.steps.get(job.id, NO_STEPS).with_(ran_until_s=ended_s)
+        return cluster.with_(steps=cluster.steps.set(job.id, steps))
+    if job.is_interactive and job.state in (JobState.COMPLETED, JobState.FAILED) and ended_s < job.end_s:
+        # srun's release of the allocation has overtaken the report of its step.
+        runs = tuple(run.with_(end_s=ended_s) if run.number == job.restarts else run for run in job.runs)
+        corrected = job.with_(end_s=ended_s, end_reported_s=job.end_reported_s or job.end_s, runs=runs)
+        return put_job(usage.refund(cluster, job, job.end_s - ended_s), corrected)
+    return cluster
+
+
+def late_end_s(cluster: Cluster, job: Job) -> int:
+    """Return the end time that `record_late_end` has noted for a job's run, or 0."""
+    return cluster.steps.get(job.id, NO_STEPS).ran_until_s
 
 
 @versioned

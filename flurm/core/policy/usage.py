@@ -40,15 +40,28 @@ def unbilled_s(cluster: Cluster, job: Job, now_s: int) -> int:
 
 def charge_job(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Return the cluster with a job's unbilled run time charged to its association and QOS."""
-    return _charge_jobs(cluster, (job,), now_s)
+    return _charge_jobs(cluster, [(job, unbilled_s(cluster, job, now_s))])
 
 
-def _charge_jobs(cluster: Cluster, jobs: Iterable[Job], now_s: int) -> Cluster:
-    """Charge the unbilled run time of several jobs, in the given order."""
+def charge_until(cluster: Cluster, job: Job, ended_s: int) -> Cluster:
+    """Charge a job that ended earlier, or refund what periodic updates have charged for it since then."""
+    overcharged_s = cluster.priority_state.calculated_s - max(ended_s, job.suspension.since_s)
+    if overcharged_s > 0 and job.state is JobState.RUNNING:
+        return refund(cluster, job, overcharged_s)
+    return charge_job(cluster, job, ended_s)
+
+
+def refund(cluster: Cluster, job: Job, seconds: int) -> Cluster:
+    """Take back the charge for some seconds of a job's run, ignoring any decay since."""
+    return _charge_jobs(cluster, [(job, -seconds)])
+
+
+def _charge_jobs(cluster: Cluster, charges: Iterable[tuple[Job, int]]) -> Cluster:
+    """Charge several jobs for a number of seconds each, in the given order."""
     by_association: dict[int, TresSeconds] = {}
     by_qos: dict[int, TresSeconds] = {}
-    for job in jobs:
-        if not (seconds := unbilled_s(cluster, job, now_s)) or job.allocation is None:
+    for job, seconds in charges:
+        if not seconds or job.allocation is None:
             continue
         limits = effective_limits_of(cluster, job.spec, job.partition)
         amounts = charged_tres(cluster, job, job.allocation)
@@ -74,6 +87,8 @@ def _add_usage(
         used = changed[row_id] = dict(table.get(row_id, {}))
     for key, amount in amounts.items():
         used[key] = used.get(key, 0.0) + amount * seconds
+        if seconds < 0:  # The charge may have decayed or been reset before its refund.
+            used[key] = max(0.0, used[key])
 
 
 @versioned
@@ -86,7 +101,8 @@ def charged_tres(cluster: Cluster, job: Job, allocation: Allocation) -> Mapping[
 
 def charge_and_decay(cluster: Cluster, now_s: int, factor: float = 1.0) -> Cluster:
     """Charge all running jobs, then multiply association and QOS usage by the decay `factor`."""
-    cluster = _charge_jobs(cluster, map(cluster.jobs.__getitem__, sorted(cluster.active)), now_s)
+    jobs = map(cluster.jobs.__getitem__, sorted(cluster.active))
+    cluster = _charge_jobs(cluster, ((job, unbilled_s(cluster, job, now_s)) for job in jobs))
     no_decay_ids = {item.id for item in cluster.registry.qos.values() if item.flags & NO_DECAY}
 
     def decay(table: Map[int, TresSeconds], exempt: set[int]) -> Map[int, TresSeconds]:

@@ -540,6 +540,8 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """How the script ended, while the job's other nodes are being probed (`flurm.core.nodes.failure_probes`)."""
     idle_gpus: IdleGpus | None = None
     """The evidence with which this run has been warned that its GPUs are idle (`flurm.core.gpu_use`)."""
+    end_reported_s: int = 0
+    """When a finished job's end was recorded, if that was later than `end_s`. MinJobAge counts from then."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

@@ -166,6 +166,8 @@ class Step(Record, frozen=True):
     """The job's `queued_s` at step start, which identifies its accounting record; 0 for the run's first record."""
     ports: tuple[int, ...] = ()
     """The ports reserved on each of its nodes."""
+    ended_s: int = 0
+    """The latest end time among the nodes that have finished, or 0 if it is not recorded."""
 
     def __post_init__(self) -> None:
         """Convert the node sets `ended` and `launched` to `Mask` if they were given as plain integers."""
@@ -221,6 +223,8 @@ class JobSteps(Record, frozen=True):
     failed_id: int | None = None
     failed_nodes: tuple[str, ...] = ()
     """The ID and nodes of the last step that failed while no later one had started (`flurm.core.steps.last_step`)."""
+    ran_until_s: int = 0
+    """When the run's work ended, if that was reported late (`flurm.core.jobs.run_reports`)."""
 
     @property
     def queue_needs_ports(self) -> bool:

@@ -322,7 +322,7 @@ def _index_values(job: Job) -> tuple[int | None, ...]:
     return (
         job.submit_s if is_pending else None,
         _next_deadline_check_s(job) if is_active else None,
-        None if is_pending or is_active else job.end_s,
+        None if is_pending or is_active else job.end_reported_s or job.end_s,
         0 if is_pending and _is_time_dependent(job) else None,
         len(job.dependencies) if pending and job.dependencies else None,
         0 if is_pending and job.planned_nodes else None,

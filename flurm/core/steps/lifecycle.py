@@ -252,6 +252,8 @@ def handle_ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False)
             cluster = put_job(cluster, job)
         status = ending_step_status(cluster, job, command)
         cluster = _update_derived_exit_status(cluster, job, status) if may_have_ending_steps(job) else cluster
+        for ending in job.ending_steps:
+            cluster = _record_late_srun_end(cluster, ending, command)
         return _forward_completion(cluster, command)
     step = merge_completion(step, command)
     if step.ended.bit_count() < len(step.shares):
@@ -262,8 +264,24 @@ def handle_ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False)
     steps, launch_requests = queue.start_queued(cluster, job, steps, command.now_s)
     steps, wakeups = completion.wake_waiting(job.id, steps, command.now_s, step.spec.cpus)
     wakeups += release_effects(cluster, job.id, (step,))
-    cluster = _update_derived_exit_status(cluster, job, step.exit_status)
-    return Outcome(_store_steps(cluster, job.id, steps, command.now_s), effects=(*launch_requests, *wakeups))
+    cluster = _store_steps(_update_derived_exit_status(cluster, job, step.exit_status), job.id, steps, command.now_s)
+    return Outcome(_record_late_srun_end(cluster, step, command), effects=(*launch_requests, *wakeups))
+
+
+def _record_late_srun_end(cluster: Cluster, step: Step, command: StepEnded) -> Cluster:
+    """Date the end of a job that srun created by the end of its step, if `command` is that step's late last report."""
+    job, ended_s = cluster.jobs[command.job_id], step_end_s(step, command)
+    is_late = ended_s < command.now_s and step.id == command.step_id and not step.unfinished_nodes
+    return (
+        run_reports.record_late_end(cluster, job, ended_s)
+        if is_late and interactive.is_own_step(job, step)
+        else cluster
+    )
+
+
+def step_end_s(step: Step, command: StepEnded) -> int:
+    """Return when a step ended, after `command` has been merged into it."""
+    return step.ended_s if command.ended_s else command.now_s
 
 
 @versioned
@@ -287,7 +305,12 @@ def merge_completion(step: Step, command: StepEnded) -> Step:
     last = min(command.last, len(step.shares) - 1)
     reported = (1 << last + 1) - (1 << command.first) if 0 <= command.first <= last else 0
     used = step.used + command.used if reported & ~step.ended else step.used
-    return step.with_(ended=step.ended | reported, exit_status=max(step.exit_status, command.exit_status), used=used)
+    return step.with_(
+        ended=step.ended | reported,
+        exit_status=max(step.exit_status, command.exit_status),
+        used=used,
+        ended_s=max(step.ended_s, command.ended_s),
+    )
 
 
 def may_have_ending_steps(job: Job) -> bool:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import time
+
 import pytest
 
 from protocol.constants import JobState
@@ -99,3 +103,27 @@ def test_repeated_node_daemon_kills_lose_no_job():
         gate.touch()
         jobs = cluster.wait_for_jobs(set(expected))
         assert {job_id: jobs[job_id].exit_code >> 8 for job_id in expected} == expected
+
+
+@thorough_only
+@pytest.mark.parametrize("stopped", ["controller", "node", "both"])
+def test_job_that_ends_while_a_daemon_is_stopped_keeps_its_end_time(stopped):
+    with Daemons() as cluster:
+        cluster.wait_for_node()
+        gate, started, ended = (cluster.directory / name for name in ("gate", "started", "ended"))
+        job_id = cluster.client.submit(f"touch {started}; until test -e {gate}; do sleep 0.1; done; touch {ended}")
+        cluster.wait_until("the job runs", started.exists)
+        node_pid = cluster.node_pid()
+        if stopped == "node":  # The controller would restart a killed one at once.
+            os.kill(node_pid, signal.SIGSTOP)
+        else:
+            cluster.kill_controller()
+        if stopped == "both":
+            cluster.kill_node()
+        gate.touch()
+        cluster.wait_until("the outage is over", lambda: ended.exists() and time.time() > ended.stat().st_mtime + 8)
+        if stopped == "node":
+            os.kill(node_pid, signal.SIGCONT)
+        else:
+            cluster.start()
+        assert cluster.wait_for_jobs({job_id})[job_id].end_time == pytest.approx(ended.stat().st_mtime, abs=4)

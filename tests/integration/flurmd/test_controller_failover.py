@@ -1,12 +1,19 @@
 """Tests of how flurmd fails over between controllers and detects their type and protocol version."""
 
+import time
+
 import pytest
 
+from actors.flurmd.reporter import deliver
 from flurm.flurmd.controllers import ControllerClient, describe_controller_error
+from flurm.flurmd.messages import StepResult
+from flurm.flurmd.reports import batch_complete
 from flurm.net import rpc
+from flurm.node.launch.spec import BATCH_STEP, MeasuredUsage, StepEnded, StepKey
 from protocol.auth import MungeKey, Signer
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
+from protocol.flurm_extensions import report_delay_s
 from protocol.messages import BatchComplete, BuildInfoResponse, NodeRegistration, ReturnCode
 from protocol.versions import Version
 from tests.support.flurmd.fake_controller import FakeController, kill_request
@@ -111,3 +118,17 @@ def test_registration_error_is_logged_with_explanation():
         "2: no such node; the node was deleted, is not configured, or would exceed MaxNodeCount"
     )
     assert describe_controller_error(2018).endswith("2018: Invalid node name specified")
+
+
+@pytest.mark.parametrize(
+    ("kind", "ended_ago_s", "delays_s"),
+    [(FLURM, 100, range(100, 160)), (FLURM, -100, [0]), (SLURMCTLD_26_05, 100, [0])],
+    ids=["flurm", "clock set back", "slurmctld"],
+)
+def test_only_flurm_is_told_how_late_a_completion_is(controller_pair, kind, ended_ago_s, delays_s):
+    first, second, controllers = controller_pair
+    first.close()
+    impersonate(second, *kind)
+    ended = StepEnded(StepKey(7, 0, BATCH_STEP), 0, MeasuredUsage(user_s=1.0, ended_s=time.time() - ended_ago_s))
+    assert deliver(batch_complete(StepResult(ended), "n1"), controllers, None).done
+    assert report_delay_s(second.wait_for(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT).record.jobacct) in delays_s

@@ -103,7 +103,7 @@ JOB_FIELD_VALUES = {
     "unconfirmed_cause": (None, RunCause.EXIT),
     "runs": ((), (JobRun(0, RunCause.EXIT, 1, 2, ("n1",)),)),
     **dict.fromkeys(("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "kill_requested_s"), TIMES),
-    **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "accrue_s", "preempted_s"), TIMES),
+    **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "accrue_s", "preempted_s", "end_reported_s"), TIMES),
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL_INTS),
     "prolog_nodes": SMALL_INTS,
     "prolog_accepted": SMALL_INTS,

@@ -146,6 +146,7 @@ def test_usage_update_waits_until_the_nodes_of_running_jobs_have_registered():
     site, _, _ = start_before_outage()
     since_s = site.now_s
     assert delays_usage_update(site.cluster, {"n2": since_s}, since_s, since_s + 80)
+    assert delays_usage_update(site.cluster, {"n1": since_s}, since_s, since_s + NODE_GRACE_S - 1)
     assert not delays_usage_update(site.cluster, {"n1": since_s}, since_s, since_s + 80)
     assert not delays_usage_update(site.cluster, {}, since_s, since_s + MAX_OUTAGE_WAIT_S)
 
