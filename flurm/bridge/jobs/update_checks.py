@@ -12,6 +12,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.accounts import with_account_defaults
 from flurm.core.jobs.arrays import array_task_mask, iter_array_records
 from flurm.core.jobs.targets import Target
+from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec

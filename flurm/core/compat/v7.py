@@ -1,21 +1,18 @@
 """The rules of machine version 7 that version 8 changed."""
 
+from flurm.core.compat.dispatch import as_of
 from flurm.core.policy.effective_limits import find_user
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
 from flurm.core.records.registry import User
+from flurm.core.records.reservations import Reservation, ReservationRequest
+from flurm.core.records.steps import StepSpec
+from flurm.core.steps import select as step_select
 
 
 def find_submitter(cluster: Cluster, uid: int, login: str | None) -> User | None:
     """Take a new login for the accounting user who has its uid."""
     return find_user(cluster.registry, uid, login)
-
-
-from flurm.core.compat.dispatch import as_of
-from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job
-from flurm.core.records.reservations import Reservation, ReservationRequest
-from flurm.core.records.steps import StepSpec
-from flurm.core.steps import select as step_select
 
 
 def repeats_per_socket_request(cluster: Cluster, job: Job, spec: StepSpec) -> bool:

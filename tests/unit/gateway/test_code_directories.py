@@ -154,7 +154,7 @@ class Node:
     def __init__(self, root):
         self.spool, self.directory = root, write_tree(root / "job-7-abcdef", {"cache/a": ""})
         run = {"code": {"digest": "", "directory": str(self.directory)}}
-        self.plan = {"job_id": 7, "uid": 1, "gid": 1, "gids": [], "run": run}
+        self.plan = {"job_id": 7, "uid": 1, "user": "a", "gid": 1, "gids": [], "run": run}
         job_directory.record(root, self.plan)
 
     def sweep(self, day, phase=JobPhase.PURGED, active=(), keep_days=30, error=0):
