@@ -291,7 +291,7 @@ class Application:
         if not runtime_changes.is_applied(command, published.cluster):
             # The newest machine version became active only while the first command was being committed.
             self._commit_configuration(command)
-        if self._managed.is_new_single_machine:
+        if self._managed.has_uncommitted_defaults:
             self._managed.sync()
 
     def _commit_configuration(self, command: Configure) -> Reply:

@@ -24,7 +24,7 @@ from flurm.bridge import configure, name_service, runtime_changes
 from flurm.bridge.cluster_config import current_cluster_config
 from flurm.bridge.host_addresses import current_table
 from flurm.config import Config, ConfigError, load
-from flurm.config.machine import detect_machine
+from flurm.config.load import reload_with
 from flurm.config.managed import rules
 from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig, read_cache
 from flurm.config.managed.newer_keys import find_version_7_settings
@@ -50,7 +50,7 @@ log = structlog.get_logger(__name__)
 
 
 class ManagedConfig:
-    """The replicated configuration as seen by one controller. It does nothing if the site manages its own files."""
+    """The replicated configuration as seen by one controller. It does nothing under a slurm.conf."""
 
     def __init__(self, system: ControllerSystem, reloader: ConfigReloader, stop: threading.Event) -> None:
         """Attach to a controller. `stop` is set when it shuts down."""
@@ -66,17 +66,18 @@ class ManagedConfig:
             while not self._stop.wait(WATCH_INTERVAL_S):
                 if not is_caught_up():
                     continue
-                self._keys.follow_state(self._system)
-                self._sync_names()
+                if self._env.config.host_role:
+                    self._keys.follow_state(self._system)
+                    self._sync_names()
                 if self.sync():
                     self._stop.wait(RETRY_DELAY_S)
 
-        if self._env.config.host_role:
+        if self._env.config.host_role or (self._env.peers is not None and self._env.config.slurm_conf is None):
             ServiceThread("keeps the cluster configuration current", watch).start()
 
     @property
-    def is_new_single_machine(self) -> bool:
-        """Whether this is a single machine whose first settings are cached but not yet committed."""
+    def has_uncommitted_defaults(self) -> bool:
+        """Whether this controller started from empty state, and the settings that it cached then are not committed."""
         config, history = self._env.config, self._env.published.cluster.config_history
         return config.host_role is None and not history and config.cluster_text not in (None, DEFAULT_TEXT)
 
@@ -85,12 +86,14 @@ class ManagedConfig:
         env = self._env
         try:
             with self._reloader.lock:
-                if not env.config.is_managed or (current := self._commit_seed() or self._current()) == self._adopted:
+                if env.config.slurm_conf or (current := self._commit_seed() or self._current()) == self._adopted:
                     return ""
                 if current != read_cache(env.config.state_dir):
-                    discover_site_plugins(self._load(current))  # This controller must be able to start from its cache.
+                    # This controller must be able to start from its cache.
+                    discover_site_plugins(reload_with(env.config, current))
                     client_conf.write_cache(env.config.state_dir, current)
-                running = ClusterConfig(env.config.cluster_text or "", current.revision, env.config.controllers)
+                controllers = env.config.controllers if env.config.host_role else ()
+                running = ClusterConfig(env.config.cluster_text or "", current.revision, controllers)
                 if current != replace(running, is_seed=env.config.is_seed):
                     self._reloader.reload_managed()
                 self._reapply_if_overwritten()
@@ -114,7 +117,7 @@ class ManagedConfig:
             raise _refusal("the first revision is still being committed; try again")
         rules.check_cluster_text(revision.text, current.text)
         running = self._env.config
-        config = self._load(replace(current, text=revision.text))
+        config = reload_with(running, replace(current, text=revision.text))
         # The host's own keys may hide a mistake that would stop the other hosts.
         before, after = (self._load_for_other_host(text) for text in (current.text, revision.text))
         for key in rules.FIXED_KEYS if running.host_role else ("cluster_name", "slurm_user"):
@@ -152,6 +155,7 @@ class ManagedConfig:
         reading, cluster = self._env.reading, self._env.published.cluster
         if (
             reading is not None
+            and reading.config.is_managed
             and self._env.published.is_active_leader
             and not self._env.published.is_starting
             and not is_config_stale(reading, cluster)
@@ -164,13 +168,6 @@ class ManagedConfig:
     def _current(self) -> ClusterConfig:
         config, published = self._env.config, self._env.published
         return replace(current_cluster_config(config, published.cluster, published.members), is_seed=config.is_seed)
-
-    def _load(self, cluster: ClusterConfig) -> Config:
-        """Load this controller's configuration with other cluster settings."""
-        config, machine = self._env.config, detect_machine()
-        if config.source is None:  # The local node may have kept an earlier host name.
-            machine = replace(machine, hostname=config.slurmd.node_name)
-        return load(config.source, cluster=cluster, machine=machine)
 
     def _load_for_other_host(self, text: str) -> Config:
         host = {"host_role": "node", "state_dir": self._env.config.state_dir}
@@ -193,8 +190,13 @@ class ManagedConfig:
     def _commit_seed(self) -> ClusterConfig | None:
         """Commit the settings with which the cluster was created, if necessary, and return the new cache."""
         config, cluster = self._env.config, self._env.published.cluster
-        if not ((config.is_seed or self.is_new_single_machine) and capabilities.supports_managed_config(cluster)):
+        if not ((config.is_seed or self.has_uncommitted_defaults) and capabilities.supports_managed_config(cluster)):
             return None
+        if not config.is_seed and self._env.peers is not None and (reading := self._env.reading) is not None:
+            if cluster.fingerprint and not configure.is_same_config(reading.fingerprint, cluster.fingerprint):
+                return ClusterConfig()  # Only this controller is new. The cluster keeps its policy.
+            if not (cluster.fingerprint and self._env.published.is_active_leader):
+                return None
         current, number = self._current(), configuration.latest_revision(cluster)
         if not number or cluster.config_history[-1].text != current.text:
             number += 1

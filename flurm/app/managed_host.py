@@ -26,7 +26,7 @@ from flurm.config.toml_source import TomlSource
 from flurm.storage import trusted_paths
 from flurm.storage.files import write_atomically
 
-__all__ = ["install_host", "seed_cluster", "seed_single_machine"]
+__all__ = ["install_host", "seed_cluster", "seed_defaults"]
 
 MAX_DEFAULT_MEMORY_PER_CPU_MIB = 1024
 _HEADER = "# The settings of this host. Use `flurm config` for those of the whole cluster.\n"
@@ -88,10 +88,12 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
     table = document.setdefault("flurm", {})
     # The defaults of these keys would depend on the user who reads the configuration.
     table.update({key: getattr(current, key) for key in ("cluster_name", "slurm_user", "slurmd_user", "owner_only")})
-    table.update(written | dict(shared))
+    stored = TomlSource.parse(previous_text, SOURCE_NAME).table
+    merged = {key: stored.get(key, {}) | value for key, value in written.items() if isinstance(value, dict)}
+    table.update(written | merged | dict(shared))
     node = current.node(current.slurmd.node_name) if local["embedded_node"] else None
-    if current.proportional_defaults or not has_controller_state(current):  # An upgraded cluster keeps its behavior.
-        document = tomlkit.parse(new_cluster.with_defaults(tomlkit.dumps(document), is_joined=True))
+    if not has_controller_state(current):
+        document = tomlkit.parse(new_cluster.with_defaults(tomlkit.dumps(document)))
         table = document.setdefault("flurm", {})
     if "nodes" not in table and current.def_mem_per_cpu and not table.get("proportional_defaults"):
         # The default is derived from the declared nodes. Without one, each job would take all of a node's memory.
@@ -107,14 +109,16 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
     return install_host(path, local, ClusterConfig(text, is_seed=True, previous_text=previous_text))
 
 
-def seed_single_machine(config: Config) -> bool:
-    """Store the settings of a new cluster if a controller is about to create one without a configuration file.
+def seed_defaults(config: Config) -> bool:
+    """Cache the settings of a new cluster if a controller is about to create one without a slurm.conf.
 
-    Return whether they were stored. The controller commits them as the first revision. Raises StorageError.
+    Return whether they were cached. The controller commits them as the first revision. Raises StorageError.
     """
-    if config.source is not None or has_controller_state(config) or Path(config.state_dir, CACHE_FILE).exists():
+    is_new = config.raft_bootstrap and not (has_controller_state(config) or Path(config.state_dir, CACHE_FILE).exists())
+    if config.slurm_conf is not None or config.host_role is not None or not is_new:
         return False
-    client_conf.write_cache(config.state_dir, ClusterConfig(new_cluster.with_defaults(DEFAULT_TEXT, is_joined=False)))
+    file_text = tomlkit.dumps({"flurm": TomlSource.read(config.source).table})
+    client_conf.write_cache(config.state_dir, ClusterConfig(new_cluster.with_defaults(DEFAULT_TEXT, file_text)))
     return True
 
 

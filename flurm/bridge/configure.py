@@ -172,6 +172,7 @@ def _build_settings(config: Config) -> Settings:
         has_extra_constraints=config.extra_constraints,
         can_reboot=bool(config.reboot_program),
         feature_helpers=config.feature_helpers,
+        has_lab_defaults=config.slurm_conf is None,
         fair_sharing=config.fair_sharing,
         proportional_defaults=config.proportional_defaults,
         architecture_features=config.architecture_features,

@@ -184,9 +184,9 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool | N
 
 
 def restore_config_cache(config: Config) -> None:
-    """Make a managed controller start with the restored settings, as the cluster's only member."""
-    cluster = backup.read_existing_state(Path(config.state_dir)) if config.is_managed else None
-    if cluster is not None and (cluster.config_history or config.source is None):
+    """Make a controller without a slurm.conf start with the restored settings, as the cluster's only member."""
+    cluster = backup.read_existing_state(Path(config.state_dir)) if config.slurm_conf is None else None
+    if cluster is not None and (cluster.config_history or config.host_role is None):
         latest = next(reversed(cluster.config_history), None)
         write_cache(config.state_dir, ClusterConfig(latest.text, latest.number) if latest else ClusterConfig())
 

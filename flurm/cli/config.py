@@ -38,7 +38,8 @@ def command() -> None:
     """Show and change the configuration of the whole cluster.
 
     A change is validated, stored as a new revision and sent to every host. Make changes on any controller, as root or
-    as the controller's user. These commands do not apply to a cluster with its own flurm.toml or slurm.conf.
+    as the controller's user. These commands do not apply to a cluster with a slurm.conf, or with a flurm.toml that
+    lists its other hosts.
 
     \b
     Example:

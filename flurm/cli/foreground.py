@@ -58,7 +58,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         from flurm.app import client_conf
         from flurm.app.application import Application
         from flurm.app.embedded_node import machine_with_previous_name
-        from flurm.app.managed_host import seed_single_machine
+        from flurm.app.managed_host import seed_defaults
         from flurm.app.startup import StartupError
         from flurm.otp import StartError
         from flurm.upgrade import handover
@@ -70,7 +70,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     options = {"--config": config_path, "--log-level": log_level}
     handover.record_invocation("foreground", *(f"{name}={value}" for name, value in options.items() if value))
     try:
-        config = load(path) if seed_single_machine(config) else config
+        config = load(path) if seed_defaults(config) else config
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     if machine := machine_with_previous_name(config):

@@ -55,8 +55,8 @@ JOB_OPTIONS = (
     ("-G, --gpus N", "Number of GPUs."),
     (
         "-t, --time TIME",
-        "Time limit after which the job is killed, e.g. 30m, 2h, 1d or 2:00:00. The default is set by the partition, "
-        "and is 60 minutes after `flurm start`.",
+        "Time limit after which the job is killed, e.g. 30m, 2h, 1d or 2:00:00. The default is the partition's "
+        "default limit, or else its maximum.",
     ),
     ("-p, --partition NAME", "Partition to run the job in."),
     ("-J, --job-name, --name NAME", "Name of the job."),

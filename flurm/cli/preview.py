@@ -23,9 +23,9 @@ from flurm.cli import job_commands
 from flurm.cli.common import format_table, read_config
 from flurm.cli.workload import NOT_MODELLED, echo_note, fetch_site, load_policies, progress_bar
 from flurm.client.accounting.connection import open_accounting
-from flurm.config import Config, ConfigError, load
+from flurm.config import Config, ConfigError
 from flurm.config.accounting import accounting_backend, tracked_tres
-from flurm.config.machine import detect_machine
+from flurm.config.load import reload_with
 from flurm.config.managed.cache import read_cache
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected
@@ -64,11 +64,8 @@ def _with_quota(site: Site, request: QuotaRequest) -> Site:
 
 def _load_text(config: Config, text: str) -> Config:
     """Load this host's configuration with other cluster settings."""
-    machine = detect_machine()
-    if config.source is None:  # The local node may have kept an earlier host name.
-        machine = replace(machine, hostname=config.slurmd.node_name)
     try:
-        return load(config.source, cluster=replace(read_cache(config.state_dir), text=text), machine=machine)
+        return reload_with(config, replace(read_cache(config.state_dir), text=text))
     except ConfigError as error:
         raise click.ClickException(str(error)) from error
 

@@ -58,8 +58,7 @@ TRACEBACK = "Traceback (most recent call last):"
 def command(config_path: Path | None) -> None:
     """Start the controller in the background and wait until it is ready.
 
-    Without a configuration file, this creates a single-machine cluster whose jobs have a default time limit of 60
-    minutes.
+    Without a configuration file, this creates a single-machine cluster.
 
     If the controller must wait for a quorum or to be added to a cluster, the command says so, leaves it running and
     exits with status 0.
@@ -101,8 +100,9 @@ def command(config_path: Path | None) -> None:
         return
     if shutil.which("squeue") and not client_conf.is_default_cluster(config):
         click.echo(f"to use Slurm's own commands: export SLURM_CONF={shlex.quote(f'{config.state_dir}/{CLIENT_CONF}')}")
-    if limit_min := next((item.default_time for item in config.partitions if item.default), None):
-        click.echo(f"default job time limit: {limit_min} min (use --time to request a different limit)")
+    default = next((item for item in config.partitions if item.default), None)
+    if default is not None and default.default_time not in (None, 0, default.max_time):
+        click.echo(f"default job time limit: {default.default_time} min (use --time to request a different limit)")
     click.echo("next:")
     for item in _suggested_commands(config_path):
         click.echo(f"  {item}")

@@ -63,7 +63,7 @@ def build_site_config(
     warnings += conf.warnings
     errors = ErrorCollector(conf.errors)
     effective = conf.effective_settings()
-    values: dict[str, Any] = {"default_time_limit": None, "max_time_limit": None} | slurm_conf_defaults()
+    values: dict[str, Any] = {"max_time_limit": None} | slurm_conf_defaults()
     for setting in effective.values():
         with errors:
             values |= _parse_cluster_setting(setting, warnings)

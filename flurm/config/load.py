@@ -1,6 +1,6 @@
 """Builds a validated `Config` from flurm.toml, the slurm.conf that it names, and overrides.
 
-From lowest to highest precedence, the sources are this machine's defaults, slurm.conf or the managed cluster settings,
+From lowest to highest precedence, the sources are this machine's defaults, slurm.conf or the stored cluster settings,
 flurm.toml and command-line overrides. The tables in settings.py validate values from all sources.
 """
 
@@ -17,6 +17,7 @@ import msgspec
 import flurm.config.burst_buffer as burst_buffer
 import flurm.config.fair_sharing as fair_sharing
 import flurm.config.from_slurm as from_slurm
+import flurm.config.host_defaults as host_defaults
 import flurm.config.lint as lint
 import flurm.config.mcs as mcs
 import flurm.config.nodes as nodes
@@ -85,7 +86,7 @@ def load(
         overrides: TOML values by key of [flurm]. Nested keys are dotted, as in "slurmd.cpus".
         machine: This host's hardware and user. Detected by default.
         role: The kind of program that reads the configuration.
-        cluster: On a managed host, the cluster configuration to use instead of the cached one.
+        cluster: The stored cluster settings to use instead of the cached ones. A slurm.conf takes their place.
 
     Raises:
         ConfigError: The configuration is invalid.
@@ -93,6 +94,14 @@ def load(
     file = TomlSource.read(path)
     file.override(overrides or {})
     return _ConfigBuilder(file, machine or detect_machine(), role).build(cluster)
+
+
+def reload_with(config: Config, cluster: ClusterConfig) -> Config:
+    """Load the file that `config` came from again, with other stored settings. Raises ConfigError."""
+    machine = detect_machine()
+    if config.host_role is None and config.controller_name == config.slurmd.node_name:
+        machine = msgspec.structs.replace(machine, hostname=config.controller_name)  # It may be an earlier host name.
+    return load(config.source, cluster=cluster, machine=machine)
 
 
 class _ConfigBuilder:
@@ -116,6 +125,8 @@ class _ConfigBuilder:
         if "slurmctld_port" in explicit and explicit["slurmctld_port"] != base.get("slurmctld_port"):
             base["slurmctld_port_count"] = 1  # A port range in slurm.conf applies only with its own first port.
         texts = slurm_table.read_slurm_table(self.file, self.warnings)
+        if site is None:
+            texts = host_defaults.missing_from({*texts, *explicit}) | texts
         if explicit.get("fair_sharing"):
             base, texts = base | fair_sharing.preemption_defaults(explicit), fair_sharing.SLURM_DEFAULTS | texts
         base |= explicit
@@ -155,14 +166,11 @@ class _ConfigBuilder:
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
     def _merge_cluster_config(self, cluster: ClusterConfig | None) -> dict[str, Any]:
-        """On a managed host, merge the cluster settings into the file and return the attributes that record them."""
+        """Without a slurm.conf, merge the stored settings into the file and return the attributes that record them."""
         table = self.file.table
         if "host_role" in table and ("slurm_conf" in table or "state_dir" not in table):
             raise self.file.error("a managed host needs state_dir and cannot have slurm_conf", ("host_role",))
-        # Without any file, commands use the generated slurm.conf, and must not wait for a hung home directory.
-        if "host_role" not in table and (
-            self.file.name != "defaults" or "slurm_conf" in table or self.role is ConfigRole.COMMAND
-        ):
+        if "slurm_conf" in table or (self.role is ConfigRole.COMMAND and not self._locates_state_dir()):
             return {}
         from flurm.config.managed import cache
 
@@ -178,6 +186,15 @@ class _ConfigBuilder:
 
             self.warnings += describe_exposed_secrets(cluster.text)
         return {"cluster_text": cluster.text, "is_seed": cluster.is_seed}
+
+    def _locates_state_dir(self) -> bool:
+        """Return whether a command can tell from the file alone where its cluster's state directory is.
+
+        Otherwise `flurm.config.discovery` decides, which must not wait for a hung home directory.
+        """
+        if self.file.name in SYSTEM_CONFIG_FILES:
+            return self.machine.is_root or "state_dir" in self.file.table
+        return self.file.name != "defaults" or "host_role" in self.file.table
 
     def _state_dir(self, values: Mapping[str, Any]) -> str:
         """Return the absolute path of the state directory in `values`, or of the current user's default."""

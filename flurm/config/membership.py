@@ -30,7 +30,7 @@ def tls_files(config: Config) -> TlsFiles | None:
     """
     if len(config.controllers) < 2:
         # A managed controller that once joined may since have become the only member.
-        if not config.raft_bootstrap and not config.is_managed:
+        if not config.raft_bootstrap and not config.host_role:
             raise _config_error(
                 config,
                 "this controller is set to join an existing cluster, so `controllers` must also list that "

@@ -177,7 +177,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     slurm_conf: str | None = None
     warnings: tuple[str, ...] = ()
     cluster_text: str | None = None
-    """The replicated cluster settings that were merged in, or None if the site manages its own files."""
+    """The replicated cluster settings that were merged in, or None if there are none, as under a slurm.conf."""
     is_seed: bool = False
     """Whether this controller has yet to commit `cluster_text`."""
     host_role: str | None = None
@@ -235,7 +235,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     max_job_share: float = 1.0
     max_retries: int | None = None
     retries_keeping_priority: int | None = None
-    default_time_limit: int | None = 60
+    default_time_limit: int | None = None
     max_time_limit: int | None = 43200
 
     raft_election_timeout: tuple[int, int] = (150, 300)
@@ -375,8 +375,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
     @property
     def is_managed(self) -> bool:
-        """Whether the settings come from the replicated configuration, which `flurm config` changes."""
-        return self.cluster_text is not None
+        """Whether `flurm config` may change the stored settings, because every host of the cluster gets them."""
+        is_single_machine = self.embedded_node and len(self.nodes) == 1 and len(self.controllers) < 2
+        return self.cluster_text is not None and (bool(self.host_role) or self.source is None or is_single_machine)
 
     @property
     def has_launch_tokens(self) -> bool:

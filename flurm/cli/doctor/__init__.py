@@ -25,7 +25,6 @@ from flurm.cli.doctor import (
     clients,
     clocks,
     cluster,
-    defaults,
     host_names,
     images,
     keys,
@@ -40,7 +39,6 @@ from flurm.cli.group import config_option
 from flurm.cli.plugin_script_checks import find_script_problems
 from flurm.cli.program_checks import find_unrunnable_programs
 from flurm.config import ConfigError
-from flurm.config.directories import has_controller_state
 from flurm.config.discovery import identifies_cluster, is_started, other_cluster_slurm_conf
 from flurm.config.drop_in import is_controller_host
 from flurm.config.hostnames import find_local_nodes
@@ -176,8 +174,6 @@ def _check_host(context: DoctorContext, config_path: Path | None) -> Iterator[tu
     file = context.config.source or context.config.slurm_conf or other_cluster_slurm_conf(context.config)
     fallback = "; using the defaults for a single machine" if context.is_controller else ""
     yield "config", ok(str(file or f"no configuration file{fallback}"))
-    if context.config.host_role or (context.is_controller and has_controller_state(context.config)):
-        yield from (("config", finding) for finding in defaults.check(context.config))
     yield from (("config", problem) for problem in _check_prerequisites(context))
     yield from (("config", problem) for problem in _check_programs(context))
     companion_errors = cgroup_conf_errors(context.config.slurm_conf) if context.config.slurm_conf else []

@@ -7,7 +7,10 @@ A managed host has three files, all readable by every user:
     STATE_DIR/slurm.conf    The generated configuration of Slurm's clients.
 
 `flurm.config.load` merges the first two. The host's daemon keeps the last two current: `flurm start` on a controller,
-and `flurmd` without options on a node or a login host. A single machine without any flurm.toml is managed too.
+and `flurmd` without options on a node or a login host. A single machine is managed too.
+
+Every cluster without a slurm.conf has stored settings beneath its flurm.toml, at first those of `new_cluster`. If that
+file names other hosts itself, nothing distributes settings to them, so `flurm config` does not change any.
 
 `rules` says which keys the cluster settings may contain, and `flurm.app.managed_host` sets up a host.
 """

@@ -33,12 +33,12 @@ def is_config_stale(loaded: configure.LoadedConfig, cluster: Cluster) -> bool:
     """Return whether the local files differ from the cluster's configuration and are not newer than it.
 
     A new leader with such files has missed a change. A leader with newer files was restarted with them, so they take
-    effect. A managed controller's copy is stale if it is not the latest revision.
+    effect. A copy of the stored settings is stale if it is not the latest revision.
     """
-    if loaded.config.is_managed:
-        history = cluster.config_history
-        return bool(history) and not loaded.config.is_seed and loaded.config.cluster_text != history[-1].text
-    if configure.is_same_config(loaded.fingerprint, cluster.fingerprint) is not False:
+    config, history = loaded.config, cluster.config_history
+    if history and not config.is_seed and config.cluster_text not in (None, history[-1].text):
+        return True
+    if config.is_managed or configure.is_same_config(loaded.fingerprint, cluster.fingerprint) is not False:
         return False
     return loaded.changed_s <= cluster.configured_s
 

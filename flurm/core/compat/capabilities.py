@@ -219,3 +219,8 @@ def supports_coordinator_limits(cluster: Cluster) -> bool:
 def supports_reported_end_times(cluster: Cluster) -> bool:
     """Return whether the report of a script's or step's end can say when that was."""
     return cluster.machine_version >= 8
+
+
+def supports_lab_defaults(cluster: Cluster) -> bool:
+    """Return whether all controllers know `Settings.has_lab_defaults`."""
+    return cluster.machine_version >= 8

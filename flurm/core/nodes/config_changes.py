@@ -17,6 +17,8 @@ from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_job, put_node
 from flurm.core.select.gres_request import valid_gres_requests_of
 
+OLD_DEFAULT_TIME_MIN = 60
+"""The default of `default_time_limit` up to release 0.3.0."""
 _REASON = "Set in the configuration"
 R = TypeVar("R", Node, Partition)
 
@@ -32,6 +34,15 @@ def adopt_newer_fields(cluster: Cluster, command: Configure) -> Cluster:
         nodes=_copy_fields(fields, command.nodes, cluster.nodes),
         partitions=_copy_fields(fields, command.partitions, cluster.partitions),
     )
+
+
+def drop_old_default_time(cluster: Cluster, command: Configure) -> Cluster:
+    """Once after an upgrade, give the configured DefaultTime to the partitions that still have the old built-in one."""
+    if cluster.settings.has_lab_defaults or not command.settings.has_lab_defaults:
+        return cluster
+    names = {name for name, stored in cluster.partitions.items() if stored.default_time_min == OLD_DEFAULT_TIME_MIN}
+    configured = tuple(partition for partition in command.partitions if partition.name in names)
+    return cluster.with_(partitions=_copy_fields({"default_time_min"}, configured, cluster.partitions))
 
 
 def _copy_fields(fields: set[str], configured: tuple[R, ...], table: Map[str, R]) -> Map[str, R]:

@@ -152,6 +152,8 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """Whether `flurm.core.jobs.fair_sharing` and `flurm.core.policy.quotas` apply. It is off before version 7."""
     job_retention_s: int | None = 0
     """None leaves it to `Cluster.job_retention_s`. It is 0 before machine version 7."""
+    has_lab_defaults: bool = False
+    """Whether the cluster has no slurm.conf. It is false before machine version 8."""
 
 
 class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):

@@ -1,28 +1,47 @@
-"""New clusters get settings for GPU jobs. Other clusters keep theirs, and `flurm doctor` says how to adopt them."""
-
-import re
+"""Every new cluster without a slurm.conf gets the same settings. An upgraded one keeps its policy."""
 
 import pytest
 
-from flurm.app.managed_host import seed_cluster, seed_single_machine
+from flurm.app.managed_host import seed_cluster, seed_defaults
 from flurm.bridge.configure import build_configure_command
 from flurm.bridge.released_fields import for_machine_version
-from flurm.cli.doctor import defaults
 from flurm.config import load
-from flurm.config.managed.cache import ClusterConfig
-from flurm.config.managed.editing import set_key
+from flurm.config.roles import ConfigRole
 
 HOST = {"slurmctld_host": "127.0.0.2", "embedded_node": False}
+LAB = {
+    "proportional": True,
+    "shares": (0.5, 20, 2),
+    "fair": True,
+    "gpu_check": True,
+    "architecture": True,
+    "retention": "7d",
+    "except": "MEMLOCK",
+    "minutes": None,
+    "ports": "60001-63000",
+}
+UPGRADED = LAB | dict.fromkeys(("proportional", "fair", "gpu_check", "architecture"), False)
+UPGRADED |= {"shares": (1, None, None), "retention": None}
+NODES = "[[flurm.nodes]]\nname = 'n[1-2]'\n"
 
 
 @pytest.fixture
-def load_machine(tmp_path):
-    """Return a function that loads the configuration of a single machine without a file."""
-    return lambda **options: load(None, overrides={"state_dir": str(tmp_path / "state")}, **options)
+def configure(tmp_path):
+    """Return a function that loads a flurm.toml with the given lines, or the defaults for None."""
+    state_dir, path = tmp_path / "state", tmp_path / "flurm.toml"
+    state_dir.mkdir()
+
+    def load_lines(lines, **options):
+        if lines is None:
+            return load(None, overrides={"state_dir": str(state_dir)}, **options)
+        path.write_text(f"[flurm]\nstate_dir = 'state'\n{lines}\n")
+        return load(path, **options)
+
+    return load_lines
 
 
 def run_controller(tmp_path):
-    (tmp_path / "state/raft").mkdir(parents=True)
+    (tmp_path / "state/raft").mkdir()
 
 
 def summary(config):
@@ -39,88 +58,71 @@ def summary(config):
     }
 
 
-OLD = {
-    "proportional": False,
-    "shares": (1, None, None),
-    "fair": False,
-    "gpu_check": False,
-    "architecture": False,
-    "retention": None,
-    "except": None,
-    "minutes": 60,
-    "ports": None,
-}
-STARTED = OLD | {"fair": True, "proportional": True, "shares": (0.5, 20, 2), "gpu_check": True, "except": "MEMLOCK"}
-STARTED |= {"retention": "7d", "architecture": True}
-JOINED = STARTED | {"minutes": None, "ports": "60001-63000"}
+@pytest.mark.parametrize("lines", [None, "", NODES])
+def test_start_from_empty_state_stores_the_defaults_once(configure, lines):
+    assert seed_defaults(configure(lines))
+    assert summary(configure(lines)) == LAB
+    assert not seed_defaults(configure(lines))
 
 
-def test_start_from_empty_state_stores_the_defaults(tmp_path, load_machine):
-    (tmp_path / "state").mkdir()
-    assert seed_single_machine(load_machine())
-    assert summary(load_machine()) == STARTED
-    assert not seed_single_machine(load_machine())
+@pytest.mark.parametrize("lines", [None, "", NODES])
+def test_init_from_empty_state_stores_the_defaults(tmp_path, configure, lines):
+    assert summary(seed_cluster(tmp_path / "flurm.toml", configure(lines), HOST, {})) == LAB
 
 
-def test_start_of_an_upgraded_cluster_keeps_its_settings(tmp_path, load_machine):
+@pytest.mark.parametrize("lines", [None, "", NODES])
+def test_upgraded_cluster_keeps_its_policy_through_start_and_init(tmp_path, configure, lines):
     run_controller(tmp_path)
-    assert not seed_single_machine(load_machine())
-    assert summary(load_machine()) == OLD
+    assert not seed_defaults(configure(lines))
+    assert summary(configure(lines)) == UPGRADED
+    assert summary(seed_cluster(tmp_path / "flurm.toml", configure(lines), HOST, {})) == UPGRADED
 
 
-def test_start_with_a_file_stores_nothing(tmp_path):
-    (path := tmp_path / "flurm.toml").write_text("[flurm]\nstate_dir = '.'\n")
-    assert not seed_single_machine(load(path))
-    assert summary(load(path)) == OLD
+def test_controller_that_joins_stores_nothing(configure):
+    assert not seed_defaults(configure("raft_bootstrap = false"))
 
 
-def test_init_from_empty_state_stores_the_defaults(tmp_path, load_machine):
-    assert summary(seed_cluster(tmp_path / "flurm.toml", load_machine(), HOST, {})) == JOINED
+def test_cluster_with_a_slurm_conf_gets_none_of_the_defaults(tmp_path, configure):
+    (tmp_path / "slurm.conf").write_text("ClusterName=c\nSlurmctldHost=h\nNodeName=n\nPartitionName=p Nodes=n\n")
+    assert not seed_defaults(config := configure("slurm_conf = 'slurm.conf'"))
+    assert summary(config) == UPGRADED | {"except": None, "ports": None}
 
 
-def test_init_completes_the_defaults_of_a_new_single_machine(tmp_path, load_machine):
-    run_controller(tmp_path)
-    current = load_machine(cluster=ClusterConfig("[flurm]\nproportional_defaults = true\n"))
-    assert summary(seed_cluster(tmp_path / "flurm.toml", current, HOST, {})) == JOINED
+@pytest.mark.parametrize("role", list(ConfigRole))
+def test_file_that_is_created_later_overrides_only_its_own_keys(configure, role):
+    seed_defaults(configure(None))
+    assert summary(configure("max_retries = 5", role=role)) == LAB | {"shares": (0.5, 5, 2)}
 
 
-def test_init_keeps_the_settings_of_an_upgraded_single_machine(tmp_path, load_machine):
-    run_controller(tmp_path)
-    assert summary(seed_cluster(tmp_path / "flurm.toml", load_machine(), HOST, {})) == OLD
+@pytest.mark.parametrize(
+    ("lines", "changed"),
+    [
+        ("default_time_limit = 60", {"minutes": 60}),
+        ("propagate_resource_limits = 'NONE'", {"except": None}),
+        ("propagate_resource_limits_except = 'CORE'", {"except": "CORE"}),
+        ("[flurm.slurm]\npropagateresourcelimits = 'NONE'", {"except": None}),
+        ("[flurm.slurm]\nAccountingStorageType = 'accounting_storage/none'", {"fair": False}),
+    ],
+)
+def test_new_cluster_keeps_what_its_file_says(tmp_path, configure, lines, changed):
+    seed_defaults(configure(lines))
+    assert summary(configure(lines)) == LAB | changed
+    assert summary(seed_cluster(tmp_path / "flurm.toml", configure(lines), HOST, {})) == LAB | changed
 
 
-def test_init_keeps_what_the_file_of_a_new_cluster_says(tmp_path):
-    (path := tmp_path / "flurm.toml").write_text(
-        "[flurm]\nstate_dir = 'state'\ndefault_time_limit = 5\n[flurm.slurm]\npropagateresourcelimits = 'NONE'\n"
-    )
-    assert summary(seed_cluster(path, load(path), HOST, {})) == JOINED | {"minutes": 5, "except": None}
+def test_init_combines_the_stored_slurm_keys_with_those_of_the_file(tmp_path, configure):
+    (tmp_path / "state/cluster.json").write_text(r'{"text": "[flurm.slurm]\nPrivateData = \"jobs\"\n"}')
+    config = seed_cluster(tmp_path / "flurm.toml", configure("[flurm.slurm]\nProlog = '/p'"), HOST, {})
+    assert (config.slurm["PrivateData"], config.slurm["Prolog"]) == ("jobs", "/p")
 
 
-def test_doctor_prints_the_command_that_adopts_the_defaults(tmp_path, load_machine):
-    run_controller(tmp_path)
-    old = seed_cluster(tmp_path / "flurm.toml", load_machine(), HOST, {})
-    (finding,) = defaults.check(old)
-    text = old.cluster_text
-    for argument in re.search("`flurm config set (.*)`", finding.advice)[1].split():
-        text = set_key(text, *argument.split("="))
-    adopted = load(old.source, cluster=ClusterConfig(text))
-    assert summary(adopted) == JOINED
-    assert list(defaults.check(adopted)) == []
-
-
-def test_doctor_names_the_lines_for_a_cluster_with_its_own_file(tmp_path):
-    (path := tmp_path / "flurm.toml").write_text(
-        "[flurm]\ngpu_health_check = false\nmax_job_share = 1\nmax_retries = 5\nretries_keeping_priority = 5\n"
-        "avoid_occupied_gpus = false\nfair_sharing = false\njob_retention = 0\narchitecture_features = false\n"
-    )
-    (finding,) = defaults.check(load(path))
-    assert finding.advice == (
-        'to adopt them, add `proportional_defaults = true` under [flurm], `PropagateResourceLimitsExcept = "MEMLOCK"` '
-        f"under [flurm.slurm] to {path} on every host, and run `flurm scontrol reconfigure`"
-    )
+@pytest.mark.parametrize(("lines", "is_managed"), [(None, True), ("log_dir = 'log'", True), (NODES, False)])
+def test_flurm_config_manages_a_cluster_unless_its_file_lists_other_hosts(configure, lines, is_managed):
+    assert configure(lines).is_managed == is_managed
 
 
 def test_controllers_of_the_previous_release_never_see_the_setting():
     config = load(None, overrides={"proportional_defaults": True})
     command = build_configure_command(config, now_s=0, keep_changes=True)
     assert [for_machine_version(command, n).settings.proportional_defaults for n in (6, 7)] == [False, True]
+    assert [for_machine_version(command, n).settings.has_lab_defaults for n in (7, 8)] == [False, True]
