@@ -20,6 +20,8 @@ from protocol import container_images as images
 DIRECTIVE = "#FLURM"
 SPANK_PREFIX = "_FLURM_OPTIONS="
 """The start of the `spank_job_env` entry in which clients send the options of their command line."""
+STOP_WAITING_FLAG = 1 << 30
+"""FLURM's own flag in REQUEST_JOB_REQUEUE: let a requeued job start without word from the nodes that it has lost."""
 RETRY_CAUSES = ("exit", "node-failure", "timeout", "oom", "stall")
 NOTIFY_EVENTS = ("start", "retry", "idle", "fail", "end")
 ALL_DESTINATIONS, NO_DESTINATIONS = "all", "none"

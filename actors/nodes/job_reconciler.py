@@ -15,6 +15,7 @@ from flurm.controller.agent.time_limit_updates import TimeLimitUpdates
 from flurm.controller.names import NODE_AGENT
 from flurm.controller.worker import Worker
 from flurm.core.effects import Effect, LaunchBatch, ProbeJobNodes, SendTimeLimit, SyncSuspendState, TerminateJob
+from flurm.core.fencing.lost_runs import nodes_to_terminate
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -67,8 +68,8 @@ class JobReconciler(Worker[Message, TimeLimitUpdates]):
 
 def _unconfirmed_effect(cluster: Cluster, job: Job) -> Effect | None:
     """Return the effect whose confirmation an active job is waiting for, if any."""
-    if job.completing:
-        return TerminateJob(job.id, tuple(cluster.names_in(job.completing)))
+    if job.is_completing and (names := nodes_to_terminate(cluster, job)):
+        return TerminateJob(job.id, names)
     if job.unconfirmed_cause is not None:
         return ProbeJobNodes(job.id)
     if job.state is JobState.RUNNING and job.launch == "wanted":

@@ -24,13 +24,17 @@ from protocol.errno import Errno
 @click.command("retry")
 @config_option
 @click.option("--cancelled", is_flag=True, help="Include cancelled tasks, such as those stopped by --max-failures.")
+@click.option("--force", is_flag=True, help="Start a job that waits for a silent node again, under its own ID.")
 @click.option("--parsable", is_flag=True, help="Print only the new job ID.")
 @click.argument("name", metavar="JOB")
-def command(config_path: Path | None, cancelled: bool, parsable: bool, name: str) -> None:
+def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bool, name: str) -> None:
     """Submit a failed job, or the failed tasks of a job array, as a new job.
 
     The new job has the same owner, script, environment and options, but no dependencies or begin time. A new cluster
     keeps them for seven days after the job ends (job_retention).
+
+    A job that has lost a node waits until its old run is known to be gone. --force ends that wait and submits nothing.
+    If the node is only cut off, both runs then execute at the same time.
 
     \b
     Examples:
@@ -38,6 +42,9 @@ def command(config_path: Path | None, cancelled: bool, parsable: bool, name: str
       flurm retry --cancelled '12_[1-100]'
     """
     with job_commands.connect(config_path) as controller:
+        if force:
+            _stop_waiting(name, controller, parsable)
+            return
         records = _fetch_ended_records(name, controller)
         original_id = records[0].array_job_id or records[0].job_id
         submission = _fetch_submission(original_id, controller)
@@ -53,6 +60,14 @@ def command(config_path: Path | None, cancelled: bool, parsable: bool, name: str
         job_id = job_commands.submit_job(request, controller)
     retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id
     click.echo(job_id if parsable else f"Submitted job {job_id} to retry {retried}")
+
+
+def _stop_waiting(name: str, controller: ControllerClient, parsable: bool) -> None:
+    """Let a job or its array tasks start again without word from their lost nodes. Raises CommandError if none waits."""
+    if not (released := fault_tolerance.stop_waiting(job_monitor.fetch_job_records(name, controller), controller)):
+        raise CommandError(f"job {name} is not waiting for a node that it has lost; see `flurm why {name}`")
+    for job_id in map(jobs.format_job_id, released):
+        click.echo(job_id if parsable else f"Job {job_id} no longer waits for its previous run")
 
 
 def _fetch_ended_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:

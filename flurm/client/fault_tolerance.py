@@ -1,15 +1,16 @@
-"""The client's side of the fault tolerance options: their command-line form and the check of the controller."""
+"""The client's side of fault tolerance: the command-line options, the check of the controller and forced reruns."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
+from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
 from protocol import messages as wire
-from protocol.constants import MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.container_images import KEEP_VARIABLE, NO_IMAGE
 from protocol.errno import Errno
 from protocol.fault_tolerance import (
@@ -17,6 +18,7 @@ from protocol.fault_tolerance import (
     DIRECTIVE,
     IMAGE_OPTIONS,
     SPANK_PREFIX,
+    STOP_WAITING_FLAG,
     format_arguments,
     parse_arguments,
     requested_options,
@@ -89,3 +91,19 @@ def require_support(controller: ControllerClient, feature: str) -> None:
             raise
     text = f"the controller does not support {feature}; it is Slurm or an older release of FLURM"
     raise RpcError(Errno.ESLURM_NOT_SUPPORTED, text)
+
+
+def stop_waiting(records: Iterable[wire.JobInfo], controller: ControllerClient) -> list[wire.JobInfo]:
+    """Let those of the jobs that wait for a lost node start again, and return them. Raises RpcError."""
+    released = []
+    for job in records:
+        if not (jobs.is_pending(job) and job.job_state & JobStateFlag.COMPLETING):
+            continue
+        request = wire.RequeueJob(job_id=NO_VAL, job_id_str=jobs.format_job_id(job), flags=STOP_WAITING_FLAG)
+        try:
+            controller.request(MessageType.REQUEST_JOB_REQUEUE, request)
+            released.append(job)
+        except RpcError as error:
+            if error.number != Errno.ESLURM_DISABLED:  # It is only cleaning up.
+                raise
+    return released

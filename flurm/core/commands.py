@@ -143,6 +143,8 @@ class RequeueJob(Command, frozen=True):
     """Whether the request comes from a node daemon that could not launch the job."""
     is_forced: bool = False
     """Whether --no-requeue is overridden (PrologFlags=ForceRequeueOnFail). It requires version 5."""
+    stops_waiting: bool = False
+    """Only let a requeued job start without word from the nodes that it has lost. It requires version 8."""
 
 
 class TopJobs(Command, frozen=True):

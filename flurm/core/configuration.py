@@ -147,6 +147,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
         cluster, power_before, command.nodes, command.now_s, is_new=changed
     )
     cluster = job_boots.refresh_features(cluster, cluster.node_order)
+    cluster = lifecycle.release_if_run_is_gone(cluster, cluster.active, command.now_s)
     cluster, job_effects = _fail_orphaned_jobs(cluster, nodes_before, command.now_s)
     cluster = fair_sharing.enable(cluster) if enables_fair_sharing else cluster
     cluster = accounts.fill_missing_defaults(cluster, command.now_s)

@@ -9,6 +9,7 @@ from flurm.core.effects import (
     TerminateJob,
     WakeMoreSruns,
 )
+from flurm.core.fencing.lost_runs import nodes_to_terminate
 from flurm.core.jobs import pending_signals
 from flurm.core.nodes.reboots import has_unsent_reboot
 from flurm.core.records.cluster import Cluster
@@ -27,8 +28,8 @@ def outstanding_effects(cluster: Cluster) -> tuple[Effect, ...]:
     effects: list[Effect] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
-        if job.completing:
-            effects.append(TerminateJob(job_id, tuple(cluster.names_in(job.completing))))
+        if job.is_completing and (names := nodes_to_terminate(cluster, job)):
+            effects.append(TerminateJob(job_id, names))
         elif job.unconfirmed_cause is not None:
             effects.append(ProbeJobNodes(job_id))
         elif job.state is JobState.RUNNING and job.launch == "wanted":

@@ -12,13 +12,16 @@ from collections.abc import Callable
 from flurm.api import Cluster, Error
 from flurm.api.connecting import connected
 from flurm.api.errors import translate_errors
+from flurm.client.fault_tolerance import stop_waiting
+from flurm.client.job_monitor import fetch_all_jobs
 from flurm.config import load
 from flurm.core.nodes.registration import NOT_RESPONDING
 from flurm.node import processes
+from flurm.util.threads import background_thread
 from protocol.constants import MessageType, NodeState
 from protocol.messages import NodeUpdate
 
-RESTORE_TIMEOUT_S = 120.0
+RESTORE_TIMEOUT_S, RELEASE_INTERVAL_S = 120.0, 0.2
 
 
 class NodePower:
@@ -54,6 +57,14 @@ class NodePower:
             # Children go first, because the kernel sends SIGHUP and SIGCONT to an orphaned, stopped process group.
             processes.signal_all(reversed(stopped), signal.SIGKILL)
             daemon.wait()
+            background_thread("lets the jobs of a failed node run again", lambda: self._release_jobs(name)).start()
+
+    def _release_jobs(self, name: str) -> None:
+        """While a node is failed, tell the controller what it cannot know: that the runs on it are gone."""
+        while name in self._failed:
+            with contextlib.suppress(Error), translate_errors(controller := connected(self._cluster.config)):
+                stop_waiting(fetch_all_jobs(controller, None), controller)
+            time.sleep(RELEASE_INTERVAL_S)
 
     def restore(self, name: str) -> None:
         """Start the daemon of a failed node and wait until the node is back."""

@@ -45,6 +45,7 @@ from protocol.constants import (
     KillFlag,
     SuspendOp,
 )
+from protocol.fault_tolerance import STOP_WAITING_FLAG
 from protocol.hostlist import HostlistError, expand_untrusted
 from protocol.versions import Version
 
@@ -505,6 +506,10 @@ def requeue(record: wire.RequeueJob, context: Context) -> Action:
     target = _exact_target(record.job_id_str, record.job_id or record.step_id.job_id, context)
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
+    if record.flags & STOP_WAITING_FLAG:
+        if not capabilities.supports_lab_defaults(context.cluster):
+            return Rejected(Refusal.DISABLED)
+        return to_job_manager(RequeueJob(now_s=context.now_s, user_id=context.uid, target=target, stops_waiting=True))
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)
     hold = special or bool(record.flags & JobStateFlag.REQUEUE_HOLD)
     failed = bool(record.flags & JobStateFlag.LAUNCH_FAILED) and is_operator(context.cluster, context.uid)

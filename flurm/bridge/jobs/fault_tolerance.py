@@ -14,9 +14,12 @@ from flurm.core.commands import SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import partition_names
+from flurm.core.jobs.passed_checks import NODE_TABLES
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance
 from flurm.core.records.jobs import JobSpec
+from flurm.core.records.state_cache import StateCache
 from protocol.constants import NO_VAL16
 from protocol.fault_tolerance import (
     OptionValues,
@@ -28,6 +31,8 @@ from protocol.fault_tolerance import (
 from protocol.messages import JobDescription, JobDescriptionList
 
 NEEDS_UPGRADE = "fault tolerance options need state machine version 5; upgrade all controllers first"
+MIN_VOTERS_TO_FENCE = 3
+_CAN_ALL_FENCE = StateCache[None, bool](NODE_TABLES)
 
 
 def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context) -> JobSpec | Rejected:
@@ -51,7 +56,9 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
         if isinstance(preemptible := make_preemptible(context.cluster, spec, record), Rejected):
             return preemptible
         spec = preemptible
-    if not any(values.values()):
+    # Without a slurm.conf, --no-fence also means that the job does not wait for a node that it has lost.
+    declines_fence = "fence" in values and record.script and context.cluster.settings.has_lab_defaults
+    if not (any(values.values()) or declines_fence):
         return spec
     if not capabilities.supports_fault_tolerance(context.cluster):
         return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
@@ -65,6 +72,25 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
     ):
         return Rejected(Refusal.NOT_SUPPORTED, f"--retries may be at most {limit} on this cluster (max_retries)")
     return spec.with_(fault_tolerance=options, requeue=spec.requeue or bool(options.retries))
+
+
+def with_default_fence(command: SubmitJob, context: Context) -> SubmitJob:
+    """Fence a job with --retries if the cluster has no slurm.conf and its leases outlast any one controller.
+
+    A node that cannot fence would be closed to the job, so a cluster with such a node has no default.
+    """
+    options, cluster = command.spec.fault_tolerance, context.cluster
+    if not options.retries or options.fence is not None or not cluster.settings.has_lab_defaults:
+        return command
+    if context.members is None or len(context.members.voters) < MIN_VOTERS_TO_FENCE or not _can_all_fence(cluster):
+        return command
+    return command.with_(spec=command.spec.with_(fault_tolerance=options.with_(fence=True)))
+
+
+def _can_all_fence(cluster: Cluster) -> bool:
+    if None not in (cache := _CAN_ALL_FENCE.for_state(cluster)):
+        cache[None] = not any(node.lacks_supervision for node in cluster.nodes.values())
+    return cache[None]
 
 
 def without_fault_tolerance(

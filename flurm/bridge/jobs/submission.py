@@ -18,7 +18,7 @@ from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task
 from flurm.bridge.jobs.acctg_freq import is_sampling_too_rare
 from flurm.bridge.jobs.code_snapshots import with_code_snapshot
 from flurm.bridge.jobs.fair_sharing import without_unknown_names
-from flurm.bridge.jobs.fault_tolerance import with_fault_tolerance
+from flurm.bridge.jobs.fault_tolerance import with_default_fence, with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, script_from_desc, split_fields
 from flurm.bridge.jobs.job_desc import has_ordinary_texts, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
@@ -66,7 +66,7 @@ _new_job_spec = direct_constructor(JobSpec)
 def submit(record: JobDescription, context: Context) -> Action:
     """Handle REQUEST_SUBMIT_BATCH_JOB."""
     command = build_batch_submit(record, context)
-    return command if isinstance(command, Rejected) else to_job_manager(command)
+    return command if isinstance(command, Rejected) else to_job_manager(with_default_fence(command, context))
 
 
 def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | Rejected:

@@ -222,5 +222,5 @@ def supports_reported_end_times(cluster: Cluster) -> bool:
 
 
 def supports_lab_defaults(cluster: Cluster) -> bool:
-    """Return whether all controllers know `Settings.has_lab_defaults`."""
+    """Return whether all controllers know `Settings.has_lab_defaults`, and jobs that wait for lost nodes."""
     return cluster.machine_version >= 8

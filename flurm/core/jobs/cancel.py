@@ -79,6 +79,7 @@ def _kill_pending(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
     if job.flags is not JobFlag.NONE and job.flags & JobFlag.COMPLETING:
         ended = cancel_requeued(cluster, job, command.now_s)
         cluster = mail.notify_end(put_job(cluster, ended), ended, command.now_s)
+        cluster = lifecycle.release_if_run_is_gone(cluster, [job.id], command.now_s)
         return Outcome(cluster, effects=(JobEnded(job.id, ended.state.name),))
     return lifecycle.cancel_pending(cluster, job, command.now_s)
 

@@ -39,7 +39,8 @@ def _sync_component(cluster: Cluster, job: Job, changed: Job, now_s: int) -> Out
         return Outcome(cluster)
     if is_pending and job.is_completing:
         ended = lifecycle.without_hold_flags(cluster, job).with_(state=JobState.CANCELLED, start_s=0, end_s=now_s)
-        return Outcome(put_job(cluster, ended), effects=(JobEnded(job.id, ended.state.name),))
+        cluster = lifecycle.release_if_run_is_gone(put_job(cluster, ended), [job.id], now_s)
+        return Outcome(cluster, effects=(JobEnded(job.id, ended.state.name),))
     if is_pending:
         return lifecycle.cancel_pending(cluster, job, now_s)
     if changed.is_het_follower and changed.state not in _STATES_ENDING_ALL:

@@ -7,10 +7,11 @@
 
 `TRANSITIONS` lists every allowed transition. Two flags accompany the state. CONFIGURING is set while PrologSlurmctld
 runs (`flurm.core.scripts.prolog_epilog`). COMPLETING is set from the end of a run until every node has cleaned up and
-EpilogSlurmctld has finished.
+EpilogSlurmctld has finished, and on a requeued job until its previous run cannot execute (`flurm.core.fencing`).
 """
 
 import os
+from collections.abc import Iterable
 
 from flurm.core.commands import (
     BatchEnded,
@@ -24,6 +25,7 @@ from flurm.core.commands import (
 )
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, JobEnded, PingNodes, ProbeJobNodes, ScheduleSoon, SrunEvent, TerminateJob
+from flurm.core.fencing import lost_runs
 from flurm.core.jobs import accounts, expedite, implicit_time_limit, interactive, qos_lists, retries, run_reports, runs
 from flurm.core.jobs.dependents import evaluate_before_purge, reevaluate, should_kill_unsatisfied
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
@@ -479,7 +481,9 @@ def requeue_silently(
     """
     requeued = _reset_for_requeue(cluster, job.with_(retries_used=0), now_s, reason=Reason.NONE, hold=hold, delay=delay)
     requeued = requeued if show_hold_reason else requeued.with_(requeue_held=False)
-    if not job.is_completing:
+    if lost_runs.unconfirmed_nodes(cluster, job):
+        requeued = requeued.with_(flags=requeued.flags | JobFlag.COMPLETING)
+    elif not job.is_completing:
         requeued = without_nodes(cluster, requeued)
     return put_job(cluster, with_pending_reason(cluster, requeued, now_s)).with_(jobs_changed_s=now_s)
 
@@ -487,7 +491,7 @@ def requeue_silently(
 @versioned
 def without_nodes(cluster: Cluster, job: Job) -> Job:
     """Return a requeued job without the allocation and node names of its finished run."""
-    return job.with_(allocation=None, node_names=())
+    return job.with_(allocation=None, node_names=(), lost_nodes=())
 
 
 def drop_deleted_partitions(cluster: Cluster, job: Job) -> Job:
@@ -555,14 +559,18 @@ def handle_epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
     """
     node = cluster.nodes.get(command.node)
     job = cluster.jobs.get(command.job_id)
+    was_waiting = job is not None and command.node in job.lost_nodes
     if node is not None and command.job_id in node.lost:
         node = node.with_(lost=tuple(job_id for job_id in node.lost if job_id != command.job_id))
         if command.return_code and node.state is not NodeState.DOWN:
             cluster, node = drain_for_late_epilog(cluster, node, command.now_s)
         cluster = put_node(cluster, node)
+        cluster = release_if_run_is_gone(cluster, [command.job_id] if job else [], command.now_s)
+        job = cluster.jobs.get(command.job_id)
     if node is None or job is None or not job.completing >> node.index & 1:
         is_down = node is not None and node.state is NodeState.DOWN
-        return Outcome(cluster, effects=(PingNodes((command.node,)),) if is_down else (ScheduleSoon(),))
+        effects: tuple[Effect, ...] = (PingNodes((command.node,)),) if is_down else ()
+        return Outcome(cluster, effects=(*effects, *RESOURCES_FREED) if was_waiting or not is_down else effects)
     if command.return_code:
         cluster = _drain_node(cluster, node.name, EPILOG_FAILED, command.now_s)
         node, job = cluster.nodes[node.name], expedite.release_after_node_fault(cluster, job)
@@ -579,16 +587,27 @@ def drain_for_late_epilog(cluster: Cluster, node: Node, now_s: int) -> tuple[Clu
 
 
 def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
-    """Return the job without COMPLETING if all its nodes and EpilogSlurmctld have finished and no lease is open."""
+    """Return the job without COMPLETING if its nodes and EpilogSlurmctld have finished and no two runs can overlap."""
     if job.completing or job.epilog_run or job.id in cluster.leases:
+        return job
+    if job.lost_nodes and job.state is JobState.PENDING and lost_runs.unconfirmed_nodes(cluster, job):
         return job
     job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:
         job = job.with_(reason=Reason.NONE) if job.reason is Reason.NODE_DOWN else job
         if job.retries_used or expedite.is_requested(cluster, job):
             job = retries.after_revocation(cluster, job, now_s)
-        job = with_pending_reason(cluster, job.with_(allocation=None, node_names=()), now_s)
+        job = with_pending_reason(cluster, job.with_(allocation=None, node_names=(), lost_nodes=()), now_s)
     return job
+
+
+def release_if_run_is_gone(cluster: Cluster, job_ids: Iterable[int], now_s: int) -> Cluster:
+    """Clear COMPLETING on those of the jobs that no longer have to wait for the nodes that they lost."""
+    for job_id in sorted(job_id for job_id in job_ids if cluster.jobs[job_id].lost_nodes):
+        job = cluster.jobs[job_id]
+        if job.is_completing and (released := clear_completing_if_done(cluster, job, now_s)) is not job:
+            cluster = put_job(cluster, released).with_(jobs_changed_s=now_s)
+    return cluster
 
 
 def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "cancel") -> Outcome:
@@ -598,7 +617,7 @@ def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "canc
     ended = without_hold_flags(cluster, job).with_(
         state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0
     )
-    cluster = put_job(cluster, ended).with_(jobs_changed_s=now_s)
+    cluster = release_if_run_is_gone(put_job(cluster, ended), [job.id], now_s).with_(jobs_changed_s=now_s)
     cluster = mail.notify_end(cluster, ended, now_s)
     return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *interactive.notify_client(job)))
 

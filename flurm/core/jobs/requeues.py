@@ -2,6 +2,7 @@
 
 from flurm.core.commands import RequeueJob
 from flurm.core.compat.dispatch import versioned
+from flurm.core.fencing.lost_runs import unconfirmed_nodes
 from flurm.core.jobs import lifecycle
 from flurm.core.jobs.target_actions import apply_to_target
 from flurm.core.jobs.targets import Target
@@ -9,6 +10,7 @@ from flurm.core.outcome import Outcome, can_modify_job, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
 from flurm.core.records.jobs import Job
+from flurm.core.records.tables import put_job
 
 
 def requeue(cluster: Cluster, command: RequeueJob) -> Outcome:
@@ -20,6 +22,8 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
     """Check permission and job state, then requeue one job record."""
     if not can_modify_job(cluster, job, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
+    if command.stops_waiting:
+        return _stop_waiting(cluster, job, command.now_s)
     if job.is_het_follower and command.target != Target(job.het_components[0]) and not command.launch_failed:
         return rejected(cluster, Refusal.NOT_HET_JOB_LEADER)  # it would requeue all components
     if job.is_interactive or not (job.spec.requeue or (command.is_forced and not job.state.is_finished)):
@@ -37,6 +41,17 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
     if command.launch_failed:
         return lifecycle.hold_failed_launch(cluster, job, command.now_s)
     return lifecycle.requeue(cluster, job, command.now_s, hold=command.hold)
+
+
+def _stop_waiting(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """Let a requeued job start although its previous run may still execute on a node that it has lost."""
+    components = cluster.components_of(job)
+    waiting = [item for item in components if item.state is JobState.PENDING and unconfirmed_nodes(cluster, item)]
+    if not waiting:
+        return rejected(cluster, Refusal.DISABLED)
+    for item in waiting:
+        cluster = put_job(cluster, lifecycle.clear_completing_if_done(cluster, item.with_(lost_nodes=()), now_s))
+    return Outcome(cluster.with_(jobs_changed_s=now_s), effects=lifecycle.RESOURCES_FREED)
 
 
 @versioned

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from flurm.core.commands import StepEnded
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, SignalJob, TerminateJob
+from flurm.core.fencing import lost_runs
 from flurm.core.jobs import accounts
 from flurm.core.outcome import Outcome
 from flurm.core.policy import usage
@@ -103,6 +104,7 @@ def _remove_nodes(cluster: Cluster, job: Job, names: Collection[str], now_s: int
     nodes = [cluster.nodes[name] for name in sorted(names)]
     for node in nodes:
         cluster = vacate_node(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
+        job = lost_runs.with_lost_node(cluster, job, node)
     indexes = {node.index for node in nodes}
     allocation = job.allocation.with_(
         shares=tuple(share for share in job.allocation.shares if share.node not in indexes)

@@ -6,6 +6,7 @@ already include it.
 
 from flurm.core.commands import CreateNodes, DeleteNodes
 from flurm.core.effects import Rejected, ScheduleSoon
+from flurm.core.jobs import lifecycle
 from flurm.core.nodes.numbering import is_dynamic, recompute_partitions, renumber_nodes
 from flurm.core.nodes.power.states import mark_powered_down
 from flurm.core.outcome import Outcome, is_administrator, rejected
@@ -132,6 +133,7 @@ def delete(cluster: Cluster, command: DeleteNodes) -> Outcome:
     if deleted:
         cluster = renumber_nodes(cluster, [name for name in cluster.node_order if name not in deleted])
         cluster = recompute_partitions(cluster.with_(jobs_changed_s=command.now_s), command.now_s)
+        cluster = lifecycle.release_if_run_is_gone(cluster, cluster.active, command.now_s)
     if not failures:
         return Outcome(cluster, effects=(ScheduleSoon(),))
     reply = Rejected(next(iter(failures.values())), f"failed to delete nodes {','.join(failures)}")

@@ -11,7 +11,7 @@ from flurm.core.effects import (
     SrunEvent,
     TerminateJob,
 )
-from flurm.core.fencing import leases
+from flurm.core.fencing import leases, lost_runs
 from flurm.core.jobs import expedite, hetjob, interactive, lifecycle, resize, retries
 from flurm.core.nodes import architecture, gres_validation, job_boots, reboots
 from flurm.core.nodes import dynamic as dynamic_nodes
@@ -467,13 +467,15 @@ def lose_node(
         if resize.survives_node_failure(cluster, job, node.name):
             return outcome
         cluster = outcome.cluster
-    released = release_dead_node(cluster, cluster.jobs[job_id], cluster.nodes[node.name], now_s)
+    was_launched = job.launch != "prolog"
+    released = release_dead_node(cluster, cluster.jobs[job_id], cluster.nodes[node.name], now_s, was_launched)
     return released._replace(effects=(*outcome.effects, *released.effects))
 
 
-def release_dead_node(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
+def release_dead_node(cluster: Cluster, job: Job, node: Node, now_s: int, was_launched: bool = True) -> Outcome:
     """Release a dead node from a completing job. The node must still clean up the job before it is reused."""
     cluster = vacate_node(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
+    job = lost_runs.with_lost_node(cluster, job, node) if was_launched else job
     job = expedite.release_after_node_fault(cluster, job)
     job = lifecycle.clear_completing_if_done(cluster, job.with_(completing=job.completing & ~(1 << node.index)), now_s)
     return Outcome(put_job(cluster, job))

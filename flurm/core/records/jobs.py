@@ -542,6 +542,8 @@ class Job(Record, frozen=True, metaclass=AcceptsOldFields):
     """The evidence with which this run has been warned that its GPUs are idle (`flurm.core.gpu_use`)."""
     end_reported_s: int = 0
     """When a finished job's end was recorded, if that was later than `end_s`. MinJobAge counts from then."""
+    lost_nodes: tuple[str, ...] = ()
+    """The nodes that the latest run has left without their cleanup (`flurm.core.fencing.lost_runs`)."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

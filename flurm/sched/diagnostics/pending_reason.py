@@ -32,7 +32,12 @@ from flurm.core.select.placement import resource_request_of
 from flurm.core.select.request import takes_whole_nodes
 from flurm.sched.budget import DEFERRED_REASON
 from flurm.sched.diagnostics.why_avoidance import describe_avoidance, describe_first_node
-from flurm.sched.diagnostics.why_cleanup import describe_others_cleanup, describe_own_cleanup, nodes_in_cleanup
+from flurm.sched.diagnostics.why_cleanup import (
+    describe_lost_run,
+    describe_others_cleanup,
+    describe_own_cleanup,
+    nodes_in_cleanup,
+)
 from flurm.sched.diagnostics.why_quota import describe_quota
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
 from flurm.sched.job_shapes import max_duration_s
@@ -163,6 +168,8 @@ def _describe_not_pending(cluster: Cluster, job: Job, now_s: int) -> str | None:
             f"is suspended until {'an operator resumes it' if job.suspension.is_manual else 'its CPUs are free again'}"
         )
     if job.state is JobState.PENDING and job.is_completing:
+        if lost_run := describe_lost_run(cluster, job, _command_line_id(job)):
+            return lost_run
         if job.id in cluster.leases and not job.completing:
             return "was requeued and is waiting for the lease of its previous run to be released or to expire (--fence)"
         return f"was requeued and is still COMPLETING: {describe_own_cleanup(cluster, job, now_s)}"

@@ -5,6 +5,7 @@ The controller knows only that a node has not reported the end of its cleanup, n
 
 from __future__ import annotations
 
+from flurm.core.fencing.lost_runs import unconfirmed_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
@@ -31,6 +32,17 @@ def describe_own_cleanup(cluster: Cluster, job: Job, now_s: int) -> str:
     if job.epilog_run:
         return f"EpilogSlurmctld has not finished for its run, which ended {_format_duration(elapsed_s)} ago"
     return "the lease of its run has not been released and has not expired (--fence)"
+
+
+def describe_lost_run(cluster: Cluster, job: Job, command_line_id: str) -> str | None:
+    """Describe a requeued job that waits for the nodes that it has lost, as a predicate. Return None for any other."""
+    if not (nodes := [cluster.nodes[name] for name in unconfirmed_nodes(cluster, job)]):
+        return None
+    return (
+        f"was requeued, but its previous run may still be running: {_format_subject(nodes)} not confirmed its end. The "
+        "job starts again once each such node answers, has rebooted or is deleted. If you know that the run is gone, "
+        f"or accept two runs at once, run `flurm retry --force {command_line_id}`"
+    )
 
 
 def nodes_in_cleanup(cluster: Cluster, job: Job, partition: Partition) -> list[Node]:

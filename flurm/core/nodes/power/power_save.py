@@ -161,6 +161,7 @@ def tick(cluster: Cluster, command: PowerSaveTick) -> Outcome:
             suspended=(*_within_last_minute(cluster.suspended, now_s), (now_s, len(actions.to_suspend)))
         )
     cluster, _, job_effects = _fail_timed_out_nodes(cluster, power, actions.timed_out, now_s, timeout_s)
+    cluster = lifecycle.release_if_run_is_gone(cluster, cluster.active, now_s)
     cluster, _, launches = launch_ready_jobs(cluster, now_s)
     cluster = cluster.with_(nodes_changed_s=now_s, jobs_changed_s=now_s)
     return Outcome(cluster, effects=(*job_effects, *launches, ScheduleSoon()))
