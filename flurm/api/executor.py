@@ -63,9 +63,10 @@ class Executor(concurrent.futures.Executor):
     after 10 idle seconds, or when the calling program exits. Leaving a `with` block waits for all calls, except after
     Ctrl-C or asyncio cancellation, which cancel them.
 
-    The executor replaces a worker job that ends early, for example at its time limit, and waits for one that is
-    requeued or suspended. It does not replace a job that was cancelled or whose worker failed to start. If a worker job
-    can never start within the limits of its partition or QOS, the executor warns through the `flurm` logger.
+    The executor replaces a worker job that ends early, for example at its time limit, or is stuck on a lost node. It
+    waits for one that is requeued or suspended. It does not replace a job that was cancelled or whose worker failed to
+    start. If a worker job can never start within the limits of its partition or QOS, the executor warns through the
+    `flurm` logger.
 
     If the cluster rejects a new worker job, the executor continues with its existing workers and retries every 10
     seconds. If it has no workers, the queued calls raise `Refused`. Existing workers also continue when the token in

@@ -345,6 +345,8 @@ class WorkerPool:
             elif worker_job.retired_s is not None and self._should_cancel(worker_job, worker_job.retired_s, info):
                 with contextlib.suppress(Refused):
                     worker_job.job.cancel()
+            elif worker_job.retired_s is None and (info.state, info.reason) == ("COMPLETING", "NodeDown"):
+                worker_job.retired_s = time.monotonic()  # It may have to wait until that node returns.
             elif info.reason and _PERMANENT_REASONS.match(info.reason):
                 text = (
                     f"worker job {worker_job.job} cannot start with the cluster's current configuration: {info.reason}"

@@ -394,12 +394,20 @@ class Application:
         self.failure = reason
         self.request_stop(reason)
 
+    def _must_node_renew_leases(self) -> bool:
+        """Return whether this host's node has fenced runs whose leases the other controllers can still grant."""
+        cluster = None if self.system is None or self.peering is None else self.system.env.published.known_cluster
+        name = self.config.embedded_node_name
+        return cluster is not None and any(name in lease.nodes for lease in cluster.leases.values())
+
     def stop(self) -> None:
         """Stop serving, stop the supervision tree and release all resources. Running jobs continue."""
         self._stop.set()
         if inherited_fds.is_handing_over():  # This release has failed, and the previous one takes everything back.
             return
-        if self._node is not None:
+        if self._node is not None and self._must_node_renew_leases():
+            self._node.detach()
+        elif self._node is not None:
             self._node.stop()
         if self.system is not None:
             is_running = self.system.whereis("flurm_sup") is not None

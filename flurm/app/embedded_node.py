@@ -1,6 +1,7 @@
 """The embedded node daemon, which the controller runs as a subprocess and restarts if it fails.
 
-Its jobs outlive it. It can also outlive the controller, and the next controller then finds it running.
+Its jobs outlive it. It can also outlive the controller, and the next controller then finds it running. One of several
+controllers leaves it running on purpose if it has fenced runs, which would be frozen without it.
 
 The node is named after the host, and a laptop or container may have a new host name at each start. The cluster would
 treat that as a removed node and fail its jobs. A single-host cluster therefore keeps the previous name while the spool

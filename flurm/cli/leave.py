@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 import tomlkit
+from msgspec.structs import replace
 
 from flurm.cli.hosts import files, preparation, requests
 from flurm.cli.hosts.service import Service
@@ -49,6 +50,8 @@ def command(config_path: Path | None, node_only: bool, force: bool) -> None:
             _leave_cluster(config)
         with defer_signals():
             Service(config).remove()
+            if config.embedded_node:  # Its daemon can outlive the controller.
+                Service(replace(config, host_role=NODE)).stop()
             preparation.undo(config)
             archive = files.remove_membership(path, config)
     click.echo(f"This host has left cluster {config.cluster_name}.")

@@ -63,7 +63,7 @@ def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bo
 
 
 def _stop_waiting(name: str, controller: ControllerClient, parsable: bool) -> None:
-    """Let a job or its array tasks start again without word from their lost nodes. Raises CommandError if none waits."""
+    """Let a job or its array tasks start without word from their lost nodes. Raises CommandError if none waits."""
     if not (released := fault_tolerance.stop_waiting(job_monitor.fetch_job_records(name, controller), controller)):
         raise CommandError(f"job {name} is not waiting for a node that it has lost; see `flurm why {name}`")
     for job_id in map(jobs.format_job_id, released):

@@ -63,7 +63,7 @@ class NodePower:
         """While a node is failed, tell the controller what it cannot know: that the runs on it are gone."""
         while name in self._failed:
             with contextlib.suppress(Error), translate_errors(controller := connected(self._cluster.config)):
-                stop_waiting(fetch_all_jobs(controller, None), controller)
+                stop_waiting(fetch_all_jobs(controller), controller)
             time.sleep(RELEASE_INTERVAL_S)
 
     def restore(self, name: str) -> None:

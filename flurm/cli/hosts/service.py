@@ -123,6 +123,10 @@ class Service:
             self._systemctl("disable", "--now", self._unit.name)
             self._unit.unlink()
             self._systemctl("daemon-reload")
+        self.stop()
+
+    def stop(self) -> None:
+        """Terminate the daemon if it is running, and wait until it has exited. Running jobs continue."""
         if pid := self._running_pid():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGTERM)

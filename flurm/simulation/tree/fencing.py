@@ -1,7 +1,7 @@
 """A cluster simulation in which every job is fenced, with the invariant that two runs never execute at once.
 
 The controllers run their real lease code, and the nodes decide with the real `LeaseState`. Node clocks run slow by up
-to the permitted drift. An administrator adds to the plan's faults by setting nodes DOWN, which requeues jobs at once.
+to the permitted drift. An administrator adds to the plan's faults by setting nodes DOWN, which ends their runs at once.
 """
 
 from __future__ import annotations

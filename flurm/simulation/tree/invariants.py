@@ -196,7 +196,7 @@ class InvariantChecker:
             self.acknowledged[op.job_id] = op.name
 
     def on_job_started(self, node: Any, key: tuple[int, int]) -> None:
-        """Check that a job starts only once per restart, after its prolog, and within the node's CPUs."""
+        """Check that a job starts once per restart, after its prolog and earlier runs, and within the node's CPUs."""
         cluster = self.states.get(self.highest_index)
         job = cluster.jobs.get(key[0]) if cluster is not None else None
         if job is not None and job.restarts == key[1] and job.launch == "prolog":
@@ -208,10 +208,20 @@ class InvariantChecker:
                 f"job {key[0]} (restart {key[1]}) started twice: on {node.name}, and before on {self.job_starts[key]}"
             )
         self.job_starts[key] = node.name
+        if job is not None and not job.spec.fault_tolerance.fence:  # A fenced run may still exist, but frozen.
+            self._check_earlier_runs_are_gone(key)
         if self._world.recorder is not None:
             self._world.recorder.record_launch(self._world)
         if node.busy_cpus > node.cpus:
             self.record_violation(f"node {node.name} is over-allocated: jobs use {node.busy_cpus} CPUs of {node.cpus}")
+
+    def _check_earlier_runs_are_gone(self, key: tuple[int, int]) -> None:
+        """Check that no node has another run of the job that is starting."""
+        job_id, number = key
+        for node in self._world.nodes.values():
+            for _, other in node.jobs[job_id].running if job_id in node.jobs else ():
+                if other != number:
+                    self.record_violation(f"two runs of job {job_id} at once: {other} is still on {node.name}")
 
     def on_process_event(self, controller: Any, event: Any) -> None:
         """Report an actor crash as a violation, unless an injected fault explains it."""

@@ -94,9 +94,20 @@ def test_job_does_not_inherit_the_locked_memory_limit_of_the_login(lab):
 def test_new_single_machine_keeps_its_settings_through_a_backup():
     with Network(has_slurm=False) as network:
         host = network.add("solo")
-        assert "default job time limit: 60 min" in host.check("flurm start", "alice")
-        assert "lacks settings" not in host.run("flurm doctor", "alice").stdout
+        assert "time limit" not in host.check("flurm start", "alice")
         host.check("flurm backup create saved; flurm stop; rm -r .local/state/flurm", "alice")
         host.check("flurm backup restore saved; flurm start", "alice")
         assert "proportional_defaults = true" in host.check("flurm config show", "alice")
         assert host.check("flurm run --exclusive echo ran", "alice") == "ran\n"
+
+
+def test_file_that_is_created_later_keeps_the_stored_settings_and_quotas():
+    with Network(has_slurm=False) as network:
+        host = network.add("solo")
+        host.check("flurm start; flurm config set PrivateData=jobs; flurm quota set --per-user cpus=1; flurm stop")
+        host.check("mkdir -p /etc/flurm; printf '[flurm]\\nkill_wait = 7\\n' > /etc/flurm/flurm.toml; flurm start")
+        host.check("flurm config set max_job_count=77")
+        shown = " ".join(host.check("flurm scontrol show config", "alice").split())
+        assert all(line in shown for line in ("PrivateData = jobs", "KillWait = 7", "MaxJobCount = 77"))
+        assert "per-user" in host.check("flurm quota show")
+        assert host.check("flurm run sh -c 'squeue -h -o %l'", "alice") == "30-00:00:00\n"

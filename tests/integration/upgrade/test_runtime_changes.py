@@ -22,6 +22,7 @@ from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
     FIRST_RELEASE,
     PACKAGES,
+    RELEASE_0_3_0,
     SECOND_RELEASE,
     pythonpath_prefix,
     unpack_release,
@@ -154,6 +155,31 @@ def test_changes_survive_if_an_untouched_file_is_parsed_differently(releases, tm
     path.write_text(f'[flurm]\nnodes = [{{ name = "n1" }}]\npartitions = [{{ name = "debug", {keys} }}]\n')
     stored = states_written_by(releases[FIRST_RELEASE], [path])[path].with_(configured_s=int(path.stat().st_mtime) + 1)
     assert restart(stored, path).partitions["debug"].max_time_min == 77
+
+
+@pytest.fixture(scope="module")
+def release_0_3_0(tmp_path_factory):
+    return unpack_release(tmp_path_factory.mktemp(RELEASE_0_3_0), RELEASE_0_3_0)
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected_min"),
+    [
+        ("", None),
+        ('partitions = [{ name = "debug" }]', 43200),
+        ("default_time_limit = 60", 60),
+        ('partitions = [{ name = "debug", default_time = 60 }]', 60),
+    ],
+)
+def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_3_0, tmp_path, lines, expected_min):
+    path = tmp_path / "flurm.toml"
+    path.write_text(f'[flurm]\nstate_dir = "state"\nnodes = [{{ name = "n1" }}]\n{lines}\n')
+    stored = states_written_by(release_0_3_0, [path])[path]
+    mixed = restart(restart(stored, path), path)
+    assert mixed.partitions == stored.partitions
+    assert mixed.fingerprint.split("/")[:2] == stored.fingerprint.split("/")[:2]  # An old leader sees no edit.
+    upgraded = restart(versions.switch_version(mixed, 8), path)
+    assert upgraded.partitions["debug"] == stored.partitions["debug"].with_(default_time_min=expected_min)
 
 
 def test_keys_that_the_first_release_ignored_take_effect(states, site):

@@ -1,9 +1,10 @@
-"""Fenced jobs under random faults: two runs never execute at once."""
+"""Jobs with and without --fence under random faults: two runs never execute at once."""
 
 import pytest
 from msgspec.structs import replace
 
-from flurm.core.fencing import grants
+from flurm.core.fencing import grants, lost_runs
+from flurm.simulation.tree.cluster import ClusterWorld
 from flurm.simulation.tree.plan import Fault, Plan, generate_plan
 from flurm.simulation.tree.world import run
 from tests.thorough import thorough_only
@@ -55,3 +56,25 @@ def test_long_loss_of_all_controllers_is_no_node_failure():
     faults = tuple(Fault(20, "power", name, for_s=60) for name in ("c1", "c2", "c3"))
     report = run_until(Plan(1, seconds=90, faults=faults, fenced=True), "fenced run frozen")
     assert "nodes did not renew a fenced job's lease" not in report.occurrences
+
+
+@pytest.fixture
+def long_cut(monkeypatch):
+    """Return a plan in which jobs without --fence outlast the heartbeat timeout of their node, and the leader changes."""
+    monkeypatch.setattr(ClusterWorld, "run_time_range_s", (70.0, 80.0))
+    monkeypatch.setattr(ClusterWorld, "mean_request_interval_s", 12.0, raising=False)
+    faults = (Fault(15, "node_cut", "n1", for_s=75), Fault(65, "campaign", "c2"))
+    return Plan(1, seconds=95, faults=faults, programs=False)
+
+
+@thorough_only
+@pytest.mark.parametrize("seed", range(3))
+def test_unfenced_job_waits_for_its_silent_node(long_cut, seed):
+    assert run(replace(long_cut, seed=seed)).violations == []
+
+
+@thorough_only
+def test_invariant_fails_if_an_unfenced_job_does_not_wait(long_cut, monkeypatch):
+    monkeypatch.setattr(lost_runs, "with_lost_node", lambda cluster, job, node: job)
+    reports = (run(replace(long_cut, seed=seed)) for seed in range(10))
+    assert any("two runs" in violation for report in reports for violation in report.violations)

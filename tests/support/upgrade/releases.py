@@ -23,6 +23,7 @@ FIRST_RELEASE = "13b9d49"
 SECOND_RELEASE = "95a7e4d2"
 RELEASE_0_2_0 = "4e07e61b"
 LAST_WITHOUT_FAULT_TOLERANCE = "16948413"
+RELEASE_0_3_0 = "a40c0368"
 LAST_WITH_OLD_NAMES = "0b2c18ba"
 """The last commit that has the module and symbol names which `flurm.aliases` preserves."""
 CURRENT_SOURCE = Path(__file__).parents[3]

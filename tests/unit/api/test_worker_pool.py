@@ -54,6 +54,12 @@ def test_job_that_loses_node_before_worker_connects_is_replaced(state):
     assert [job.id for job in cluster.pool.jobs] == [1]
 
 
+def test_job_that_waits_for_its_lost_node_is_replaced():
+    cluster = FakeCluster(max_jobs=1)
+    cluster.update_job(0, state="COMPLETING", reason="NodeDown")
+    assert len(cluster.infos) == 2
+
+
 def test_submit_limit_throttles_executor_only_while_reached():
     cluster = FakeCluster(max_jobs=2, capacity=1)
     cluster.capacity = 2

@@ -1,5 +1,6 @@
 """Tests of how the controller derives a job's fault tolerance options, and rebuilds a submission."""
 
+import dataclasses
 import json
 
 import pytest
@@ -10,9 +11,11 @@ from flurm.config import ConfigError, load
 from flurm.core.apply import apply
 from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, RunCause
+from flurm.core.records.nodes import NodeFacts
+from flurm.raft.records import Configuration
 from protocol import fault_tolerance as table
 from protocol import messages as wire
-from protocol.constants import ShowFlag
+from protocol.constants import MessageType, ShowFlag
 from tests.support.bridge.request_helpers import (
     ALICE,
     BOB,
@@ -20,8 +23,10 @@ from tests.support.bridge.request_helpers import (
     ROOT,
     FakeBlobStore,
     dispatch,
+    dispatch_request,
     make_job_description,
     make_recorded_cluster,
+    make_request_context,
 )
 
 STATE = make_recorded_cluster()
@@ -225,3 +230,52 @@ def test_only_owner_and_administrators_get_a_submission_that_gives_the_same_job(
     for uid in (ALICE, ROOT):
         _, reply = dispatch("REQUEST_BATCH_SCRIPT", request, uid, state=state, blobs=blobs)
         assert accept(wire.JobDescription(**json.loads(reply.data)["description"]), uid).jobs[1] == state.jobs[1]
+
+
+def lab_state(*, has_slurmd=False, has_lab_defaults=True):
+    facts = NodeFacts(cpus=64, real_memory_mib=1 << 20, is_flurm=not has_slurmd, supervises_runs=not has_slurmd)
+    nodes = STATE.nodes.update({name: node.with_(facts=facts) for name, node in STATE.nodes.items()})
+    settings = STATE.settings.with_(has_lab_defaults=has_lab_defaults)
+    return STATE.with_(nodes=nodes, settings=settings, daemons_version=1000 + has_slurmd)
+
+
+def dispatch_with_voters(message, record, state, voters):
+    members = Configuration(tuple(f"c{number}" for number in range(voters)), learners=("learner",))
+    context = dataclasses.replace(make_request_context(state=state), members=members)
+    return dispatch_request(MessageType[message], record, context)
+
+
+@pytest.mark.parametrize(
+    ("options", "voters", "site", "fence"),
+    [
+        ("--retries=2", 3, {}, True),
+        ("--retries=2", 5, {}, True),
+        ("--retries=2", 2, {}, None),
+        ("--retries=2", 1, {}, None),
+        ("--retries=2", 3, {"has_lab_defaults": False}, None),
+        ("--retries=2", 3, {"has_slurmd": True}, None),
+        ("--retries=2 --no-fence", 3, {}, False),
+        ("--retries=0", 3, {}, None),
+        ("--stall-timeout=5", 3, {}, None),
+        ("--fence", 1, {}, True),
+        ("--no-fence", 1, {}, False),
+        ("--no-fence", 1, {"has_lab_defaults": False}, None),
+    ],
+)
+def test_retries_imply_fencing_if_any_one_controller_may_stop(options, voters, site, fence):
+    record = make_job_description(script=f"#!/bin/sh\n#FLURM {options}\ntrue\n")
+    call = dispatch_with_voters("REQUEST_SUBMIT_BATCH_JOB", record, lab_state(**site), voters)
+    assert call.command.spec.fault_tolerance.fence is fence
+
+
+def test_heterogeneous_job_with_retries_is_accepted_without_fencing():
+    leader = make_job_description(script="#!/bin/sh\n#FLURM --retries=2\ntrue\n")
+    record = wire.JobDescriptionList([leader, make_job_description(script=None)])
+    call = dispatch_with_voters("REQUEST_SUBMIT_BATCH_HET_JOB", record, lab_state(), 3)
+    assert call.command.spec.fault_tolerance == FaultTolerance(retries=2)
+
+
+@pytest.mark.old_machine_version
+def test_forced_retry_is_not_proposed_to_older_controllers():
+    request = wire.RequeueJob(job_id_str="1", flags=table.STOP_WAITING_FLAG)
+    assert dispatch("REQUEST_JOB_REQUEUE", request, state=STATE.with_(machine_version=7)).code is Refusal.DISABLED
