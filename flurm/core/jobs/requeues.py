@@ -45,12 +45,9 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
 
 def _stop_waiting(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """Let a requeued job start although its previous run may still execute on a node that it has lost."""
-    components = cluster.components_of(job)
-    waiting = [item for item in components if item.state is JobState.PENDING and unconfirmed_nodes(cluster, item)]
-    if not waiting:
+    if job.state is not JobState.PENDING or not unconfirmed_nodes(cluster, job):
         return rejected(cluster, Refusal.DISABLED)
-    for item in waiting:
-        cluster = put_job(cluster, lifecycle.clear_completing_if_done(cluster, item.with_(lost_nodes=()), now_s))
+    cluster = put_job(cluster, lifecycle.clear_completing_if_done(cluster, job.with_(lost_nodes=()), now_s))
     return Outcome(cluster.with_(jobs_changed_s=now_s), effects=lifecycle.RESOURCES_FREED)
 
 

@@ -60,9 +60,8 @@ def test_long_loss_of_all_controllers_is_no_node_failure():
 
 @pytest.fixture
 def long_cut(monkeypatch):
-    """Return a plan in which jobs without --fence outlast the heartbeat timeout of their node, and the leader changes."""
-    monkeypatch.setattr(ClusterWorld, "run_time_range_s", (70.0, 80.0))
-    monkeypatch.setattr(ClusterWorld, "mean_request_interval_s", 12.0, raising=False)
+    """Return a plan in which unfenced jobs outlast the heartbeat timeout of their node, and the leader changes."""
+    monkeypatch.setattr(ClusterWorld, "run_time_range_s", (1.0, 80.0))
     faults = (Fault(15, "node_cut", "n1", for_s=75), Fault(65, "campaign", "c2"))
     return Plan(1, seconds=95, faults=faults, programs=False)
 

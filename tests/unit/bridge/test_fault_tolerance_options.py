@@ -62,7 +62,7 @@ def test_duration_formats(text, seconds):
 
 
 @pytest.mark.parametrize(
-    "lines", ["true\n#FLURM --x", "##FLURM --x", "# FLURM --x", "#FLURM_CONF=x", "#FLURM --no-fence"]
+    "lines", ["true\n#FLURM --x", "##FLURM --x", "# FLURM --x", "#FLURM_CONF=x", "#FLURM --retries=0"]
 )
 def test_other_lines_request_nothing(lines):
     assert options_of(lines) is NO_FAULT_TOLERANCE

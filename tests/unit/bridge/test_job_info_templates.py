@@ -97,6 +97,7 @@ JOB_FIELD_VALUES = {
     "buffer": (None, BurstBuffer(), BurstBuffer(BufferStage.RUNNING), BurstBuffer(failures=((NOW_S, "no luck"),))),
     "federation": (None, JobFederationState(1), JobFederationState(3, active=1), JobFederationState(3, active=2)),
     "ending_steps": ((),),
+    "lost_nodes": ((), ("n1",)),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),
     "retries_used": (0, 1),

@@ -53,6 +53,8 @@ def test_stating_the_default_of_any_key_changes_nothing(tmp_path, table, machine
     changed = {}
     for key in keys:
         default = getattr(record_of(implicit), key.target, None)
+        if key.name.startswith("propagate_resource_limits") and table == "cluster":
+            continue  # Either key replaces the whole default, which is a value of the other.
         if default not in (None, ""):  # TOML has no way to write "unset".
             explicit = load_text(tmp_path, f"{header}\n{key.name} = {json.dumps(default)}", machine)
             changed[key.name] = differing_fields(implicit, explicit)

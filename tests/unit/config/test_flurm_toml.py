@@ -29,7 +29,7 @@ from tests.support.config.config_files import HOST, USER, load_error, load_toml,
         ("scheduler_plugin", "flurm_sched_backfill"),
         ("schedule_interval", 1000),
         ("max_job_count", 100000),
-        ("default_time_limit", 60),
+        ("default_time_limit", None),
         ("max_time_limit", 43200),
         ("auth_type", "munge"),
         ("log_level", "info"),
@@ -87,7 +87,7 @@ def test_default_cluster_is_this_host_with_one_partition():
     assert (node.name, node.cpus, node.sockets, node.cores_per_socket, node.threads_per_core) == ("box", 8, 1, 4, 2)
     assert (node.real_memory_mib, config.def_mem_per_cpu, config.embedded_node_name) == (16000, 2000, "box")
     assert (partition.name, partition.nodes, partition.default) == ("debug", ("box",), True)
-    assert (partition.default_time, partition.max_time) == (60, 43200)
+    assert (partition.default_time, partition.max_time) == (None, 43200)
 
 
 def test_non_root_user_keeps_all_files_under_own_state_directory():

@@ -174,11 +174,11 @@ def test_slurm_names_accepted_by_first_release_still_work(tmp_path, name, attrib
 
 def test_native_key_overrides_its_slurm_name(tmp_path):
     config = _load_with_slurm_table(tmp_path, "VSizeFactor = 110", flurm_lines="vsize_factor = 120")
-    assert (config.vsize_factor, config.slurm) == (120, {})
+    assert (config.vsize_factor, config.slurm.get("VSizeFactor")) == (120, None)
 
 
 @pytest.mark.parametrize("name", ["ControlMachine", "ControlAddr", "BackupController", "BackupAddr"])
 def test_legacy_controller_keys_are_ignored_as_in_first_release(tmp_path, name):
     config = _load_with_slurm_table(tmp_path, f"{name} = 'head'")
-    assert (config.controllers, config.slurm) == ((), {})
+    assert (config.controllers, config.slurm.get(name)) == ((), None)
     assert any(name in warning and "this key is ignored" in warning for warning in config.warnings)

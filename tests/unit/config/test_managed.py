@@ -125,7 +125,7 @@ def test_change_is_refused_under_machine_version_4():
 def test_setting_that_release_0_2_0_cannot_read_is_refused_under_machine_version_6(lines, monkeypatch):
     published = SimpleNamespace(cluster=Cluster(machine_version=6), members=Configuration())
     system = SimpleNamespace(env=SimpleNamespace(config=node_config(DEFAULT_TEXT), published=published))
-    monkeypatch.setattr(ManagedConfig, "_load", lambda _, cluster: node_config(cluster.text))
+    monkeypatch.setattr("flurm.app.managed_config.reload_with", lambda _, cluster: node_config(cluster.text))
     revision = ConfigRevision(1, f"{DEFAULT_TEXT}{lines}\n")
     with pytest.raises(ConfigError, match="needs state machine version 7"):
         ManagedConfig(system, None, threading.Event()).change(revision, dry_run=False, force=True)

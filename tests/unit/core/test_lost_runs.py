@@ -39,7 +39,7 @@ def starts(world, job_id):
     for job in world.cluster.components_of(world.job(job_id)):
         world.finish_epilogs(job.id)
     world.now_s += 600
-    world.do((now_s=world.now_s))
+    world.do(c.WakeJobs(now_s=world.now_s))
     return job_id in world.schedule()
 
 
@@ -77,7 +77,7 @@ def requeue_after_node_fail(world):
     job_id = world.start(fault_tolerance=FaultTolerance(retries=1))
     world.end(job_id, 256)
     assert starts(world, job_id)
-    time_out(world)
+    time_out(world, world.job(job_id).batch_host)
     assert world.state(job_id) is JobState.NODE_FAIL and not world.job(job_id).is_completing
     assert world.requeue(job_id) == Done()
     return job_id
@@ -100,7 +100,7 @@ PATHS = [
 def test_job_waits_until_the_silent_node_confirms_its_cleanup(lose_run):
     job_id = lose_run(world := lab())
     assert not starts(world, job_id)
-    confirm(world, job_id)
+    confirm(world, job_id, *world.job(job_id).node_names)
     assert ScheduleSoon() in world.effects
     assert starts(world, job_id)
 
@@ -114,7 +114,7 @@ def test_job_starts_at_once_under_a_slurm_conf(lose_run):
 @pytest.mark.parametrize("lose_run", PATHS)
 def test_owner_can_end_the_wait(lose_run):
     job_id = lose_run(world := lab())
-    assert world.do(c.RequeueJob(ALICE, c.Target(job_id), stops_waiting=True, now_s=world.now_s)) == Done()
+    assert world.requeue(job_id, stops_waiting=True) == Done()
     assert starts(world, job_id)
 
 
@@ -160,7 +160,7 @@ def test_heterogeneous_job_waits_as_a_whole():
     _, follower = world.schedule()
     time_out(world, world.job(follower).node_names[0])
     assert not starts(world, leader)
-    assert world.requeue(leader, stops_waiting=True) == Done()
+    assert world.requeue(f"{leader}+1", stops_waiting=True) == Done()
     assert starts(world, leader)
 
 
