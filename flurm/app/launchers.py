@@ -67,7 +67,7 @@ def install_for_jobs(config: Config, spool_dir: str) -> str:
     if config.host_role and os.geteuid() == 0:  # A job that cron has submitted lacks this directory in its PATH.
         with contextlib.suppress(OSError):
             return str(COMMAND_DIRECTORY) if host_changes.is_enabled(config.state_dir) and missing_commands() else ""
-    is_wanted = config.slurm_conf is None and (os.geteuid() != 0 or (config.is_managed and not config.host_role))
+    is_wanted = config.slurm_conf is None and (os.geteuid() != 0 or not config.host_role)
     if not (names := missing_commands() if is_wanted else []):
         return ""
     directory = Path(spool_dir, "bin").absolute()

@@ -17,6 +17,7 @@ from flurm.bridge.released_fields import as_encoded_by_version_2
 from flurm.config import shared_digest
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
+from flurm.core.nodes.config_changes import OLD_DEFAULT_TIME_MIN
 from flurm.core.records import encoding
 from flurm.core.records.cluster import Settings
 from flurm.core.records.nodes import Node, Partition
@@ -75,8 +76,17 @@ def portable_digest(settings: Settings, config: Config) -> str:
     Every field added since is ignored. The result must never change: a leader of that release discards run-time changes
     if it computes another value.
     """
-    v2_fields = as_encoded_by_version_2((settings, config.nodes, config.partitions))
+    partitions = tuple(_with_old_default_time(config, partition) for partition in config.partitions)
+    v2_fields = as_encoded_by_version_2((settings, config.nodes, partitions))
     return hashlib.sha256(msgspec.json.encode(v2_fields)).hexdigest()
+
+
+def _with_old_default_time(config: Config, partition: PartitionConfig) -> PartitionConfig:
+    """Return a partition as releases up to 0.3.0 read it, so that the upgrade does not count as an edit."""
+    if partition.name not in config.partitions_without_default_time:
+        return partition
+    limits = (limit for limit in (OLD_DEFAULT_TIME_MIN, partition.max_time) if limit is not None)
+    return msgspec.structs.replace(partition, default_time=min(limits))
 
 
 def is_same_config(fingerprint: str, other: str) -> bool | None:

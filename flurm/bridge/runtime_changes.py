@@ -18,7 +18,6 @@ from flurm.config.records import Config, PartitionConfig
 from flurm.core.commands import Configure
 from flurm.core.compat import capabilities
 from flurm.core.configuration import CONFIGURED_NODE_FIELDS
-from flurm.core.nodes.config_changes import OLD_DEFAULT_TIME_MIN
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
@@ -46,8 +45,6 @@ def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
     if _is_edited(command, config, cluster):
         # The portable digest does not cover an edit of a newer key.
         return command.with_(keep_changes=new.generation != stored.generation)
-    if not capabilities.supports_lab_defaults(cluster) and _had_old_default_time(command, config, cluster):
-        new = new._replace(portable=stored.portable)  # A leader of 0.3.0 would take another digest for an edit.
     fingerprint = str(new._replace(generation=stored.generation))
     if (
         not capabilities.supports_definition_digests(cluster)
@@ -91,23 +88,7 @@ def _is_edited(command: Configure, config: Config, cluster: Cluster) -> bool:
     if new.definitions == stored.definitions or new.portable == stored.portable:
         return False
     # Another release may derive other settings from the same files, so hash the settings that it has stored.
-    is_same = portable_digest(_stored_settings(command, cluster), config) == stored.portable
-    return not (is_same or _had_old_default_time(command, config, cluster))
-
-
-def _had_old_default_time(command: Configure, config: Config, cluster: Cluster) -> bool:
-    """Return whether the cluster was configured from the same files by a release with a default time limit."""
-    if config.slurm_conf is not None or config.default_time_limit is not None:
-        return False
-    old_config = replace(config, partitions=tuple(map(_with_old_default_time, config.partitions)))
-    digest = portable_digest(_stored_settings(command, cluster), old_config)
-    return digest == Fingerprint.parse(cluster.fingerprint).portable
-
-
-def _with_old_default_time(partition: PartitionConfig) -> PartitionConfig:
-    if partition.default_time not in (None, partition.max_time):
-        return partition
-    return replace(partition, default_time=min(OLD_DEFAULT_TIME_MIN, partition.max_time or UNLIMITED))
+    return portable_digest(_stored_settings(command, cluster), config) != stored.portable
 
 
 def _stored_settings(command: Configure, cluster: Cluster) -> Settings:
@@ -163,7 +144,6 @@ def _first_release_variants(config: Config) -> list[Config]:
     """List the configurations that FLURM's first release (13b9d49) may have parsed from these files."""
     slurmd = config.slurmd
     differences: tuple[Callable[[PartitionConfig], PartitionConfig], ...] = (
-        _with_old_default_time,
         # It read SuspendTime=INFINITE as unset.
         lambda partition: replace(partition, suspend_time=None) if partition.suspend_time == UNLIMITED else partition,
         # Partitions in flurm.toml did not inherit disable_root_jobs.

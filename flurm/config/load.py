@@ -354,7 +354,9 @@ class _ConfigBuilder:
         partitions = self._build_partitions(config) or (nodes.build_default_partition(config),)
         if adds_local_node:
             partitions = tuple(nodes.with_local_node(config.slurmd, item) for item in partitions)
-        return msgspec.structs.replace(config, partitions=partitions)
+        limited = {table["name"] for table in self.file.tables("partitions") if "default_time" in table}
+        unset = () if "default_time_limit" in self.file.table else (p.name for p in partitions if p.name not in limited)
+        return msgspec.structs.replace(config, partitions=partitions, partitions_without_default_time=tuple(unset))
 
     def _embeds_node_by_default(self, config: Config, declared: tuple[NodeConfig, ...], has_site: bool) -> bool:
         """Return whether the controller also acts as a compute node when `embedded_node` is unset.

@@ -362,6 +362,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     """The PowerAction lines by lower-case name."""
     node_sets: dict[str, NodeSetConfig] = {}
     partitions: tuple[PartitionConfig, ...] = ()
+    partitions_without_default_time: tuple[str, ...] = ()
+    """Without a slurm.conf, the partitions to which neither `default_time` nor `default_time_limit` applies."""
     partition_defaults: dict[str, str] = {}
     """The default fault tolerance options in command-line syntax, by partition."""
     slurm: dict[str, str] = {}

@@ -110,7 +110,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster, effects = _remove_unconfigured_nodes(cluster, command)
     if not changed:
         cluster = config_changes.adopt_newer_fields(cluster, command)
-        cluster = config_changes.drop_old_default_time(cluster, command)
+    cluster = config_changes.drop_old_default_time(cluster, command)
     enables_fair_sharing = command.settings.fair_sharing and not cluster.settings.fair_sharing
     power_before, mcs_before = cluster.settings.power, cluster.settings.mcs
     if command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:

@@ -507,7 +507,7 @@ def requeue(record: wire.RequeueJob, context: Context) -> Action:
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     if record.flags & STOP_WAITING_FLAG:
-        if not capabilities.supports_lab_defaults(context.cluster):
+        if not capabilities.supports_lost_runs(context.cluster):
             return Rejected(Refusal.DISABLED)
         return to_job_manager(RequeueJob(now_s=context.now_s, user_id=context.uid, target=target, stops_waiting=True))
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)

@@ -221,6 +221,6 @@ def supports_reported_end_times(cluster: Cluster) -> bool:
     return cluster.machine_version >= 8
 
 
-def supports_lab_defaults(cluster: Cluster) -> bool:
-    """Return whether all controllers know `Settings.has_lab_defaults`, and jobs that wait for lost nodes."""
+def supports_lost_runs(cluster: Cluster) -> bool:
+    """Return whether a job can wait for the nodes that it has lost, and its owner can end that wait."""
     return cluster.machine_version >= 8

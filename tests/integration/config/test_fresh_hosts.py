@@ -47,7 +47,7 @@ def test_single_machine_is_configured_without_a_file_or_a_dns_query(ctl):
     assert ctl.check("sinfo -ho %L", "alice") == "7:00\n"
     assert "no longer run jobs" in ctl.run("flurm config set nodes.ctl.features=x").stderr
     ctl.check("flurm config rollback")
-    assert ctl.check("sinfo -ho %L", "alice") == "1:00:00\n"
+    assert ctl.check("sinfo -ho %L", "alice") == "n/a\n"
     assert "SRV" not in ctl.check(f"cat {DNS_LOG}")
 
 

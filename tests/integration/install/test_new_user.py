@@ -51,13 +51,13 @@ def test_executable_path_runs_as_command_and_warning_suggests_script_form(run):
     Path("job.sh").write_text(SCRIPT)
     Path("job.sh").chmod(0o755)
     job, warning = submit_and_describe(run, "./job.sh")
-    assert job == "job.sh 1:00:00"
+    assert job == "job.sh 30-00:00:00"
     assert "`flurm submit job.sh`" in warning
 
 
 def test_a_program_in_path_wins_over_a_script_of_the_same_name(run):
     Path("sleep").write_text(SCRIPT)
-    assert submit_and_describe(run, "sleep", "1")[0] == "sleep 1:00:00"
+    assert submit_and_describe(run, "sleep", "1")[0] == "sleep 30-00:00:00"
 
 
 @pytest.mark.parametrize(
@@ -81,7 +81,7 @@ def test_sbatch_refuses_units_as_slurm_does(run):
 def test_the_default_time_limit_is_mentioned_at_a_terminal(run, monkeypatch):
     assert run("submit", "true").err == ""
     monkeypatch.setattr(type(sys.stderr), "isatty", lambda _: True, raising=False)
-    assert "default time limit of 60 min" in run("submit", "true").err
+    assert "default time limit of 30-00:00:00" in run("submit", "true").err
     assert run("submit", "--time=5", "true").err == ""
 
 

@@ -61,7 +61,8 @@ def test_long_loss_of_all_controllers_is_no_node_failure():
 @pytest.fixture
 def long_cut(monkeypatch):
     """Return a plan in which unfenced jobs outlast the heartbeat timeout of their node, and the leader changes."""
-    monkeypatch.setattr(ClusterWorld, "run_time_range_s", (1.0, 80.0))
+    run_times = property(lambda world: (70.0, 80.0) if world.scheduler.now_s < 15 else (0.2, 4.0))
+    monkeypatch.setattr(ClusterWorld, "run_time_range_s", run_times)
     faults = (Fault(15, "node_cut", "n1", for_s=75), Fault(65, "campaign", "c2"))
     return Plan(1, seconds=95, faults=faults, programs=False)
 
