@@ -72,7 +72,7 @@ class ManagedConfig:
                 if self.sync():
                     self._stop.wait(RETRY_DELAY_S)
 
-        if self._env.config.host_role or (self._env.peers is not None and self._env.config.slurm_conf is None):
+        if self._env.config.host_role or (self._env.peers is not None and self._env.config.cluster_text is not None):
             ServiceThread("keeps the cluster configuration current", watch).start()
 
     @property
@@ -83,10 +83,11 @@ class ManagedConfig:
 
     def sync(self) -> str:
         """Cache and adopt the latest revision and controller list. Log and return any problem."""
-        env = self._env
+        if (env := self._env).config.cluster_text is None:
+            return ""
         try:
             with self._reloader.lock:
-                if env.config.slurm_conf or (current := self._commit_seed() or self._current()) == self._adopted:
+                if (current := self._commit_seed() or self._current()) == self._adopted:
                     return ""
                 if current != read_cache(env.config.state_dir):
                     # This controller must be able to start from its cache.

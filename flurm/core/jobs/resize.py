@@ -100,11 +100,11 @@ def _uses_any_node(step: Step, names: Collection[str]) -> bool:
 
 def _remove_nodes(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
     """Remove nodes from a job's allocation, and record its unfinished steps there as killed."""
-    assert job.allocation is not None
     nodes = [cluster.nodes[name] for name in sorted(names)]
     for node in nodes:
         cluster = vacate_node(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
         job = lost_runs.with_lost_node(cluster, job, node)
+    assert job.allocation is not None
     indexes = {node.index for node in nodes}
     allocation = job.allocation.with_(
         shares=tuple(share for share in job.allocation.shares if share.node not in indexes)

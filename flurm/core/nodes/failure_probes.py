@@ -5,8 +5,9 @@ therefore stays RUNNING, with `Job.unconfirmed_cause` set, until the leader has 
 result as `NodesProbed`. The leader also probes the nodes that keep a retry in COMPLETING, and those of a script that
 succeeded although its last step may have failed (`flurm.core.steps.last_step`).
 
-A few seconds of silence are enough to rerun a job that has already failed, but not to kill the node's other jobs. A
-silent node is only marked as not responding and released from this job. Heartbeats decide whether it goes DOWN.
+A few seconds of silence are enough to blame the node for a job that has already failed, but not to kill its other jobs.
+A silent node is only marked as not responding and released from this job. Heartbeats decide whether it goes DOWN, and
+`flurm.core.fencing` when the job may start again.
 """
 
 import msgspec
