@@ -17,7 +17,6 @@ import msgspec
 import flurm.config.burst_buffer as burst_buffer
 import flurm.config.fair_sharing as fair_sharing
 import flurm.config.from_slurm as from_slurm
-import flurm.config.host_defaults as host_defaults
 import flurm.config.lint as lint
 import flurm.config.mcs as mcs
 import flurm.config.nodes as nodes
@@ -126,6 +125,8 @@ class _ConfigBuilder:
             base["slurmctld_port_count"] = 1  # A port range in slurm.conf applies only with its own first port.
         texts = slurm_table.read_slurm_table(self.file, self.warnings)
         if site is None:
+            from flurm.config import host_defaults  # Commands that read a slurm.conf never need it.
+
             texts = host_defaults.missing_from({*texts, *explicit}) | texts
         if explicit.get("fair_sharing"):
             base, texts = base | fair_sharing.preemption_defaults(explicit), fair_sharing.SLURM_DEFAULTS | texts

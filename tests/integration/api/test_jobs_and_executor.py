@@ -81,7 +81,7 @@ def test_job_gets_requested_resources_and_reports_its_state(cluster, tmp_path):
     assert (info.cpus, info.mem_mib, info.gpus, info.time_limit) == (2, 1500, 1, timedelta(minutes=2))
     assert (info.name, info.user, info.nodes, info.work_dir) == ("echo", user_name(os.getuid()), ("n1",), str(tmp_path))
     assert start <= info.submitted <= info.started
-    assert flurm.nodes() == [flurm.NodeInfo("n1", "MIXED", (), None, 4, 2, 16384, 1500, 2, 1, ())]
+    assert flurm.nodes() == [flurm.NodeInfo("n1", "MIXED", (), None, 4, 2, 16384, 1500, 2, 1, (os.uname().machine,))]
     with pytest.raises(TimeoutError, match=f"job {job} is RUNNING"):
         job.wait(0.01)
     Path("go").touch()

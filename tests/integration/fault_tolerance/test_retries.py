@@ -80,7 +80,7 @@ def test_max_failures_cancels_the_rest_of_an_array(cluster):
 
 
 def test_job_that_fails_with_a_dead_node_runs_again_without_it(cluster):
-    job = sbatch(cluster, "", FAIL_ON_CUE, "-N1-2")
+    job = sbatch(cluster, "--no-fence", FAIL_ON_CUE, "-N1-2")
     wait_for_output(cluster, job, "run 0")
     cluster.kill("n2")
     try:
@@ -92,7 +92,7 @@ def test_job_that_fails_with_a_dead_node_runs_again_without_it(cluster):
 
 
 def test_retry_does_not_wait_for_a_second_dead_node(cluster):
-    job = sbatch(cluster, "--retries=1", FAIL_ON_CUE, "-N1-2")
+    job = sbatch(cluster, "--retries=1 --no-fence", FAIL_ON_CUE, "-N1-2")
     wait_for_output(cluster, job, "run 0")
     cluster.kill("n2")
     try:
