@@ -56,6 +56,9 @@ state_dir = "{directory}/state"
 log_dir = "{directory}/log"
 spool_dir = "{directory}/spool"
 max_job_count = 200000
+fair_sharing = false  # Slurm's policy, as in the runs of slurmctld.
+proportional_defaults = false
+max_job_share = 1
 
 [flurm.slurmd]
 cpus = {cpus}
