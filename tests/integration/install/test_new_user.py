@@ -136,7 +136,9 @@ def test_help_gives_only_the_names_of_the_debugging_commands(flurm):
 @pytest.mark.parametrize("command", ["run", "submit"])
 def test_help_lists_the_common_job_options(flurm, command):
     help_text = flurm(command, "--help").out
-    assert [text for text in ("--gpus N", "--time TIME", "its maximum") if text not in " ".join(help_text.split())] == []
+    assert [
+        text for text in ("--gpus N", "--time TIME", "its maximum") if text not in " ".join(help_text.split())
+    ] == []
 
 
 def walk_commands(command, path=("flurm",)):

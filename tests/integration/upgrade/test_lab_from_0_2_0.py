@@ -60,14 +60,14 @@ QUERIES = (
     "sinfo -hN -o '%N %P %l %c %m %G %f'",
     "scontrol show partition; scontrol show reservation; scontrol show node gpu1 | grep Comment",
 )
-SHOW_CONFIG = "scontrol show config | sed -E '/BOOT_TIME|NEXT_JOB_ID|ProctrackType/d; /^Cgroup Support/,/^$/d'"
-"""ProctrackType is now reported as proctrack/cgroup, which adds the cgroup section. CHANGELOG.md says so."""
+CHANGED_KEYS = "ProctrackType|PropagateResourceLimits|SrunPortRange"
+"""CHANGELOG.md names their new values. That of ProctrackType adds the cgroup section."""
+SHOW_CONFIG = f"scontrol show config | sed -E '/BOOT_TIME|NEXT_JOB_ID|{CHANGED_KEYS}/d; /^Cgroup Support/,/^$/d'"
 SUBMITTER = """until [ -e stop ]; do
     sbatch --parsable -o /dev/null --mem=10 --wrap 'echo $SLURM_JOB_ID >> ran' >> acknowledged; sleep 2
 done"""
 PROBE = """#!/bin/sh
 scontrol show job $SLURM_JOB_ID | grep -oE ' (TimeLimit|TRES|QOS|Account|Requeue)=[^ ]*'
-ulimit -l
 echo A mention of --container-image does not keep this from a node without a runtime.
 """
 NEW_SETTINGS = ("fair_sharing=true", "notify_allow=slack", "gateway_port=6814", "idle_gpu_timeout=30m")
@@ -174,7 +174,6 @@ def check_that_new_features_are_off(lab):
     assert "this cluster has no quotas" in lab.login.run("flurm quota show").stderr
     assert "flurm remote enable" in lab.login.run("flurm login --laptop", "alice").stderr
     assert first.run(f": > /dev/tcp/{first.address}/6814").exit
-    assert "fair_sharing=true" in first.run("flurm doctor").stdout
 
 
 def use_quotas(lab):

@@ -41,7 +41,8 @@ def load_text(directory: Path, text: str, machine: Machine = ROOT):
 
 
 def differing_fields(first, second) -> set[str]:
-    return {name for name in first.__struct_fields__ if getattr(first, name) != getattr(second, name)}
+    names = set(first.__struct_fields__) - {"partitions_without_default_time"}  # That records what was stated.
+    return {name for name in names if getattr(first, name) != getattr(second, name)}
 
 
 @pytest.mark.parametrize("machine", [ROOT, USER], ids=["root", "user"])
