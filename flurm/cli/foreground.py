@@ -59,7 +59,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         from flurm.app.application import Application
         from flurm.app.embedded_node import machine_with_previous_name
         from flurm.app.managed_host import seed_defaults
-        from flurm.app.startup import StartupError
+        from flurm.app.startup import StartupError, make_directories
         from flurm.otp import StartError
         from flurm.upgrade import handover
 
@@ -70,8 +70,9 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     options = {"--config": config_path, "--log-level": log_level}
     handover.record_invocation("foreground", *(f"{name}={value}" for name, value in options.items() if value))
     try:
+        make_directories(config)
         config = load(path) if seed_defaults(config) else config
-    except StorageError as error:
+    except (StartupError, StorageError) as error:
         raise click.ClickException(str(error)) from error
     if machine := machine_with_previous_name(config):
         log.info(

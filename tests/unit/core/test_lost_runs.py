@@ -5,11 +5,13 @@ import pytest
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done, ScheduleSoon, TerminateJob
+from flurm.core.policy.preempt_rules import REQUEUE
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, NodeFlag, Refusal
-from flurm.core.records.fault_tolerance import FaultTolerance
+from flurm.core.records.fault_tolerance import FaultTolerance, RunCause
 from flurm.core.records.nodes import Node
 from flurm.core.records.power import PowerSaving
+from flurm.core.records.scheduling import PreemptSettings
 from flurm.core.recovery import outstanding_effects
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code, spec_and_script
@@ -67,6 +69,17 @@ def requeue_while_silent(world):
     return job_id
 
 
+def preempt_while_silent(world):
+    job_id = world.start()
+    scheduling = world.cluster.scheduling.with_(preemption=PreemptSettings("partition_prio", (REQUEUE,)))
+    world.cluster = world.cluster.with_(scheduling=scheduling)
+    preemption = c.Preemption(job_id=job_id, restarts=0, preemptor_id=world.submit(), mode=REQUEUE)
+    world.do(c.ApplyPlan(now_s=world.now_s, preemptions=(preemption,)))
+    assert world.job(job_id).runs[-1].cause is RunCause.PREEMPTED
+    time_out(world)
+    return job_id
+
+
 def requeue_after_cancel(world):
     world.kill(job_id := heartbeat_timeout(world))
     assert world.requeue(job_id) == Done()
@@ -91,8 +104,8 @@ def array_task(world):
 
 
 PATHS = [
-    heartbeat_timeout, administrator_sets_down, retry, requeue_while_silent, requeue_after_cancel,
-    requeue_after_node_fail, array_task,
+    heartbeat_timeout, administrator_sets_down, retry, requeue_while_silent, preempt_while_silent,
+    requeue_after_cancel, requeue_after_node_fail, array_task,
 ]  # fmt: skip
 
 
