@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import runpy
-import shutil
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -34,8 +33,6 @@ class FlurmBuildHook(BuildHookInterface):
                 stale_binary.unlink()
         if self._build_native(package / "protocol" / "native", package):
             build_data |= {"pure_python": False, "infer_tag": True}
-        shutil.copyfile(root / "flurm" / "nesting_aliases.py", staging / "_flurm_aliases.py")
-        (staging / "_flurm_aliases.pth").write_text("import _flurm_aliases; _flurm_aliases.install()\n")
         build_data["force_include"] |= {str(path): path.name for path in sorted(staging.iterdir())}
 
     def _build_native(self, native: Path, package: Path) -> bool:

@@ -19,7 +19,6 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.aliases import install_aliases
 from flurm.bridge.released_fields import for_machine_version
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
@@ -149,6 +148,3 @@ class JobManager(GenServer[ControllerEnvironment]):
     def _cluster(self) -> Cluster:
         """Return the latest published cluster state."""
         return self.system.env.published.cluster
-
-
-install_aliases(__name__)

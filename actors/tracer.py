@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.controller.tracing.spans import Span
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
@@ -84,6 +83,3 @@ class Tracer(GenServer[object]):
     def format_status(self, state: State) -> Any:
         """Return the numbers of spans that are buffered and that were received in total."""
         return {"spans": len(state.spans), "total": state.total}
-
-
-install_aliases(__name__)

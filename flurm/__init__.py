@@ -17,9 +17,6 @@ if TYPE_CHECKING:
     from flurm import testing as testing
     from flurm.api import *  # noqa: F403
 else:
-    import sys as _sys
-    from _frozen_importlib_external import PathFinder as _PathFinder  # Unlike `importlib`, this is always loaded.
-
     _MODULES = ("aio", "testing")
     __all__ = [  # noqa: F405
         "Cluster", "Error", "Executor", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
@@ -32,7 +29,7 @@ else:
         """Import a public name or submodule on first access."""
         from importlib import import_module
 
-        if name in _MODULES or name == "threads":  # Earlier releases documented `flurm.threads` without an import.
+        if name in _MODULES:
             return import_module(f"flurm.{name}")
         if name in _NAMES:
             return getattr(import_module("flurm.api"), name)
@@ -41,22 +38,3 @@ else:
     def __dir__() -> list[str]:
         """List the attributes of the `flurm` package, including those that are imported on first use."""
         return sorted({*globals(), *_NAMES, *_MODULES})
-
-    class _MovedModuleFinder:
-        """An import finder that falls back to `flurm.aliases` for a FLURM module that has no file."""
-
-        @staticmethod
-        def find_spec(name, path=None, target=None):
-            """Return the spec of a FLURM module by its current or former name, or None."""
-            if path is None or name.partition(".")[0] not in ("flurm", "protocol", "actors"):
-                return None
-            spec = _PathFinder.find_spec(name, path, target)
-            # A moved package can leave its __pycache__ behind, which looks like a namespace package without an origin.
-            if (spec is not None and spec.origin is not None) or name.startswith("flurm.aliases"):
-                return spec
-            from flurm.aliases.importer import find_moved_module
-
-            return find_moved_module(name)
-
-    if _PathFinder in _sys.meta_path:
-        _sys.meta_path.insert(_sys.meta_path.index(_PathFinder), _MovedModuleFinder)

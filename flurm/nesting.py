@@ -101,9 +101,3 @@ def copy(directory: Path, to: Path, nested: bool, others: Iterable[str] = ()) ->
                 )
     for package in others:
         shutil.copytree(directory / package, to / package)
-
-
-if __package__:  # The wheel build runs this file by its path.
-    from flurm.aliases import install_aliases
-
-    install_aliases(__name__)

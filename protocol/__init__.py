@@ -13,8 +13,7 @@ and `codec`. From the outermost layer inwards:
 
 In addition, `credential` handles job and step credentials and `hostlist` handles hostlist expressions.
 
-From the rest of FLURM, this package imports only `flurm.aliases`, which keeps its former names working, and the parser
-in `flurm.util.durations`.
+From the rest of FLURM, this package imports only `flurm.util`.
 """
 
 import flurm  # noqa: F401  # makes the former module paths of this package importable

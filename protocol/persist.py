@@ -34,7 +34,6 @@ from struct import Struct
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from protocol import versions
 from protocol.auth.identity import FrameSigner
 from protocol.auth.munge import ANY
@@ -413,6 +412,3 @@ class PersistServer(_Connection):
     def _encode_init_reply(self, reply: PersistReply) -> bytes:
         """Encode the PERSIST_RC reply to an init message, in the negotiated version or else the oldest."""
         return self._encode_message(MessageType.PERSIST_RC, reply, self.version or versions.OLDEST)
-
-
-install_aliases(__name__)

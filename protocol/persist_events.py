@@ -6,7 +6,6 @@ from enum import Enum
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from protocol import versions
 from protocol.frame import Frame
 from protocol.messages.dbd_messages import DbdFini
@@ -115,6 +114,3 @@ def negotiate_version(peer_version: int, local_version: int = versions.NEWEST) -
     """Return the older of two peers' newest protocol versions, or None if it is unsupported."""
     version = min(peer_version, local_version)
     return Version(version) if versions.is_supported(version) else None
-
-
-install_aliases(__name__)

@@ -27,7 +27,6 @@ from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from protocol.constants import DbdMessageType, MessageType
 
 __all__ = [
@@ -299,6 +298,3 @@ def declare_empty(msg_types: Iterable[MessageType | DbdMessageType]) -> None:
     for msg_type in msg_types:
         assert msg_type not in BODIES, f"message type {msg_type!r} has two bodies defined"
         BODIES[msg_type] = None
-
-
-install_aliases(__name__)

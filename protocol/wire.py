@@ -13,8 +13,6 @@ from struct import Struct
 
 import msgspec
 
-from flurm.aliases import install_aliases
-
 __all__ = [
     "TOKEN_START",
     "Address",
@@ -144,6 +142,3 @@ def unscale_double(scaled: float) -> float:
         if neighbour * _DOUBLE_SCALE == scaled:
             return neighbour
     return value
-
-
-install_aliases(__name__)

@@ -8,7 +8,6 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from flurm.aliases import install_aliases
 from flurm.api.errors import Error, Unreachable
 from flurm.client.connection import VERSION, client_from_config
 from flurm.client.errors import NotConfiguredError
@@ -147,6 +146,3 @@ def connected(file: Path | None) -> Connection:
     if cached is not None and cached.addresses == connection.addresses:
         connection.version, connection.failed_addresses = cached.version, cached.failed_addresses
     return connection
-
-
-install_aliases(__name__)

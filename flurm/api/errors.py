@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from flurm.aliases import install_aliases
 from flurm.api.records import JobInfo
 from flurm.client import errors as client
 from flurm.client.connection import ControllerClient
@@ -94,6 +93,3 @@ def translate_errors(controller: ControllerClient, job: object = None) -> Iterat
 def strip_cli_prefix(error: Exception) -> str:
     """Return a command's error message without the `sbatch:` and severity prefixes or the help hint."""
     return re.sub(r'(?m)^(sbatch: )?(error: |fatal: )?|\nTry ".*', "", str(error))
-
-
-install_aliases(__name__)

@@ -10,7 +10,6 @@ import time
 from collections.abc import Iterator
 from typing import Any, Literal
 
-from flurm.aliases import install_aliases
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
 from flurm.api.records import JobInfo, job_infos
@@ -461,6 +460,3 @@ def format_output_tail(job: Job) -> str:
 def _representative_task(tasks: list[JobInfo]) -> JobInfo:
     """Return a running task, or else a pending one, or else the one with the highest exit code."""
     return max(tasks, key=lambda task: (task.exit_code is None, task.exit_code or 0, task.started is not None))
-
-
-install_aliases(__name__)

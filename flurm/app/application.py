@@ -24,7 +24,6 @@ import structlog
 import flurm.bridge.configure as configure
 import flurm.bridge.runtime_changes as runtime_changes
 from flurm import __version__
-from flurm.aliases import install_aliases
 from flurm.app import admin_requests, client_conf, notification_text, startup
 from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.app.embedded_node import EmbeddedNode
@@ -492,6 +491,3 @@ def _exempt_from_gc() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-install_aliases(__name__)

@@ -5,5 +5,5 @@ time. A call therefore costs one round trip rather than one job, and no shared f
 pickles, which can execute code, so only frames that are authenticated with the secret in the job's environment are
 unpickled (`channel`).
 
-Workers start often, so this package imports nothing of FLURM except `flurm.util` and `flurm.aliases`.
+Workers start often, so this package imports nothing of FLURM except `flurm.util`.
 """

@@ -25,7 +25,6 @@ import sys
 import traceback
 from typing import Any, NoReturn
 
-from flurm.aliases import install_aliases
 from flurm.calls import pickling
 from flurm.calls.channel import WorkerChannel
 
@@ -155,8 +154,6 @@ def _encode_exception(error: BaseException) -> tuple[bytes, bytes]:
     except Exception:
         return b"", traceback_text
 
-
-install_aliases(__name__)
 
 if __name__ == "__main__":
     main()

@@ -16,7 +16,6 @@ from typing import Any
 
 import click
 
-from flurm.aliases import install_aliases
 from flurm.client.login_selection import selected_login
 from flurm.config import Config, ConfigError, find_config_file, load
 from flurm.config.discovery import (
@@ -418,6 +417,3 @@ def single_member_configuration(config: Config) -> Configuration | None:
     if len(config.controllers) < 2 and not config.host_role:
         return None
     return Configuration(voters=(name,), addresses={name: config.members().get(name, "")})
-
-
-install_aliases(__name__)

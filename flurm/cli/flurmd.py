@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.startup_imports import importing_daemon_code
 from flurm.util.gc_tuning import tune_gc
@@ -299,8 +298,6 @@ def _open_log(path: str | None, config: Config) -> LogFile | None:
     streams.reopen()
     return streams
 
-
-install_aliases(__name__)
 
 if __name__ == "__main__":
     main()

@@ -10,7 +10,6 @@ import importlib
 import os
 import sys
 
-from flurm.aliases import install_aliases
 from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.client import native_launcher
 
@@ -102,8 +101,6 @@ def _normalize_args(args: list[str]) -> list[str]:
     depth = count_command_words(rest)
     return [*rest[:depth], *args[:count], *rest[depth:]]
 
-
-install_aliases(__name__)
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -7,7 +7,6 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.bridge.jobs.gres_spelling import choose_spelling, mixes_spellings
 from flurm.client.cli_filter.location import cli_filter_script_path
 from flurm.config import Config
@@ -92,6 +91,3 @@ def _configured_scripts(config: Config) -> Iterator[tuple[str, Path]]:
             yield f"JobSubmitPlugins={name}", directory / _JOB_SUBMIT[name]
     if burst_buffer_settings(config) is not None:
         yield "BurstBufferType=burst_buffer/lua", burst_buffer_script_path(config)
-
-
-install_aliases(__name__)

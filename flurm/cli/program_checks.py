@@ -14,7 +14,6 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.name_service import uid_of
 from flurm.config import Config
@@ -168,6 +167,3 @@ def _group_ids(uid: int) -> list[int]:
 def _describe_user(uid: int) -> str:
     """Name the user who runs a program such as Prolog, for a message about permissions."""
     return "the job owners who run the program" if uid == _ANY_USER else f"uid {uid}, which runs the program"
-
-
-install_aliases(__name__)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.options import (
     SLURMCTLD,
@@ -81,8 +80,6 @@ def _build_options(parsed: list[tuple[str, str]]) -> SlurmctldOptions:
         systemd="--systemd" in values,
     )
 
-
-install_aliases(__name__)
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.cli.daemons import early_signals
 from flurm.cli.daemons.options import (
     SLURMD,
@@ -162,8 +161,6 @@ def _print_hardware() -> None:
     hours, rest_s = divmod(up_s, 3600)
     print(f"UpTime={hours // 24}-{hours % 24:02}:{rest_s // 60:02}:{rest_s % 60:02}")
 
-
-install_aliases(__name__)
 
 if __name__ == "__main__":
     sys.exit(main())

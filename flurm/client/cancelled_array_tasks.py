@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
@@ -118,6 +117,3 @@ def _task_ids(records: Iterable[wire.JobInfo]) -> set[int]:
         if job.array_job_id
         for task in (jobs.parse_task_ids(job.array_task_str) if job.array_task_str else [job.array_task_id])
     }
-
-
-install_aliases(__name__)

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, TypeVar
 
 import protocol.auth.jwt as jwt
 import protocol.messages.credentials as credential_messages
-from flurm.aliases import install_aliases
 from flurm.client import caller, formatting, users
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
@@ -414,6 +413,3 @@ def _return_code(msg_type: int, body: Record | None) -> int:
     if isinstance(body, ReturnCode | ReturnCodeText) and msg_type in _RETURN_CODE_TYPES:
         return _to_int32(body.return_code)
     return 0
-
-
-install_aliases(__name__)

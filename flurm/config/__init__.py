@@ -12,7 +12,6 @@ This package shares an import layer with `flurm.storage` and `flurm.tls`. It may
 """
 
 import flurm.config.show as show
-from flurm.aliases import install_aliases
 from flurm.config.auth import create_authenticator, create_signer, load_jwt_key, slurm_key_path
 from flurm.config.configless import ConfigFiles, load_configless_files
 from flurm.config.errors import ConfigError
@@ -60,5 +59,3 @@ __all__ = [
     "slurm_key_path",
     "tls_files",
 ]
-
-install_aliases(__name__)

@@ -14,7 +14,6 @@ import pwd
 import socket
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
 from flurm.config.jwks import JWKS_SUFFIX, KeySet, ProviderKeyFile
@@ -295,6 +294,3 @@ def _resolve_uid(user: str) -> int:
         return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
     except KeyError:
         return _UNKNOWN_UID
-
-
-install_aliases(__name__)

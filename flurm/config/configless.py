@@ -12,7 +12,6 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.records import Config
 from flurm.config.render import render_slurm_conf
 from flurm.config.slurmconf.lexer import Lexer
@@ -167,6 +166,3 @@ def _read_scripts(config: Config, path: Path) -> list[ServedFile]:
         if text is not None:
             scripts.append(ServedFile(name, text, executable=True, since=int(_SCRIPTS_SINCE)))
     return scripts
-
-
-install_aliases(__name__)

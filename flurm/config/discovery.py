@@ -22,7 +22,6 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.drop_in import SYSTEM_SLURM_CONF, is_controller_host, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.hostnames import find_local_nodes
@@ -394,6 +393,3 @@ def is_slurm_conf(path: str | Path) -> bool:
 def is_started(state_dir: str) -> bool:
     """Return whether a controller was started in the state directory and has not been stopped since."""
     return os.access(f"{state_dir}/{CONTROL_SOCKET}", os.F_OK)
-
-
-install_aliases(__name__)

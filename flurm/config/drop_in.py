@@ -11,7 +11,6 @@ from pathlib import Path
 import msgspec
 
 import flurm.config.client_settings as client_settings
-from flurm.aliases import install_aliases
 from flurm.config.addresses import is_loopback, wildcard_address
 from flurm.config.debug_levels import INFO, from_slurm_level
 from flurm.config.load import find_config_file, load
@@ -91,6 +90,3 @@ def _expand_path(pattern: str, name: str, host: str) -> Path:
 def _binds_single_address(config: Config) -> bool:
     """Return whether a loopback address, NoInAddrAny or NoCtldInAddrAny rules out the wildcard address."""
     return is_loopback(config.slurmctld_host) or config.no_in_addr_any or config.no_ctld_in_addr_any
-
-
-install_aliases(__name__)

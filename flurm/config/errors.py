@@ -7,8 +7,6 @@ An error gives the file, line, key, value and expected value, and suggests a cor
 import difflib
 from collections.abc import Iterable, Sequence
 
-from flurm.aliases import install_aliases
-
 
 class ConfigError(Exception):
     """An invalid configuration. `str()` gives one printable line for each mistake.
@@ -85,6 +83,3 @@ def closest_match(name: str, names: Iterable[str]) -> str | None:
     by_lower = {candidate.lower(): candidate for candidate in names}
     matches = difflib.get_close_matches(name.lower(), by_lower, n=1, cutoff=0.6)
     return by_lower[matches[0]] if matches else None
-
-
-install_aliases(__name__)

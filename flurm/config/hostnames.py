@@ -4,7 +4,6 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from flurm.aliases import install_aliases
 from flurm.config.records import NodeConfig
 
 __all__ = ["find_local_nodes"]
@@ -29,6 +28,3 @@ def _candidate_hostnames(hostname: str) -> Iterator[str]:
         canonical, aliases, _ = socket.gethostbyname_ex(full)
         yield from (canonical, *aliases)
     yield "localhost"
-
-
-install_aliases(__name__)

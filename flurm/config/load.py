@@ -25,7 +25,6 @@ import flurm.config.settings as settings
 import flurm.config.site_cache as site_cache
 import flurm.config.slurm_table as slurm_table
 import flurm.config.toml_lines as toml_lines
-from flurm.aliases import install_aliases
 from flurm.config.directories import SYSTEM_DIRECTORIES, default_directory
 from flurm.config.errors import closest_match
 from flurm.config.hostnames import find_local_nodes
@@ -552,6 +551,3 @@ def _machine_defaults(machine: Machine) -> dict[str, Any]:
     """Return the default controller name and daemon users for this machine."""
     user = machine.user
     return {"controller_name": machine.hostname, "slurm_user": user, "slurmd_user": user}
-
-
-install_aliases(__name__)

@@ -14,7 +14,6 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.portable import machine
 from flurm.portable.machine import cpu_topology, disk_mib, total_memory
 
@@ -91,6 +90,3 @@ def _user_name(uid: int) -> str:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
         return str(uid)
-
-
-install_aliases(__name__)

@@ -11,7 +11,6 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
 from flurm.util.atomic_write import temp_path_for
@@ -136,6 +135,3 @@ def create_key(path: str, name: str) -> None:
                 os.link(temp_path, path)
     except OSError as error:
         raise ConfigError(f"cannot create the key: {error.strerror}", key=name, value=path) from error
-
-
-install_aliases(__name__)

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.burst_buffer import burst_buffer_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.feature_helpers import helpers_conf_path
@@ -143,6 +142,3 @@ def check_file_not_empty(config: Config) -> None:
             "line in it",
             file=config.source,
         )
-
-
-install_aliases(__name__)

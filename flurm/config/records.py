@@ -6,7 +6,6 @@ docs/reference/flurm-toml.md lists every key with its unit and default.
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurm_values import parse_site_settings
 from flurm.config.values import WebhookConfig
@@ -513,6 +512,3 @@ def _expand_node_path(path: str, node_name: str, hostname: str) -> str:
 def bracket_ipv6(host: str) -> str:
     """Return a host for use in "host:port", enclosing an IPv6 address in brackets."""
     return f"[{host}]" if ":" in host else host
-
-
-install_aliases(__name__)

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.config.slurmconf.companions import CGROUP_CONF
 from flurm.config.slurmconf.parser import parse_file
 
@@ -85,6 +84,3 @@ def _format_value(name: str, text: str | None, *, new_format: bool) -> str | Non
     if name in ("MinKmemSpace", "MinRAMSpace"):
         return f"{text}MB" if new_format else f"{text} MB"
     return f"{text} ms" if name == "SystemdTimeout" else text
-
-
-install_aliases(__name__)

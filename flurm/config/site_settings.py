@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import msgspec
 
-from flurm.aliases import install_aliases
-
 __all__ = ["MAX_SCRIPT_BYTES", "SiteSettings"]
 
 MAX_SCRIPT_BYTES = 4 << 20
@@ -245,6 +243,3 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     def epilog_limit_s(self) -> int:
         """The epilog time limit: EpilogTimeout if it is set, or else PrologEpilogTimeout."""
         return self.prolog_epilog_timeout if self.epilog_timeout is None else self.epilog_timeout
-
-
-install_aliases(__name__)

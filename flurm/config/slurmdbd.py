@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from flurm.aliases import install_aliases
 from flurm.config.drop_in import slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import find_config_file, load
@@ -210,6 +209,3 @@ def _database_url(values: dict[str, Any]) -> str:
     )
     port = values.get("StoragePort", 3306)
     return f"mariadb://{userinfo}@{bracket_ipv6(host)}:{port}/{quote(name)}?{urlencode(options)}"
-
-
-install_aliases(__name__)

@@ -18,7 +18,6 @@ from typing import Any
 
 from actors.sched_plugin import create_policies
 from flurm import nesting
-from flurm.aliases.importer import current_module_name
 from flurm.bridge.info.jobs import job_run_time_s, wire_job_state
 from flurm.bridge.name_service import groups_of
 from flurm.bridge.state_names import format_job_state
@@ -252,8 +251,8 @@ def _resolve_module_name(system: ControllerSystem, name: str) -> str:
 
 
 def _module_exists(name: str) -> bool:
-    """Return whether a module is loaded, could be loaded later or has moved. Nothing is imported."""
-    if name in sys.modules or current_module_name(name):
+    """Return whether a module is loaded or could be loaded later. Nothing is imported."""
+    if name in sys.modules:
         return True
     top, *parts = name.split(".")
     paths = (Path(root, *parts) for root in getattr(sys.modules.get(top), "__path__", ()))

@@ -8,7 +8,6 @@ from typing import Any
 import structlog
 
 from flurm import nesting
-from flurm.aliases.importer import current_module_name
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.names import SCHEDULER
@@ -66,8 +65,7 @@ class Releases:
 
     def reload(self, module: str) -> str:
         """Reload one Python module from its source file."""
-        name = nesting.resolve_module_name(module)
-        message = self._upgrader.reload(current_module_name(name) or name)
+        message = self._upgrader.reload(nesting.resolve_module_name(module))
         self._run_scheduler_cycle()
         return message
 

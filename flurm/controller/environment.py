@@ -11,7 +11,6 @@ from functools import cached_property
 from typing import Any, TypeAlias
 
 from flurm import __version__
-from flurm.aliases import install_aliases
 from flurm.controller.accounting.jobcomp import JobCompWriter
 from flurm.controller.agent.pool import AgentPool
 from flurm.controller.base_environment import BaseEnvironment
@@ -127,5 +126,3 @@ class ControllerEnvironment(BaseEnvironment):
 
 ControllerSystem: TypeAlias = SystemCore[ControllerEnvironment]
 """The actor system of a controller."""
-
-install_aliases(__name__)

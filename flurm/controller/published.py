@@ -11,7 +11,6 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.info.response_cache import ResponseCache
@@ -242,6 +241,3 @@ class Published:
     def state(self) -> AppliedState:
         """The cluster state with its log index and term, for a backup."""
         return AppliedState(self.cluster, self.cluster_index, self.consensus.term if self.consensus is not None else 0)
-
-
-install_aliases(__name__)

@@ -3,5 +3,5 @@
 Start with `apply`, which maps each command in `commands` to its rule. `records` defines the state, and `effects`
 defines the replies and the side effects that actors execute.
 
-The core reads no clock, file or socket. Of FLURM's other packages it may import only `flurm.util` and `flurm.aliases`.
+The core reads no clock, file or socket. Of FLURM's other packages it may import only `flurm.util`.
 """

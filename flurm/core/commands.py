@@ -9,8 +9,6 @@ import contextlib
 
 import msgspec
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from flurm.core import legacy_format, versions
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
@@ -256,7 +254,7 @@ class StartDecision(Record, frozen=True):
     """The idle nodes to reboot first, each with the features to activate."""
 
 
-class Preemption(Record, frozen=True, metaclass=AcceptsOldFields):
+class Preemption(Record, frozen=True):
     """A scheduler decision to preempt a running job for a pending one.
 
     `mode` is a preemption mode from `flurm.core.policy.preempt_rules`.
@@ -270,7 +268,7 @@ class Preemption(Record, frozen=True, metaclass=AcceptsOldFields):
     has_borrowed: bool = False
 
 
-class PendingUpdate(Record, frozen=True, metaclass=AcceptsOldFields):
+class PendingUpdate(Record, frozen=True):
     """The scheduler's update of a pending job's reason, expected start time and planned nodes."""
 
     job_id: int
@@ -1076,6 +1074,3 @@ def decode(data: bytes) -> AnyCommand:
         raise versions.UnsupportedVersionError(
             f"the Raft log contains data that this FLURM release does not recognize: {error}"
         ) from error
-
-
-install_aliases(__name__)

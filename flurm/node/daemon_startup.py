@@ -11,7 +11,6 @@ import sys
 import time
 from pathlib import Path
 
-from flurm.aliases import install_aliases
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.addresses import is_loopback
 from flurm.config.local_host import NODE_LOCK_FILE
@@ -189,6 +188,3 @@ def loopback_bind_address(config: Config) -> str:
     node = config.node(config.slurmd.node_name)
     address = node.address if node is not None else ""
     return address if is_loopback(address) else ""
-
-
-install_aliases(__name__)

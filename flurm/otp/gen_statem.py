@@ -24,7 +24,6 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.otp.gen_server import Behaviour, E, GenServer
 from flurm.otp.messages import Ignore, NoReply, Ok, Stop, StopInit
 from flurm.otp.runtime.sender import Sender
@@ -495,5 +494,3 @@ class StatemServer(GenServer[Any]):
 
 
 _NOTHING: Final = ("nothing",)
-
-install_aliases(__name__)

@@ -11,7 +11,6 @@ from typing import Any, Protocol, TypeVar
 
 import pykka
 
-from flurm.aliases import install_aliases
 from flurm.otp.messages import MonitorRef, Pid
 
 Target = str | Pid
@@ -247,6 +246,3 @@ class SystemPort(Protocol[E_co]):
     def monotonic_s(self) -> float:
         """Return the monotonic time, real or simulated, in seconds, for measuring intervals."""
         ...
-
-
-install_aliases(__name__)

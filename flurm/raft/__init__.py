@@ -12,5 +12,5 @@ The driver (an actor, a test or a simulator) passes in one event at a time and e
 The rules are in ``election``, ``following``, ``replication``, ``membership``, ``snapshotting``, ``reads``,
 ``transfer``, ``machine_versions`` and ``joining``.
 
-This package may import no other FLURM package except ``flurm.util`` and ``flurm.aliases``.
+This package may import no other FLURM package except ``flurm.util``.
 """

@@ -21,7 +21,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.raft.backoff import Backoff
 from flurm.raft.effects import (
     Append,
@@ -457,6 +456,3 @@ class Member:
         delay_ms = longest_ms if self.state_lags else 0
         self.election_timeout_ms = delay_ms + self.random.randint(shortest_ms, longest_ms)
         self.election_due_ms = self.now_ms + self.election_timeout_ms
-
-
-install_aliases(__name__)

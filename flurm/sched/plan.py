@@ -18,7 +18,6 @@ from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from itertools import filterfalse
 
-from flurm.aliases import install_aliases
 from flurm.core.commands import PendingUpdate
 from flurm.core.records.cluster import Cluster
 from flurm.sched.backfill import Effort
@@ -151,6 +150,3 @@ class SchedulingCycle(JobStarter):
                 del group.evaluated[member]
                 index.table.remove(member)
                 member.reason, member.is_starting, index.unreported[member.job.id] = None, False, None
-
-
-install_aliases(__name__)

@@ -16,7 +16,6 @@ from typing import ClassVar, cast
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
@@ -200,5 +199,3 @@ def run_policy(policy: Policy, cluster: Cluster, order: tuple[int, ...] | Packed
 
 BUILT_IN: dict[str, type[Policy]] = {policy.name: policy for policy in (Fifo, Backfill, Fairshare)}
 """The policies that come with FLURM, by name."""
-
-install_aliases(__name__)

@@ -7,7 +7,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.commands import ApplyPlan, PendingUpdate, Preemption, StartDecision
 from flurm.core.policy.limit_usage import LimitViolation
 from flurm.core.records.bits import EMPTY, Mask
@@ -140,6 +139,3 @@ class Plan(msgspec.Struct, frozen=True):
         """Return the command that applies this plan. `cluster` is the state that it was computed from."""
         versions = cluster.shape_version, cluster.limits_version
         return ApplyPlan(self.starts, self.outlooks, *versions, self.preemptions, self.site_factors, now_s=now_s)
-
-
-install_aliases(__name__)

@@ -18,8 +18,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypedDict, Unpack
 
-from flurm.aliases import install_aliases
-
 if TYPE_CHECKING:
     from flurm.testing.temporary_cluster import TemporaryCluster
 
@@ -138,6 +136,3 @@ def use_cluster(config: Path) -> Iterator[TemporaryCluster]:
 def _clean_environment() -> Mapping[str, str]:
     """Return the environment without the variables that select a cluster or set its commands' options."""
     return {name: value for name, value in os.environ.items() if not name.startswith(CLUSTER_ENV_PREFIXES)}
-
-
-install_aliases(__name__)

@@ -7,7 +7,6 @@ This package may import `flurm.config`, `flurm.storage`, `flurm.sched`, `flurm.o
 `flurm.net`.
 """
 
-from flurm.aliases import install_aliases
 from flurm.tls.files import CertificateBundle, CertificateError, describe, read_authority, write_bundle
 from flurm.tls.issuing import CertificateAuthority, CertificateInfo, IssuedCertificate, issue, new_authority, renew
 from flurm.tls.names import controller_uri, is_same_cluster, parse_uri
@@ -28,5 +27,3 @@ __all__ = [
     "renew",
     "write_bundle",
 ]
-
-install_aliases(__name__)

@@ -17,7 +17,6 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from flurm.aliases import install_aliases
 from flurm.tls.issuing import CertificateAuthority, CertificateInfo, IssuedCertificate
 from flurm.util.atomic_write import temp_path_for
 from flurm.util.deferred_signals import defer_signals
@@ -144,6 +143,3 @@ def _read(path: Path, remedy: str) -> bytes:
         return path.read_bytes()
     except OSError as error:
         raise CertificateError(f"cannot read {path}: {error.strerror}; {remedy}") from error
-
-
-install_aliases(__name__)

@@ -18,7 +18,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from flurm.aliases import install_aliases
 from flurm.tls.names import cluster_uri, controller_uri, is_same_cluster, parse_uri
 
 CLOCK_SKEW_MARGIN = timedelta(hours=1)
@@ -228,6 +227,3 @@ def _read_alt_names(certificate: x509.Certificate) -> tuple[list[str], tuple[str
         return [], ()
     hosts = (*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress)))
     return names.get_values_for_type(x509.UniformResourceIdentifier), hosts
-
-
-install_aliases(__name__)

@@ -14,9 +14,6 @@ from typing import Any
 
 import structlog
 
-from flurm import nesting
-from flurm.aliases.importer import former_module_names
-
 __all__ = ["LEVELS", "LEVEL_NAMES", "LogLevels", "NamedLogger", "filter_by_module_level", "level_number"]
 
 LEVEL_NAMES = ("debug", "info", "warning", "error", "critical")
@@ -73,10 +70,8 @@ class LogLevels:
 
 @functools.lru_cache(maxsize=1024)
 def _matching_names(module: str) -> list[str]:
-    """Return the current and former names of a module and of its packages, the most specific first."""
-    names = [module, *former_module_names(module)]
-    packages = [name.rsplit(".", depth)[0] for name in names for depth in range(1, name.count(".") + 1)]
-    return names + sorted(packages, key=lambda name: -nesting.convert_module_name(name, nested=True).count("."))
+    """Return the names of a module and of its packages, the most specific first."""
+    return [module.rsplit(".", depth)[0] for depth in range(module.count(".") + 1)]
 
 
 def level_number(level: str) -> int:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import errno
 import re
 
-from flurm.aliases import install_aliases
-
 __all__ = ["NO_THREAD_MESSAGE", "describe_error", "format_os_error", "is_resource_exhausted"]
 
 NO_THREAD_MESSAGE = "can't start new thread"
@@ -37,6 +35,3 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, SystemExit):
         return f"exited with status {error.code or 0}"
     return str(error) or " ".join(re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+", type(error).__name__)).lower()
-
-
-install_aliases(__name__)

@@ -18,8 +18,6 @@ from collections.abc import Callable, Iterator
 from concurrent import futures
 from typing import Any, TypeVar
 
-from flurm.aliases import install_aliases
-
 __all__ = [
     "APPLICATION",
     "ProcessThread",
@@ -162,6 +160,3 @@ def _current_owner() -> str:
         return label
     owner, colon, _ = _library_threads.get(thread.name, thread.name).partition(": ")
     return owner if colon else APPLICATION
-
-
-install_aliases(__name__)

@@ -9,7 +9,6 @@ The import rules of `protocol` apply here too.
 
 from __future__ import annotations
 
-from flurm.aliases import install_aliases
 from protocol.auth.authenticator import Authenticator, NoneSigner, UnknownUser
 from protocol.auth.identity import (
     BodyMismatch,
@@ -79,5 +78,3 @@ __all__ = [
     "verify_slurm_token",
     "verify_user_token",
 ]
-
-install_aliases(__name__)

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.util.user_names import describe_conflict, is_same_user
 from protocol.auth.identity import (
     FrameSigner,
@@ -331,6 +330,3 @@ def _authenticate_loopback(auth: AuthSection, peer: str) -> Identity:
     if not is_loopback:
         raise UnsupportedPlugin(f"auth/none is accepted only from the local host, not from {peer or 'an unknown peer'}")
     return Identity(auth.uid, auth.gid)
-
-
-install_aliases(__name__)

@@ -19,8 +19,6 @@ from typing import Annotated, Literal, Protocol
 
 import msgspec
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import (
     ANY,
@@ -86,7 +84,7 @@ class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     """Gids by group name, sent when nss_slurm needs the names."""
 
 
-class Identity(msgspec.Struct, frozen=True, metaclass=AcceptsOldFields):
+class Identity(msgspec.Struct, frozen=True):
     """The authenticated sender of a frame."""
 
     uid: int
@@ -227,6 +225,3 @@ def check_body_hash(frame: Frame, payload: bytes) -> None:
 def _detect_byte_order(payload: bytes, msg_type: int) -> Literal["big", "little"]:
     """Return the byte order of the message type in a HASH_NONE payload, which is the sender's native one."""
     return "little" if payload[1:] == msg_type.to_bytes(2, "little") else "big"
-
-
-install_aliases(__name__)

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
 from protocol.auth.tokens import TokenKey, sign_jwt, verify_jwt
 from protocol.chunked_body import Body
@@ -116,6 +115,3 @@ def resolve_effective_user_name(auth: AuthSection, holder: str, *, privileged: b
     if not privileged:
         raise RestrictedCredential(f"the token of {holder} does not permit acting as user {claimed[:MAX_USER_NAME]!r}")
     return claimed
-
-
-install_aliases(__name__)

@@ -29,8 +29,6 @@ from struct import error as StructError
 
 import msgspec
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from protocol.auth.munge_algorithms import (
     CIPHERS,
     MACS,
@@ -148,7 +146,7 @@ class MungeKey:
         return "MungeKey(...)"
 
 
-class Credential(msgspec.Struct, frozen=True, metaclass=AcceptsOldFields):
+class Credential(msgspec.Struct, frozen=True):
     """The contents of a decoded MUNGE credential.
 
     `mac` identifies it uniquely. `algorithms` is (cipher, MAC type, compression).
@@ -384,6 +382,3 @@ def _parse_inner(inner: bytes, realm: bytes, mac: bytes, algorithms: tuple[int, 
         raise MalformedCredential("the MUNGE credential has a wrong payload length")
     addr = inner[_SALT_BYTES + 1 : addr_end]
     return Credential(uid, gid, payload, encoded_s, ttl_s, for_uid, for_gid, addr, realm, mac, algorithms)
-
-
-install_aliases(__name__)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter
 
-from flurm.aliases import install_aliases
 from protocol.auth.munge import MAX_TTL_S, Credential, CredentialError, ReplayedCredential
 
 __all__ = ["ReplayCache", "TooManyCredentials"]
@@ -77,6 +76,3 @@ class ReplayCache:
 def _expiry_time_s(credential: Credential) -> int:
     """Return the last second in which the credential is valid."""
     return credential.encode_time_s + min(credential.ttl_s, MAX_TTL_S)
-
-
-install_aliases(__name__)

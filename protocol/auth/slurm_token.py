@@ -27,7 +27,6 @@ from typing import Annotated, Any
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from protocol.auth.identity import TokenIdentity, check_uid_restriction
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
@@ -182,6 +181,3 @@ def _convert_claims(raw_claims: object) -> Claims:
         return msgspec.convert(raw_claims, Claims)
     except msgspec.ValidationError as error:
         raise MalformedCredential(f"the token has invalid claims: {error}") from error
-
-
-install_aliases(__name__)

@@ -13,7 +13,6 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from flurm.aliases import install_aliases
 from protocol.auth.munge import (
     ExpiredCredential,
     ForgedCredential,
@@ -195,6 +194,3 @@ def _get_time_claim(claims: dict[str, Any], name: str) -> float | None:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < 1 << 53:
         raise MalformedCredential(f"the token's {name} claim is not a timestamp")
     return value
-
-
-install_aliases(__name__)

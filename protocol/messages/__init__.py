@@ -7,7 +7,6 @@ JobInfo` works. See `protocol.schema` for the layout language and `replies` for 
 
 from __future__ import annotations
 
-from flurm.aliases import install_aliases
 from protocol.constants import DbdMessageType, MessageType
 from protocol.messages.accounting import *
 from protocol.messages.accounting_qos import *
@@ -45,6 +44,3 @@ from protocol.schema import BODIES, Record, declare_empty
 def all_bodies() -> dict[int, type[Record] | None]:
     """Return the complete `BODIES` table, of which a client command at first loads only a part."""
     return BODIES
-
-
-install_aliases(__name__)

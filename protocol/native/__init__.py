@@ -17,8 +17,6 @@ import os
 import sys
 from typing import Any
 
-from flurm.aliases import install_aliases
-
 __all__ = ["core", "load_libcrypto", "native_status"]
 
 
@@ -68,5 +66,3 @@ def _libcrypto_candidates() -> list[str]:
 
 
 core, _status = _load(sources="c17cbf75f03816f8")
-
-install_aliases(__name__)

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Iterator
 from flurm.accounting import event_types
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType, JobText
 from flurm.accounting.events import audit, jobs, nodes, reservations, retained_jobs, steps
-from flurm.aliases import install_aliases
 from flurm.core.change_set import ChangeSet
 from flurm.core.commands import ChangeRegistry, PurgeJobs, ReceivedOffer, ReceiveSiblingMessages, SubmitJob, WakeJobs
 from flurm.core.effects import Done, Submitted
@@ -125,6 +124,3 @@ def _record_events(change: ChangeSet) -> Iterator[AccountingEvent]:
                 yield from steps.step_events(old_job, job, change)
         elif isinstance(key, int):
             yield from jobs.revocation_events(change.before.jobs.get(key), change)
-
-
-install_aliases(__name__)

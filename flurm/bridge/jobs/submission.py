@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.aliases.records import direct_constructor
 from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.burst_buffer import directives
 from flurm.bridge.context import Context
@@ -59,8 +58,6 @@ MAX_HET_COMPONENTS = 128
 _CommandBuilder = Callable[[JobDescription, Context], SubmitJob | Rejected]
 _KILL, _KEEP = int(JobFlag.KILL_INV_DEP), int(JobFlag.NO_KILL_INV_DEP)
 _STEPMGR = int(JobFlag.STEPMGR_ENABLED)
-
-_new_job_spec = direct_constructor(JobSpec)
 
 
 def submit(record: JobDescription, context: Context) -> Action:
@@ -219,7 +216,7 @@ def _build_spec(record: JobDescription, context: Context) -> JobSpec | Rejected:
     if isinstance(fields, Rejected):
         return fields
     spec_fields, _ = split_fields(fields)
-    spec = _new_job_spec(
+    spec = JobSpec(
         user_id=owner.uid,
         group_id=owner.gid,
         group_proven=True,

@@ -16,7 +16,6 @@ from pathlib import Path
 
 import click
 
-from flurm.aliases import install_aliases
 from flurm.bridge.name_service import uid_of
 from flurm.cli.common import SECONDS, format_config_error
 from flurm.cli.doctor import (
@@ -262,6 +261,3 @@ def _print_finding(area: str, finding: Finding) -> None:
     )
     level = click.style(f"{finding.level:8}", fg=_COLOURS[finding.level])
     click.echo(f"{level}{area:9}" + f"\n{_MARGIN}".join(line for paragraph in lines for line in paragraph))
-
-
-install_aliases(__name__)

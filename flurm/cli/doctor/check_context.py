@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import click
 
-from flurm.aliases import install_aliases
 from flurm.cli.common import control_request
 from flurm.client.connection import ControllerClient, client_from_config, find_cluster
 from flurm.client.errors import NotConfiguredError, RpcError
@@ -155,6 +154,3 @@ def _ping_controller(controller: ControllerClient, address: tuple[str, int]) -> 
     # The controller read its clock at some time during the request.
     nearest_s = min(max(response.last_update, before_s), time.time())
     return PingResult(label, None, response.last_update - nearest_s)
-
-
-install_aliases(__name__)

@@ -7,7 +7,6 @@ companions.py. `flurm.config.from_slurm` converts the parsed file into FLURM's s
 The import rules of `flurm.config` apply here too.
 """
 
-from flurm.aliases import install_aliases
 from flurm.config.slurmconf.cluster_keys import CLUSTER_KEYS
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, Support
 from flurm.config.slurmconf.lexer import FileReader
@@ -41,6 +40,3 @@ def read_slurm_conf(path: str) -> ParsedFile:
 def parse_slurm_conf(text: str, path: str = "slurm.conf", files: FileReader | None = None) -> ParsedFile:
     """Parse the text of a slurm.conf. Errors are collected in the result's `errors`, not raised."""
     return parse_text(text, SLURM_CONF, path, files)
-
-
-install_aliases(__name__)

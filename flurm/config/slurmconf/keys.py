@@ -11,7 +11,6 @@ from enum import Enum
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.slurmconf.value_types import ValueType
 
 RELEASES = ("22.05", "23.02", "23.11", "24.05", "24.11", "25.05", "25.11", "26.05")
@@ -161,6 +160,3 @@ class Grammar:
     def names(self) -> list[str]:
         """Return the names of all keys that can start a line of the configuration file."""
         return [*(key.name for key in self.keys), *self.records]
-
-
-install_aliases(__name__)

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.errors import ConfigError
 from flurm.core.records.name_case import ascii_lower
 
@@ -138,6 +137,3 @@ class Lexer:
             self.errors.append(ConfigError(message, file=path))
         else:
             self.errors.append(ConfigError(message, file=line.file, line=line.number, key="Include"))
-
-
-install_aliases(__name__)

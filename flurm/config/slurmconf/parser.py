@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.config.errors import ConfigError, closest_match
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind
 from flurm.config.slurmconf.lexer import FileReader, Lexer, LogicalLine
@@ -217,6 +216,3 @@ class _LineParser:
                 return
             yield match[1], match[3] if match[3] is not None else match[4]
             position = match.end()
-
-
-install_aliases(__name__)

@@ -12,7 +12,6 @@ import msgspec
 
 import flurm.config.option_codes as f
 import flurm.config.values as v
-from flurm.aliases import install_aliases
 from flurm.config.numbers import uint_parser
 from flurm.core.policy import tres
 from flurm.core.records.name_case import ascii_lower
@@ -328,6 +327,3 @@ def _encode_priority_flags(text: str) -> int:
     """Encode PriorityFlags as a bit mask, with FAIR_TREE set unless NO_FAIR_TREE is given."""
     fair_tree = 0 if "no_fair_tree" in parse_option_set(text) else f.PRIORITY_BITS.codes["FAIR_TREE"]
     return _flags_encoder(f.PRIORITY_BITS)(text) | fair_tree
-
-
-install_aliases(__name__)

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.aliases import install_aliases
 from flurm.bridge import config_files, configure, name_service
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import owner
@@ -743,5 +742,3 @@ _NODE_HANDLERS = {
     TaskKind.HEALTH: _request_health_check,
     TaskKind.BUILTIN_CHECKS: _request_health_check,
 }
-
-install_aliases(__name__)

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.core import commands as c
 from flurm.core.effects import (
@@ -278,5 +277,3 @@ class AgentRpc(NamedTuple):
 
 RpcCoroutine = Generator[AgentRpc, rpc.RpcResponse, rpc.RpcResponse]
 TaskCoroutine = Generator[AgentRpc, rpc.RpcResponse, TaskResult]
-
-install_aliases(__name__)

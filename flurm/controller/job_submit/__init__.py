@@ -5,9 +5,6 @@ Start with `chain`, which runs them. `plugins` has the interface and the built-i
 This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
 """
 
-from flurm.aliases import install_aliases
 from flurm.controller.job_submit.chain import SubmitPluginChain, check_submit_plugins
 
 __all__ = ["SubmitPluginChain", "check_submit_plugins"]
-
-install_aliases(__name__)

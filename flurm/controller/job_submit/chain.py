@@ -24,7 +24,6 @@ from typing import Any
 
 import structlog
 
-from flurm.aliases import install_aliases
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.job_submit_fields import ERROR, JobView, PluginResult
 from flurm.bridge.jobs.privileged_fields import check_before_plugins
@@ -280,6 +279,3 @@ def _interrupt(thread: threading.Thread) -> None:
     """Raise TimeoutError in a thread at its next Python instruction."""
     thread_id: Any = ctypes.c_ulong(thread.ident or 0)
     ctypes.pythonapi.PyThreadState_SetAsyncExc(thread_id, ctypes.py_object(TimeoutError))
-
-
-install_aliases(__name__)

@@ -12,7 +12,6 @@ Traffic is split into three lanes (Raft, snapshots and calls) that do not delay 
 This package may import the rest of `flurm.controller` and the layers below it, but not `actors`.
 """
 
-from flurm.aliases import install_aliases
 from flurm.controller.peers.calls import (
     PeerError,
     PeerRemoteError,
@@ -37,5 +36,3 @@ __all__ = [
     "Responder",
     "TimeoutExtender",
 ]
-
-install_aliases(__name__)

@@ -6,7 +6,6 @@ import itertools
 import threading
 from collections.abc import Callable
 
-from flurm.aliases import install_aliases
 from flurm.controller.peers.connection import PeerConnection
 from flurm.controller.peers.frames import CallFailure, CallRequest, CallResponse, FrameError, encode
 from flurm.controller.peers.outbox import Outbox, QueuedFrame
@@ -161,6 +160,3 @@ class Responder:
         """Send an encoded response frame to the calling controller, unless one was already sent."""
         if self._responded.acquire(blocking=False):
             self._connection.send_or_close(QueuedFrame(data))
-
-
-install_aliases(__name__)

@@ -11,7 +11,6 @@ import msgspec
 import structlog
 
 import flurm.controller.peers.wire as wire
-from flurm.aliases import install_aliases
 from flurm.config import TlsFiles
 from flurm.controller.peers.calls import PeerUnreachableError, Responder, TimeoutExtender
 from flurm.controller.peers.connection import LaneCounters, PeerConnection
@@ -309,6 +308,3 @@ def _lane_status(link: Link, counters: LaneCounters) -> LaneStatus:
         link.is_connected, counters.sent, counters.received, counters.dropped + link.outbox.dropped, counters.connects,
         counters.bytes_sent, counters.bytes_received, len(link.outbox), "" if link.is_connected else link.last_error,
     )  # fmt: skip
-
-
-install_aliases(__name__)

@@ -12,5 +12,5 @@ completion, the job is in `Cluster.buffers`, occupies pool space and cannot be p
 Start with `stages`, which makes the calls. `pools` tracks space, and `script_results` handles results and periodic
 calls.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

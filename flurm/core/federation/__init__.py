@@ -22,5 +22,5 @@ to which it is LENT. The origin releases a lock only on a message from its holde
     members               clusters that join and leave
     command_wrappers      federation-specific handling of ordinary commands
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

@@ -2,5 +2,5 @@
 
 Start with `lifecycle` for the job states, then read `submission` and `plans`.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

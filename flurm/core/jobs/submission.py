@@ -1,6 +1,5 @@
 """Job submission: create the job record with its initial priority and pending reason."""
 
-from flurm.aliases.records import direct_constructor
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected, ScheduleSoon, Submitted
@@ -14,8 +13,6 @@ from flurm.core.records.interning import intern_job
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.tables import allocate_job_id, put_job
 from flurm.core.scripts import mail
-
-_new_job = direct_constructor(Job)
 
 
 def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
@@ -47,7 +44,7 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     cluster, job_id = (cluster, command.job_id) if command.job_id else allocate_job_id(cluster)
     cluster, priority = assign_initial_priority(cluster, spec, held=command.hold, is_granted=command.grants_priority)
     by_user = command.hold or not (command.grants_priority or is_operator(cluster, spec.user_id))
-    job = _new_job(
+    job = Job(
         id=job_id,
         spec=spec,
         script=command.script,

@@ -3,5 +3,5 @@
 Start with `registration` for nodes that come up and fail, and `updates` for administrative changes. `heartbeats` has
 the liveness state machine, with which the leader detects that a node has failed.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

@@ -3,5 +3,5 @@
 Start with `effective_limits`, which resolves a job's association, QOS and limits. `limit_usage` enforces those limits,
 and `priority` computes job priorities.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Any, NamedTuple
 
-from flurm.aliases import install_aliases
 from flurm.core.policy.tres import WALL
 from flurm.core.records.registry import CPU, MEMORY, NODE, Association, Limits, Qos, Registry
 from flurm.core.records.scheduling import LimitKey
@@ -194,6 +193,3 @@ def reason_names(limit: Limit) -> dict[str, str]:
 def tres_name_of(registry: Registry, tres: int) -> str:
     """Return the name of a TRES ID, such as `cpu`, or "" for the pseudo-TRES of wall-clock time."""
     return next((row.name for row in registry.tres.values() if row.id == tres), "")
-
-
-install_aliases(__name__)

@@ -7,7 +7,6 @@ from functools import cached_property
 import msgspec
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.policy import tres, usage
 from flurm.core.policy.active_job_index import ActiveJobIndex
 from flurm.core.policy.assoc_qos_limits import AppliedLimit, Measure, UsageGroup
@@ -344,6 +343,3 @@ def submitted_by_group(cluster: Cluster) -> Map[UsageGroup, int]:
             counts = counts.set(group, count) if count else counts.delete(group)
     cache[None] = current, counts
     return counts
-
-
-install_aliases(__name__)

@@ -3,9 +3,5 @@
 Start with `cluster` (the whole state), then `jobs` and `nodes`. `tables` updates the state and keeps its indexes
 consistent.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """
-
-from flurm.aliases import install_aliases
-
-install_aliases(__name__)

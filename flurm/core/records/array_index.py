@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import Record
@@ -111,6 +110,3 @@ def _toggle_tasks(mask: int, jobs: Sequence[Job]) -> int:
     for word, bits in words.items():
         mask ^= bits << word * _WORD_BITS
     return mask
-
-
-install_aliases(__name__)

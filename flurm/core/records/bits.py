@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from flurm.aliases import install_aliases
-
 if TYPE_CHECKING:
     Mask = int
 else:
@@ -79,6 +77,3 @@ def _bit_indexes_by_word(mask: int) -> list[int]:
             positions.append(offset * 8 + low.bit_length() - 1)
             word ^= low
     return positions
-
-
-install_aliases(__name__)

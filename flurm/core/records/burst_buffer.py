@@ -4,7 +4,6 @@ from enum import StrEnum
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 PLUGIN = "burst_buffer/lua"
@@ -126,6 +125,3 @@ class BurstBuffer(Record, frozen=True):
     def has_failed(self) -> bool:
         """Whether a script function failed with no retry scheduled, leaving the buffer as it was."""
         return self.function is not None and not (self.run or self.retry_s)
-
-
-install_aliases(__name__)

@@ -12,8 +12,6 @@ from typing import Any
 import msgspec
 from immutables import Map
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from flurm.core.effects import Reply
 from flurm.core.records.array_index import ArrayIndex
 from flurm.core.records.bits import bit_indexes
@@ -42,7 +40,7 @@ from flurm.core.records.triggers import Trigger, TriggerEvents
 DEFAULT_JOB_RETENTION_S = 7 * 86400
 
 
-class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
+class Settings(Record, frozen=True):
     """The configuration settings that affect how commands are applied."""
 
     cluster_name: str = "cluster"
@@ -156,7 +154,7 @@ class Settings(Record, frozen=True, metaclass=AcceptsOldFields):
     """Whether the cluster has no slurm.conf. It is false before machine version 8."""
 
 
-class AccountingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
+class AccountingSettings(Record, frozen=True):
     """The accounting configuration."""
 
     backend: str = msgspec.field(default="nobody", name="keeper")
@@ -229,7 +227,7 @@ class KeyRotation(Record, frozen=True):
         return self.start_s - 60 <= now_s < self.end_s
 
 
-class RevokedLogins(Record, frozen=True, metaclass=AcceptsOldFields):
+class RevokedLogins(Record, frozen=True):
     """A user's revoked web UI login tokens.
 
     `tokens` lists single tokens by issue and expiry time. All tokens issued up to `issued_until_s` are also revoked.
@@ -250,7 +248,7 @@ class ConfigRevision(Record, frozen=True):
     summary: str = ""
 
 
-class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
+class Cluster(Record, frozen=True):
     """The complete cluster state. `version` increases by one with each applied command.
 
     To add a table, add a field here. Snapshots contain all fields except those marked `Index`, which
@@ -463,6 +461,3 @@ class Cluster(Record, frozen=True, metaclass=AcceptsOldFields):
         for name in names:
             mask |= 1 << self.nodes[name].index
         return mask
-
-
-install_aliases(__name__)

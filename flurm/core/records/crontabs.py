@@ -1,6 +1,5 @@
 """Records for scrontab(1): a user's crontab text and the job for each entry."""
 
-from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 
@@ -26,6 +25,3 @@ class Crontab(Record, frozen=True):
     """Schedules by job ID."""
     user_name: str | None = None
     """The owner's name (`flurm.util.user_names`). None before machine version 8."""
-
-
-install_aliases(__name__)

@@ -12,7 +12,6 @@ from operator import attrgetter
 
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.array_index import array_task_mask
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Dependency, Job
@@ -118,6 +117,3 @@ def _target_ids(job: Job) -> Iterator[DependencyTarget]:
     yield job.id
     if job.array is not None:
         yield job.array.job_id
-
-
-install_aliases(__name__)

@@ -9,7 +9,6 @@ from typing import Any, TypeVar, get_args, get_origin
 import msgspec
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.bits import Mask, as_mask
 
 T = TypeVar("T")
@@ -60,6 +59,3 @@ def _builtins_hook(value: Any) -> object:
     if isinstance(value, Map):
         return dict(value)
     raise NotImplementedError(f"cannot convert a value of type {type(value).__name__} to built-in types")
-
-
-install_aliases(__name__)

@@ -6,8 +6,6 @@ the bridge converts to a number on the wire.
 
 from enum import IntEnum, IntFlag, StrEnum
 
-from flurm.aliases import install_aliases
-
 
 class JobState(IntEnum):
     """Base state of a job (squeue(1), JOB STATE CODES)."""
@@ -280,6 +278,3 @@ class Refusal(StrEnum):
     TRANSITION_STATE_NO_UPDATE = "ESLURM_TRANSITION_STATE_NO_UPDATE"
     X11_NOT_AVAIL = "ESLURM_X11_NOT_AVAIL"
     WRITING_TO_FILE = "ESLURM_WRITING_TO_FILE"
-
-
-install_aliases(__name__)

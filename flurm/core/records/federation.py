@@ -7,7 +7,6 @@ from enum import IntEnum
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.record import Record
 
@@ -143,6 +142,3 @@ class JobFederationState(Record, frozen=True):
     def is_on_sibling(self) -> bool:
         """Whether a sibling holds the lock or is running the job, as far as the origin knows."""
         return self.phase in (FederationPhase.LENT, FederationPhase.AWAY)
-
-
-install_aliases(__name__)

@@ -6,7 +6,6 @@ contain commands are defined in `flurm.core.commands`.
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.record import Record
@@ -166,6 +165,3 @@ class SiblingSync(Record, frozen=True, tag="Sync"):
 
     time_s: int
     jobs: tuple[SiblingJobView, ...] = ()
-
-
-install_aliases(__name__)

@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import lru_cache
 
-from flurm.aliases import install_aliases
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.record import Record
 
@@ -127,6 +126,3 @@ def gres_totals(amounts: Iterable[Grant | Device]) -> Counter[str]:
         if amount.type:
             counts[f"{amount.name}:{amount.type}"] += amount.count
     return counts
-
-
-install_aliases(__name__)

@@ -10,7 +10,6 @@ from functools import lru_cache
 
 from msgspec.structs import force_setattr
 
-from flurm.aliases import install_aliases
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.text_budget import MAX_UNCOUNTED_CHARS, spec_text_size
 
@@ -68,6 +67,3 @@ def intern_spec(spec: JobSpec) -> JobSpec:
             _new_specs, _old_specs = {}, _new_specs
         cached = _new_specs[spec] = _old_specs.get(spec, spec)
     return cached
-
-
-install_aliases(__name__)

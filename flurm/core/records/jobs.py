@@ -4,8 +4,6 @@ from bisect import bisect_left
 
 import msgspec
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
@@ -87,7 +85,7 @@ class OriginalCpuMemory(Record, frozen=True):
     memory_is_default: bool = False
 
 
-class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
+class JobSpec(Record, frozen=True, cache_hash=True):
     """A job's request with defaults applied. Only a job update changes it.
 
     Jobs with equal requests share one instance (`flurm.core.records.interning`). Per-job values are in `Script`.
@@ -279,7 +277,7 @@ class JobSpec(Record, frozen=True, cache_hash=True, metaclass=AcceptsOldFields):
         return max(self.min_cpus, (self.num_tasks or 1) * (self.cpus_per_task or 1), self.min_nodes, 1)
 
 
-class ArrayTask(Record, frozen=True, metaclass=AcceptsOldFields):
+class ArrayTask(Record, frozen=True):
     """A job record's membership in a job array.
 
     Pending tasks share one meta record, in which `task_id` is None and `waiting` is a mask of their IDs. As in Slurm, a
@@ -341,7 +339,7 @@ class NodeShare(Record, frozen=True):
             coerce_mask_field(self, "cores")
 
 
-class Allocation(Record, frozen=True, metaclass=AcceptsOldFields):
+class Allocation(Record, frozen=True):
     """A job's allocated resources: one `NodeShare` for each of its nodes, in node order."""
 
     shares: tuple[NodeShare, ...]
@@ -398,7 +396,7 @@ class Allocation(Record, frozen=True, metaclass=AcceptsOldFields):
         return tuple([grant for share in self.shares for grant in share.gres])
 
 
-class SuspendState(Record, frozen=True, metaclass=AcceptsOldFields):
+class SuspendState(Record, frozen=True):
     """The suspend and SIGSTOP state of a job's run (`flurm.core.jobs.suspend_gang`)."""
 
     since_s: int = 0
@@ -439,7 +437,7 @@ class PriorityOffset(Record, frozen=True):
     below: int
 
 
-class Job(Record, frozen=True, metaclass=AcceptsOldFields):
+class Job(Record, frozen=True):
     """A job, or the meta record for the pending tasks of a job array."""
 
     id: int
@@ -691,6 +689,3 @@ class ProgramRun(Record, frozen=True):
     """The uid to run as; None means SlurmUser."""
     limit_s: int = 0
     """The timeout after which the program is killed; 0 means no limit."""
-
-
-install_aliases(__name__)

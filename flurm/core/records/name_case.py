@@ -2,8 +2,6 @@
 
 from string import ascii_lowercase, ascii_uppercase
 
-from flurm.aliases import install_aliases
-
 _A_TO_Z = str.maketrans(ascii_uppercase, ascii_lowercase)
 
 
@@ -13,6 +11,3 @@ def ascii_lower(name: str) -> str:
     This must match Slurm's programs, which also compare names themselves.
     """
     return name.lower() if name.isascii() else name.translate(_A_TO_Z)
-
-
-install_aliases(__name__)

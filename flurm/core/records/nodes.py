@@ -4,8 +4,6 @@ from typing import Self
 
 import msgspec
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, SleepState
 from flurm.core.records.gres import GPU, Devices, Grants, parse_node_gres, sum_grants, usable_devices
@@ -56,7 +54,7 @@ class NodeFacts(Record, frozen=True):
     """Whether the node has a container runtime, and whether that can use its GPUs. False before machine version 7."""
 
 
-class Reboot(Record, frozen=True, metaclass=AcceptsOldFields):
+class Reboot(Record, frozen=True):
     """A node reboot requested with `scontrol reboot`."""
 
     asap: bool = False
@@ -114,7 +112,7 @@ class JobBoot(Record, frozen=True):
     """The ID of the RebootProgram run, if the controller runs it."""
 
 
-class Node(Record, frozen=True, metaclass=AcceptsOldFields):
+class Node(Record, frozen=True):
     """A compute node: its configuration, reported hardware, state and allocated resources."""
 
     name: str
@@ -442,6 +440,3 @@ class Switch(Record, frozen=True):
     link_speed: int = 1
     block_size: int = 0
     """With topology/block, the size in nodes of this block or aggregate of blocks."""
-
-
-install_aliases(__name__)

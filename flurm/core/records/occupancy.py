@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from functools import reduce
 from operator import or_
 
-from flurm.aliases import install_aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.gres import sum_grants
@@ -118,6 +117,3 @@ def _other_allocations(cluster: Cluster, job: Job, node: Node) -> list[Allocatio
     """Return the in-use allocations of all other jobs on this node."""
     ids = [job_id for job_id in node.jobs if job_id != job.id]
     return [held.on_node(node.index).in_use for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]
-
-
-install_aliases(__name__)

@@ -2,7 +2,6 @@
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.record import UNLIMITED, Record
 
 POWER_SAVING_OFF = "power saving is off: it takes SuspendProgram, ResumeProgram and a SuspendTime"
@@ -50,6 +49,3 @@ class PowerSaving(Record, frozen=True):
     """max_powered_nodes."""
     requeues_always: bool = False
     """Whether a job is requeued despite --no-requeue if its nodes fail to resume (requeue_on_resume_failure)."""
-
-
-install_aliases(__name__)

@@ -4,8 +4,6 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-from flurm.aliases import install_aliases, translate_fields
-
 R = TypeVar("R", bound="Record")
 T = TypeVar("T")
 
@@ -41,12 +39,4 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
 
     def with_(self: R, **changes: object) -> R:
         """Return a copy with some fields changed."""
-        try:
-            return msgspec.structs.replace(self, **changes)
-        except TypeError:  # Plugins may use the field names of an earlier release.
-            if (translated := translate_fields(type(self), changes)).keys() == changes.keys():
-                raise
-            return msgspec.structs.replace(self, **translated)
-
-
-install_aliases(__name__)
+        return msgspec.structs.replace(self, **changes)

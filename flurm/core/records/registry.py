@@ -12,7 +12,6 @@ from collections.abc import Iterable, Iterator
 import msgspec
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.record import Record
 
@@ -316,6 +315,3 @@ def with_tres(registry: Registry, names: tuple[str, ...]) -> Registry:
         if (new := new_tres(registry, name)) is not None:
             registry = registry.with_rows((new,))
     return registry
-
-
-install_aliases(__name__)

@@ -8,7 +8,6 @@ from collections.abc import Collection
 
 from msgspec.structs import force_setattr
 
-from flurm.aliases import install_aliases
 from flurm.core.records.bits import Mask, as_mask
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
@@ -171,6 +170,3 @@ class ReservationRequest(Record, frozen=True):
     uids: dict[str, int] = {}
     plain: dict[str, str | int | None] = {}
     """New values of other fields."""
-
-
-install_aliases(__name__)

@@ -10,7 +10,6 @@ from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from operator import add, sub
 
-from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 __all__ = ["NO_RESOURCES", "Resources"]
@@ -66,5 +65,3 @@ class Resources(Record, frozen=True):
 
 
 NO_RESOURCES = Resources()
-
-install_aliases(__name__)

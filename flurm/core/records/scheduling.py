@@ -4,8 +4,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.aliases import install_aliases
-from flurm.aliases.records import AcceptsOldFields
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import Record
@@ -53,7 +51,7 @@ class PreemptSettings(Record, frozen=True):
     """Jobs with at least this priority are not preempted; 0 exempts none."""
 
 
-class BackfillSettings(Record, frozen=True, metaclass=AcceptsOldFields):
+class BackfillSettings(Record, frozen=True):
     """Limits on the work of one scheduling cycle; 0 means no limit."""
 
     depth: int | None = None
@@ -89,7 +87,7 @@ class BackfillSettings(Record, frozen=True, metaclass=AcceptsOldFields):
     """bf_hetjob_prio: rank a heterogeneous job by the "min", "avg" or "max" of its components. Empty if unset."""
 
 
-class SchedulingSettings(Record, frozen=True, metaclass=AcceptsOldFields):
+class SchedulingSettings(Record, frozen=True):
     """The configuration of priorities, preemption, backfill and reservations."""
 
     priorities: PrioritySettings = PrioritySettings()
@@ -148,6 +146,3 @@ class PriorityState(Record, frozen=True):
     """For each limit key, the first job ID that a limit prevents from accruing age priority."""
     calculated_through: int | None = msgspec.field(default=None, name="ranked_to")
     """Jobs with higher IDs still have priorities from the previous calculation. None if all are current."""
-
-
-install_aliases(__name__)

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator
 
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.jobs import Job
 
 SingletonKey = tuple[int, str]
@@ -93,6 +92,3 @@ def _iter_ids(table: Map[int, int]) -> Iterator[int]:
         while mask:
             yield chunk * _CHUNK_SIZE + (mask & -mask).bit_length() - 1
             mask &= mask - 1
-
-
-install_aliases(__name__)

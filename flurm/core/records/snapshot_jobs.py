@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple, force_setattr
 
-from flurm.aliases.records import direct_constructor
 from flurm.core.records import encoding, interning
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.record import stored_names
@@ -34,8 +33,6 @@ _NO_SCRIPT = Job(0, JobSpec()).script
 _row_decoder: msgspec.msgpack.Decoder[Any] = encoding.make_decoder(list[tuple[int, _RawJob]])  # type: ignore[valid-type]
 _spec_decoder: msgspec.msgpack.Decoder[JobSpec] = encoding.make_decoder(JobSpec)
 _script_decoder: msgspec.msgpack.Decoder[Script] = encoding.make_decoder(Script)
-
-_new_job = direct_constructor(Job)
 
 
 class JobReader:
@@ -64,7 +61,7 @@ class JobReader:
         for table in (specs, scripts, self._values):
             if len(table) > _MAX_CACHE_SIZE:
                 table.clear()
-        return list(starmap(_new_job, map(astuple, stored)))
+        return list(starmap(Job, map(astuple, stored)))
 
     def _intern_fields(self, records: Sequence[msgspec.Struct], names: Sequence[str]) -> None:
         """Replace the named fields of the records with equal values that were read earlier."""

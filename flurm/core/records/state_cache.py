@@ -3,7 +3,6 @@
 from operator import attrgetter, is_
 from typing import Generic, TypeVar
 
-from flurm.aliases import install_aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.registry import Registry
 
@@ -35,6 +34,3 @@ class StateCache(Generic[K, V]):
             cache = {}
             self._current = tables, cache
         return cache
-
-
-install_aliases(__name__)

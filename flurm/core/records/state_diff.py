@@ -14,7 +14,6 @@ from weakref import ref
 
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -96,6 +95,3 @@ def _drop_shared(left: list[object], right: list[object]) -> tuple[list[object],
     if left_ids.isdisjoint(right_ids):
         return left, right
     return [item for item in left if id(item) not in right_ids], [item for item in right if id(item) not in left_ids]
-
-
-install_aliases(__name__)

@@ -2,7 +2,6 @@
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 Extreme = tuple[int, int, int]
@@ -54,6 +53,3 @@ MAX_USAGE = 1 << 62
 def _capped_sum(left: int, right: int) -> int:
     """Add two usage amounts, capped at 2**62 so that the sum fits into snapshots and databases."""
     return min(left + right, MAX_USAGE)
-
-
-install_aliases(__name__)

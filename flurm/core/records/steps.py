@@ -10,7 +10,6 @@ only when looking up a user-specified step (`step_id_matches`).
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
@@ -254,5 +253,3 @@ class JobSteps(Record, frozen=True):
 
 
 NO_STEPS = JobSteps()
-
-install_aliases(__name__)

@@ -12,7 +12,6 @@ from typing import TypeVar
 
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.compat.dispatch import versioned
 from flurm.core.records import singleton_index
 from flurm.core.records.array_index import EMPTY_ARRAY_INDEX, ArrayIndex
@@ -368,6 +367,3 @@ def put_node(cluster: Cluster, node: Node) -> Cluster:
     return cluster.with_(
         nodes=cluster.nodes.set(node.name, node), rebooting=rebooting, touched=cluster.touched_with(node.name)
     )
-
-
-install_aliases(__name__)

@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.core import pools
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec, Script
@@ -84,6 +83,3 @@ def fits_text_budget(cluster: Cluster, size: int, uid: int | None) -> bool:
     if size <= MAX_UNCOUNTED_CHARS or sum(cluster.text_sizes.values()) + size <= MAX_TOTAL_CHARS:
         return True
     return pools.admits_job(cluster, MAX_TOTAL_CHARS, cluster.text_sizes, uid, size)
-
-
-install_aliases(__name__)

@@ -4,7 +4,6 @@ from enum import IntEnum, IntFlag
 
 from immutables import Map
 
-from flurm.aliases import install_aliases
 from flurm.core.records.record import Record
 
 
@@ -93,6 +92,3 @@ class TriggerEvents(Record, frozen=True):
     """When the node events were first noticed; 0 if not yet."""
     nodes: Map[str, int] = Map()
     other: int = 0
-
-
-install_aliases(__name__)

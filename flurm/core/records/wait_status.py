@@ -6,8 +6,6 @@ Clients and nodes also send error numbers in place of a status, so any integer m
 import os
 import signal
 
-from flurm.aliases import install_aliases
-
 __all__ = ["FAILURE_STATUS", "describe_signal", "split_wait_status"]
 
 FAILURE_STATUS = 1 << 8
@@ -23,6 +21,3 @@ def split_wait_status(status: int) -> tuple[int, int]:
 def describe_signal(number: int) -> str:
     """Return the description of a signal, such as `Killed`."""
     return (signal.strsignal(number) if 0 < number < signal.NSIG else None) or f"Unknown signal {number}"
-
-
-install_aliases(__name__)

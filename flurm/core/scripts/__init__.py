@@ -2,5 +2,5 @@
 
 Start with `prolog_epilog`, which manages the table of programs to run. `results` handles their completion.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

@@ -3,5 +3,5 @@
 Start with `placement`, the entry point. `request` and `demand` describe a job's needs, `free_resources` the available
 resources, and `packing` chooses the nodes.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """

@@ -8,10 +8,9 @@ the state.
 Records, messages and enums cannot be replaced in this way. Old instances are in flight and in the log, and an old enum
 member does not equal its replacement. A release that changes one is refused and needs a rolling upgrade.
 
-Of the rest of FLURM, this package imports only `flurm.aliases`, `flurm.nesting` and `flurm.util`.
+Of the rest of FLURM, this package imports only `flurm.nesting` and `flurm.util`.
 """
 
-from flurm.aliases import install_aliases
 from flurm.otp.code.errors import CodeError, NotReplaceableError
 from flurm.otp.code.loading import AppliedChanges, Loader, PreparedChanges
 from flurm.otp.code.statements import ModuleDiff, diff_source
@@ -25,5 +24,3 @@ __all__ = [
     "PreparedChanges",
     "diff_source",
 ]
-
-install_aliases(__name__)

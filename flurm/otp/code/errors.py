@@ -1,7 +1,5 @@
 """Errors of hot code loading. Each message names the module, the definition and the remedy."""
 
-from flurm.aliases import install_aliases
-
 
 class CodeError(Exception):
     """The new code could not be loaded. The running code is unchanged."""
@@ -9,6 +7,3 @@ class CodeError(Exception):
 
 class NotReplaceableError(CodeError):
     """The new code is valid but cannot be hot-loaded. It needs a rolling upgrade."""
-
-
-install_aliases(__name__)

@@ -20,8 +20,6 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from flurm.aliases import install_aliases, refresh_aliases
-from flurm.aliases.importer import is_module_alias
 from flurm.otp.code.errors import CodeError, NotReplaceableError
 from flurm.otp.code.patching import Undo, patch_class, patch_function
 from flurm.otp.code.statements import (
@@ -116,11 +114,7 @@ class Loader:
 
     def modules(self) -> dict[str, ModuleType]:
         """Return the loaded modules that may be replaced, by name."""
-        return {
-            name: module
-            for name, module in sys.modules.copy().items()
-            if self._is_reloadable(name) and not is_module_alias(name, module)
-        }
+        return {name: module for name, module in sys.modules.copy().items() if self._is_reloadable(name)}
 
     def source(self, name: str) -> str | None:
         """Return a module's running source, or None if it is not loaded or has no source."""
@@ -158,17 +152,14 @@ class Loader:
     def apply(self, prepared: PreparedChanges) -> AppliedChanges:
         """Apply prepared changes to the running modules. On failure, undo them and raise CodeError."""
         load = AppliedChanges()
-        load.add_undo(refresh_aliases)
         old_sources = {name: self._sources[name] for name, _ in prepared.equivalent_sources}
         load.add_undo(lambda: self._sources.update(old_sources))
         self._sources.update(prepared.equivalent_sources)
         try:
             for step in prepared.steps:
                 self._apply_module_change(step, load)
-            refresh_aliases()  # A plugin may have imported an alias, which is rebound next.
             for binding in prepared.bindings:
                 _rebind_import(binding, load)
-            refresh_aliases()  # A package has aliases of the names that it imports.
         except BaseException as error:
             load.undo()
             if isinstance(error, CodeError) or not isinstance(error, Exception):
@@ -392,6 +383,3 @@ def _error_location(error: BaseException) -> str:
         location = f"{traceback.tb_frame.f_code.co_filename}, line {traceback.tb_lineno}"
         traceback = traceback.tb_next
     return location
-
-
-install_aliases(__name__)

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-from flurm.aliases import install_aliases
 from flurm.otp.code.errors import CodeError
 from flurm.util.python_source import parse_source
 
@@ -153,6 +152,3 @@ def _bound_names(statement: ast.stmt) -> list[str]:
 def _dump_ast(statement: ast.stmt) -> str:
     """Return a statement as text for comparison, independent of its position, formatting and comments."""
     return ast.dump(statement, annotate_fields=False)
-
-
-install_aliases(__name__)

@@ -15,7 +15,6 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.aliases import install_aliases
 from flurm.otp.errors import Crash, OtpError, ProcessExit
 from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import Pid
@@ -272,6 +271,3 @@ class SysRequestsMixin:
 def _open_private(path: str, flags: int) -> int:
     """Open a file, creating it with mode 0600 because traced messages may be confidential."""
     return os.open(path, flags, 0o600)
-
-
-install_aliases(__name__)

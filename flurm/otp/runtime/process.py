@@ -23,7 +23,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import flurm.otp.reports as reports
-from flurm.aliases import install_aliases
 from flurm.otp.errors import Crash, ProcessExit, is_normal_exit
 from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import NO_REPLY, TIMEOUT, Exit, Ignore, MonitorRef, NoReply, Ok, Pid, Reply, Stop, StopInit
@@ -431,6 +430,3 @@ class Process(SysRequestsMixin, PykkaActorMixin):
             self.overloaded = True
             reports.log_overload(self, queued)
             self.system.emit("overloaded", self, queued)
-
-
-install_aliases(__name__)

@@ -22,7 +22,6 @@ from typing import Any, Final
 
 import greenlet
 
-from flurm.aliases import install_aliases
 from flurm.otp.errors import OtpError, ProcessExit
 from flurm.otp.gen_server import E, GenServer
 from flurm.otp.messages import Pid
@@ -535,6 +534,3 @@ class Simulation(SystemCore[E]):
             f"the condition did not become true within {timeout_s:g} s (seed {self.seed})"
         )
         return condition()
-
-
-install_aliases(__name__)

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.aliases import install_aliases
-
 
 class SpawnBarrierMixin:
     """The `System` methods that block and unblock process spawns during a hot upgrade."""
@@ -36,6 +34,3 @@ class SpawnBarrierMixin:
     def spawns_blocked(self) -> bool:
         """Whether process spawns are currently blocked."""
         return not self._spawns_allowed.is_set()
-
-
-install_aliases(__name__)

@@ -14,7 +14,6 @@ from typing import Any, Final, Generic
 import pykka
 import structlog
 
-from flurm.aliases import install_aliases
 from flurm.otp.errors import (
     CallTimeout,
     Crash,
@@ -596,6 +595,3 @@ class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixi
         sender, tap = self.current(), self.tap
         if tap is not None:
             tap(repr(sender) if sender is not None else "", repr(receiver), kind, type(message))
-
-
-install_aliases(__name__)

@@ -5,7 +5,6 @@ The import rules of `flurm.portable` apply here too.
 
 from __future__ import annotations
 
-from flurm.aliases import install_aliases
 from flurm.portable import IS_LINUX
 from flurm.portable.processes.records import ProcessInfo, ProcessUsage
 
@@ -53,5 +52,3 @@ reap = _system.reap
 send_signal = _system.send_signal
 get_process_usage = _system.get_process_usage
 user_of = _system.user_of
-
-install_aliases(__name__)

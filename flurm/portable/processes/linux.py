@@ -9,7 +9,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import flurm.portable.processes.signal_by_pid as by_number
-from flurm.aliases import install_aliases
 from flurm.portable import syscalls
 from flurm.portable.files import read_small_file
 from flurm.portable.processes.records import ProcessInfo, ProcessUsage
@@ -214,6 +213,3 @@ def _read_proc_values(pid: int, name: str) -> dict[bytes, int]:
     """Parse the numeric "key: value" lines of a file in /proc/PID."""
     lines = (line.split() for line in read_small_file(f"/proc/{pid}/{name}").splitlines())
     return {tokens[0].rstrip(b":"): int(tokens[1]) for tokens in lines if tokens[1:] and tokens[1].isdigit()}
-
-
-install_aliases(__name__)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from flurm.aliases import install_aliases
-
 
 class ProcessInfo(NamedTuple):
     """A process's parent, group, session and start time.
@@ -29,6 +27,3 @@ class ProcessUsage(NamedTuple):
     virtual_memory: int
     faults: int
     peak_memory: int
-
-
-install_aliases(__name__)

@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from flurm.aliases import install_aliases
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from flurm.rest import versions
@@ -123,6 +122,3 @@ def _check_delete_filters(query: dict[str, Any], call: ApiCall) -> None:
     for key, value in query.items():
         if value is True or (key not in _MAY_BE_EMPTY and (value is None or not read_csv(value))):
             raise ApiError(f"request rejected: {key} is empty", source=key)
-
-
-install_aliases(__name__)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from flurm.aliases.records import direct_constructor
 from flurm.core.commands import PendingUpdate
 from flurm.sched.cache.queue_entries import RANK, QueueEntry
 from flurm.sched.cache.queue_index import QueueIndex
@@ -12,7 +11,6 @@ from flurm.sched.results import PendingReason
 
 START_TOLERANCE_S = 60
 """An expected start that moves by no more than this does not cause a record update."""
-_new_pending_update = direct_constructor(PendingUpdate)
 
 
 class PendingReasons(Mapping[int, PendingReason]):
@@ -71,7 +69,7 @@ class PendingReasons(Mapping[int, PendingReason]):
                 or job.awaits_preemption is not bool(pending.victim_ids)
                 or abs(job.start_s - pending.start_s) > START_TOLERANCE_S
             ):
-                updates[job.id] = _new_pending_update(
+                updates[job.id] = PendingUpdate(
                     job.id, pending.reason, pending.text, pending.start_s, pending.nodes, pending.victim_ids != ()
                 )
         return updates

@@ -30,21 +30,6 @@ HELLO_SCRIPT = f"""
 flurm run echo Hello FLURM
 python -c 'import flurm; print(flurm.map(lambda word: word.upper(), ["hello"]))'
 """
-DOCUMENTED_IMPORTS = """
-from protocol.codec import decode_body, encode_body
-from protocol.messages.job_info import JobIdRequest
-import actors.net.peers.wire as wire, supervisors.flurm_sup
-import flurm.protocol.messages, flurm.controller.peers.wire, flurm.actors.tracer, flurm.otp.specs
-assert JobIdRequest is flurm.protocol.messages.JobIdRequest and wire is flurm.controller.peers.wire
-assert flurm.otp.specs.resolve_start("actors.tracer:Tracer") is flurm.actors.tracer.Tracer
-assert wire.__spec__.name == "flurm.controller.peers.wire" and supervisors.flurm_sup.SPEC
-import actors.flurmd.steps as steps, flurm.actors.flurmd.steps, flurm.actors.net.peers.wire
-assert steps is flurm.actors.flurmd.steps and steps.__spec__.name == "flurm.actors.flurmd.steps"
-assert wire is flurm.actors.net.peers.wire
-from actors.net.peers import PeerGone
-from protocol.auth import Authenticator, Authority
-assert Authority is Authenticator and PeerGone is flurm.controller.peers.PeerUnreachableError
-"""
 
 
 def check_output(*args, **options):
@@ -203,10 +188,9 @@ def test_release_build_fails_without_compiler(tmp_path):
     assert result.returncode != 0 and "cannot build FLURM's native code" in result.stdout + result.stderr
 
 
-def test_documented_imports_alias_same_modules_and_load_lazily(installed, tmp_path):
-    installed.run_script('python -c "$SOURCE"', tmp_path / "work", SOURCE=DOCUMENTED_IMPORTS)
+def test_installation_adds_nothing_to_the_start_of_python(installed, tmp_path):
     loaded = installed.run_script("python -c 'import sys; print(*sys.modules)'", tmp_path / "work").split()
-    assert [name for name in loaded if "flurm" in name] == ["_flurm_aliases"]
+    assert [name for name in loaded if "flurm" in name] == []
 
 
 def test_flurm_coexists_with_third_party_packages_of_same_names(installed, tmp_path):

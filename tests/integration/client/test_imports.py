@@ -20,7 +20,7 @@ print(*(name for name, module in sys.modules.items() if name not in before and n
 sys.exit(status)
 """
 UNUSED_PACKAGES = {
-    "actors", "asyncio", "click", "cryptography", "dataclasses", "flurm.aliases.modules", "flurm.app",
+    "actors", "asyncio", "click", "cryptography", "dataclasses", "flurm.app",
     "flurm.config.show", "flurm.core.records.cluster", "flurm.otp", "flurm.sched", "logging", "psutil",
     "structlog", "typing_extensions",
 }  # fmt: skip

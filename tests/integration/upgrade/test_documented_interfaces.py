@@ -18,7 +18,6 @@ from tests.support.faults.daemons import Daemons
 
 RELEASED = Path(__file__).parents[2] / "data/released"
 DOCUMENTED = tomllib.loads((RELEASED / "13b9d49.toml").read_text())
-IMPORTS = DOCUMENTED["imports"] + tomllib.loads((RELEASED / "95a7e4d2.toml").read_text())["imports"]
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +28,7 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("line", IMPORTS.splitlines())
+@pytest.mark.parametrize("line", DOCUMENTED["imports"].splitlines())
 def test_documented_imports_work(line):
     subprocess.run([sys.executable, "-c", line], check=True)
 

@@ -1,18 +1,20 @@
 """The public API as the manual defines it, which is all that a release from 0.3.0 on promises to keep.
 
-As a module, this records the API of the running release in `tests/data/released`. The format is that of
-`public_names.interface`, which also covers internal names and therefore serves only the earlier releases.
+As a module, this records the API of the running release in `tests/data/released`.
 """
 
+import ast
+import functools
 import importlib
 import inspect
 import json
 import re
+import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import flurm.api
 from tests.support.transcripts import ROOT
-from tests.support.upgrade.public_names import is_ours, keywords, members
 
 DIRECTORY = ROOT / "tests/data/released"
 PAGES = {
@@ -51,6 +53,58 @@ def _describe_module(module_name: str, names: list[str], documented: set[str]) -
             fields = {*getattr(value, "__struct_fields__", ()), *getattr(value, "__dataclass_fields__", ())}
             for member in members(value) & (documented | fields):
                 yield f"{module_name}:{name}.{member}", keywords(getattr(value, member, None))
+
+
+@functools.cache
+def parse(module_name):
+    return ast.parse(Path(sys.modules[module_name].__file__).read_text())
+
+
+def is_ours(value):
+    return str(getattr(value, "__module__", "")).partition(".")[0] in ("flurm", "protocol")
+
+
+@functools.cache
+def own_members(cls):
+    """Return the public attributes that a class itself defines, including those that it assigns to `self`."""
+    names = {*vars(cls), *vars(cls).get("__annotations__", ())}
+    for definition in parse(cls.__module__).body:
+        if isinstance(definition, ast.ClassDef) and definition.name == cls.__name__:
+            targets = [node for node in ast.walk(definition) if isinstance(getattr(node, "ctx", None), ast.Store)]
+            names |= {node.attr for node in targets if re.fullmatch(r"self\.\w+", ast.unparse(node))}
+    return {name for name in names if name[0] != "_" or name in ("__init__", "__call__")}
+
+
+def members(cls):
+    return {name for base in cls.__mro__ if is_ours(base) for name in own_members(base)}
+
+
+def keywords(value):
+    """Return the keyword arguments that a FLURM function accepts, or [] for any other value."""
+    function = inspect.unwrap(getattr(value, "__func__", value)) if callable(value) else None
+    if not inspect.isfunction(function) or not is_ours(function):
+        return []
+    code = function.__code__
+    names = code.co_varnames[code.co_posonlyargcount : code.co_argcount + code.co_kwonlyargcount]
+    return [name for name in names if name not in ("self", "cls")]
+
+
+def missing_from_current_code(entries):
+    """Yield the names and keyword arguments of a recorded API that the running code lacks."""
+    for key, old_keywords in sorted(entries.items()):
+        module, _, path = key.partition(":")
+        name, _, member = path.partition(".")
+        try:
+            value = getattr(importlib.import_module(module), name)
+        except (ImportError, AttributeError):
+            if not member:
+                yield key
+            continue
+        if member and member not in members(value):
+            yield key
+            continue
+        accepted = keywords(getattr(value, member, None) if member else value)
+        yield from (f"{key}({keyword}=)" for keyword in old_keywords if keyword not in accepted)
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ RELEASE_0_2_0 = "4e07e61b"
 LAST_WITHOUT_FAULT_TOLERANCE = "16948413"
 RELEASE_0_3_0 = "a40c0368"
 LAST_WITH_OLD_NAMES = "0b2c18ba"
-"""The last commit that has the module and symbol names which `flurm.aliases` preserves."""
+"""The last commit before most modules were renamed."""
 CURRENT_SOURCE = Path(__file__).parents[3]
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")
 # Each log event in its current wording, then in that of earlier releases.

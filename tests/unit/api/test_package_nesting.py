@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm import nesting, nesting_aliases
+from flurm import nesting
 from flurm.otp.code import CodeError
 from flurm.otp.release import Instruction, build_release, read_release, read_relup
 from flurm.otp.release_layout import convert_layout
@@ -45,7 +45,6 @@ def test_all_sources_round_trip_without_leftover_short_names():
             if not module or (TREE / package / module).is_dir() or (TREE / package / f"{module}.py").exists():
                 leftovers.append(f"{path.relative_to(TREE)}: {match[0].strip()}")
     assert leftovers == []
-    assert nesting_aliases.NAMES == nesting.SIBLING_PACKAGES
 
 
 def test_release_is_converted_with_its_relup_and_site_package(tmp_path):

@@ -32,7 +32,7 @@ from protocol.constants import NO_VAL, JobState
 from tests.support.api import doc_examples
 from tests.support.ports import free_ports
 from tests.support.transcripts import read_section
-from tests.support.upgrade.public_names import public_modules
+from tests.support.upgrade import public_api
 from tests.thorough import thorough_only
 
 
@@ -57,7 +57,8 @@ def test_every_public_name_is_exported_and_documented():
 def test_imports_that_the_guide_calls_public_are_checked_across_releases():
     section = read_section("docs/user-guide/python.md", "The public API")
     listed = set(re.findall(r"`(flurm[\w.]*)`", section))
-    assert "flurm" in listed and listed <= set(public_modules())
+    checked = {module for modules in public_api.PAGES.values() for module in modules}
+    assert "flurm" in listed and listed - checked == {"flurm.core.records"}  # Its modules are checked one by one.
 
 
 def test_aio_mirrors_sync_names_and_signatures():

@@ -5,14 +5,14 @@ import json
 import pytest
 
 import flurm
-from tests.support.upgrade import public_api, public_names
+from tests.support.upgrade import public_api
 
 RECORDED = {path.stem: json.loads(path.read_text()) for path in sorted(public_api.DIRECTORY.glob("*.json"))}
 
 
 @pytest.mark.parametrize("release", RECORDED)
 def test_public_api_of_the_release_remains(release):
-    assert list(public_names.missing_from_current_code(RECORDED[release])) == []
+    assert list(public_api.missing_from_current_code(RECORDED[release])) == []
 
 
 def test_release_has_recorded_its_public_api():

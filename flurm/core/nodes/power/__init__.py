@@ -11,5 +11,5 @@ The package is inactive without `Settings.power`.
 Start with `power_save`, the periodic tick. `states` has the transitions of one node, `idle` selects nodes to power
 down, `jobs` handles jobs that wait for nodes, and `max_powered` limits how many nodes are on.
 
-May import only `flurm.core`, `flurm.util` and `flurm.aliases`.
+May import only `flurm.core` and `flurm.util`.
 """
