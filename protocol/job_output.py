@@ -13,12 +13,13 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = ["OUTPUT_PREFIX", "JobOutputRequest", "parse_file_status"]
+__all__ = ["CHUNK_BYTES", "OUTPUT_PREFIX", "JobOutputRequest", "parse_file_status"]
 
 OUTPUT_PREFIX = "/dev/null/flurm-output/"
 _ADDRESS_PATTERN = re.compile(
     OUTPUT_PREFIX + r"([0-9]{1,10})/(stdout|stderr|usage|pulls)/([0-9]{1,18})(/third-party)?(/status)?"
 )
+CHUNK_BYTES = 1 << 20
 
 
 class JobOutputRequest(NamedTuple):

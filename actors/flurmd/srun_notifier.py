@@ -28,7 +28,8 @@ from flurm.flurmd.sattach import attached_clients
 from flurm.net import rpc
 from flurm.node import spool
 from flurm.node.launch.plan_types import ClientAddress
-from flurm.node.launch.spec import StepKey, TaskEvent
+from flurm.node.launch.spec import StepKey
+from flurm.node.step_events import TaskEvent
 from flurm.otp import GenServer, NoReply, Ok
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType

@@ -30,23 +30,20 @@ from flurm.flurmd.job_state import NodeJob, State, job_owner_uid
 from flurm.flurmd.pending_srun_events import PendingSrunEvents
 from flurm.flurmd.prolog_epilog import EpilogFinished, PrologEpilogRunner, PrologFinished
 from flurm.node import shutdown, spool
-from flurm.node.launch.spec import (
-    BATCH_STEP,
-    NO_VAL,
+from flurm.node.launch.spec import BATCH_STEP, NO_VAL, SignalTarget, StepKey
+from flurm.node.launcher import Launcher, StepFilter
+from flurm.node.step_events import (
     FinishedStep,
     RunningStep,
-    SignalTarget,
     StepAbortRequested,
     StepEnded,
     StepFailedToStart,
-    StepKey,
     StepOpenedOutput,
     StepOverdue,
     StepStarted,
     TaskEvent,
     WaitingStep,
 )
-from flurm.node.launcher import Launcher, StepFilter
 from flurm.node.suspend_state import SuspendedJobs
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable.machine import boot_id

@@ -18,6 +18,7 @@ from flurm.accounting.registry.transaction import validate_name
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting import to_wire
 from flurm.bridge.accounting.name_filters import list_rows
+from flurm.bridge.accounting.step_usage import tres_record
 from flurm.bridge.sanitize import sanitize_record
 from flurm.core.records.registry import TABLES, Association, ClusterRecord, Registry, Row, User, WcKey
 from protocol import messages as wire
@@ -216,7 +217,7 @@ def _records_for_cluster(
         to_wire.resource_record(row, [cluster]) for row in list_rows(registry.resources) if cluster in row.allowed
     ]
     return {
-        "TRES": {row.id: to_wire.tres_record(row) for row in list_rows(registry.tres)},
+        "TRES": {row.id: tres_record(row) for row in list_rows(registry.tres)},
         "QOS": {row.id: view.qos(row) for row in list_rows(registry.qos)},
         "USER": {row.name: view.user(row, cluster) for row in select(User)},
         "ASSOC": {row.id: view.association(row) for row in associations},

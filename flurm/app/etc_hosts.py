@@ -22,7 +22,7 @@ from pathlib import Path
 
 from flurm.bridge.host_addresses import HostAddress
 from flurm.net.hosts import is_ip_address
-from flurm.storage.files import overwrite_in_place
+from flurm.portable.files import overwrite_in_place
 from flurm.util.atomic_write import temp_path_for
 
 _LABEL = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}", re.I | re.A)

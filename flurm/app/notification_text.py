@@ -25,12 +25,11 @@ from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.notifications import Destination
 from flurm.net import rpc
-from flurm.node.output_records import CHUNK_BYTES
 from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 from protocol.hostlist import fold
-from protocol.job_output import JobOutputRequest
+from protocol.job_output import CHUNK_BYTES, JobOutputRequest
 from protocol.messages import ForwardData
 
 MAX_NAME_CHARS, MAX_FACT_CHARS = 60, 250

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from itertools import pairwise
 
-__all__ = ["format_id_ranges", "format_task_expression", "parse_task_ids"]
+from protocol.messages.job_submit import JobDescription
+
+__all__ = ["format_id_ranges", "format_task_expression", "parse_array_throttle", "parse_task_ids"]
 
 _MIN_STEPPED_SPAN = 10
+_THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,10})")
+_MAX_THROTTLE = 0x7FFFFFFF
 
 
 def parse_task_ids(text: str) -> list[int]:
@@ -48,3 +53,9 @@ def _format_stepped_range(ids: list[int]) -> str:
     if len(steps) == 1 and ids[-1] - ids[0] > _MIN_STEPPED_SPAN and (step := steps.pop()) > 1:
         return f"{ids[0]}-{ids[-1]}:{step}"
     return ""
+
+
+def parse_array_throttle(record: JobDescription) -> int | None:
+    """Return the requested ArrayTaskThrottle, where 0 means no limit, or None if it is not set."""
+    match = _THROTTLE.fullmatch(record.array_inx or "")
+    return min(int(match[1]), _MAX_THROTTLE) if match else None

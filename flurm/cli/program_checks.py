@@ -21,7 +21,8 @@ from flurm.config.power_actions import find_action
 from flurm.config.slurmconf.cluster_keys import CLUSTER_KEYS
 from flurm.config.slurmconf.value_types import PROGRAM, PROGRAMS
 from flurm.console.sanitize import sanitize_text
-from flurm.node.prolog_epilog import ProgramNotFoundError, expand_program_patterns, program_settings
+from flurm.node.prolog_epilog import program_settings
+from flurm.node.run_program import ProgramNotFoundError, expand_program_patterns
 
 __all__ = ["find_unrunnable_programs"]
 

@@ -24,12 +24,11 @@ from flurm.client.nodes import fetch_node
 from flurm.client.output_paths import expand_job_path
 from flurm.client.steps.node_client import NodeClient
 from flurm.node import output_file
-from flurm.node.output_records import CHUNK_BYTES
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, OpenMode
 from protocol.errno import Errno
 from protocol.fault_tolerance import reported_options
-from protocol.job_output import JobOutputRequest
+from protocol.job_output import CHUNK_BYTES, JobOutputRequest
 
 __all__ = [
     "STREAMS",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from flurm.node.output_records import CHUNK_BYTES
+from protocol.job_output import CHUNK_BYTES
 
 TAIL_BYTES = 64 << 10
 MAX_TAIL_READS = 60

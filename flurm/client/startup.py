@@ -22,7 +22,7 @@ DEFERRED_MODULES = {
     "flurm.bridge": ("name_service",),
     "flurm.config": ("auth", "burst_buffer", "client_settings", "lint", "mcs", "suggestions", "toml_lines"),
     "flurm.core": ("policy.tres", "records.cluster", "records.nodes", "records.topology", "select.licenses"),
-    "flurm.node": ("daemon_startup", "launch.spec"),
+    "flurm.node": ("launch.spec",),
     "protocol": (
         "auth", "compiler", "credential", "messages", "auth.authenticator", "auth.jwt", "auth.slurm_token",
         "messages.config", "messages.credentials", "messages.dbd_cond",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["advertised_host", "is_loopback", "routable_client_host", "uses_ipv6", "wildcard_address"]
+__all__ = ["advertised_host", "flurmd_port", "is_loopback", "routable_client_host", "uses_ipv6", "wildcard_address"]
 
 _IPV6_INTERFACES = Path("/proc/net/if_inet6")
 
@@ -56,3 +56,9 @@ def is_loopback(host: str) -> bool:
         return ip_address(host).is_loopback
     except ValueError:
         return False
+
+
+def flurmd_port(config: Config, name: str) -> int:
+    """Return the port of a node's daemon: the node's own setting, unless [flurm.slurmd] overrides it."""
+    port, node = config.slurmd.slurmd_port, config.node(name)
+    return node.port if node is not None and port == config.slurmd_port else port

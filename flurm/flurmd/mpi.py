@@ -10,11 +10,11 @@ import re
 from flurm.flurmd import messages as m
 from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
-from flurm.node.stepd.pmi import MAX_KVS_BYTES
 from protocol.constants import NO_VAL
 from protocol.errno import Errno
 from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
+from protocol.pmi import MAX_KVS_BYTES
 
 __all__ = ["forward_pmi_data", "target_step"]
 

@@ -17,7 +17,8 @@ from typing import Any
 from flurm.flurmd import messages as m
 from flurm.node import spool
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
-from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepKey, TaskEvent
+from flurm.node.launch.spec import StepKey
+from flurm.node.step_events import StepEnded, StepFailedToStart, TaskEvent
 from flurm.otp import Sender
 from protocol.errno import Errno
 

@@ -8,16 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.bridge.nodes.reports import (
-    CODE_FLAG,
-    CONFINEMENT_FLAGS,
-    FLURMD_FLAG,
-    GPU_IMAGES_FLAG,
-    IMAGES_FLAG,
-    NO_CONTACT_FLAG,
-    PARTITIONS_KEY,
-    SUPERVISION_FLAG,
-)
 from flurm.config.debug_levels import to_slurm_level
 from flurm.flurmd.settings import FlurmdSettings, release_text
 from flurm.node import inventory
@@ -32,6 +22,16 @@ from protocol.hostlist import expand
 from protocol.messages import BuildInfoResponse, PartitionInfo
 from protocol.messages.common import StepId
 from protocol.messages.nodes import NodeRegistration, PingResponse, SlurmdStatus
+from protocol.registration_flags import (
+    CODE_FLAG,
+    CONFINEMENT_FLAGS,
+    FLURMD_FLAG,
+    GPU_IMAGES_FLAG,
+    IMAGES_FLAG,
+    NO_CONTACT_FLAG,
+    PARTITIONS_KEY,
+    SUPERVISION_FLAG,
+)
 
 _WANTS_RESPONSE = 2
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from flurm.flurmd import messages as m
 from flurm.flurmd.usage import to_jobacct
-from flurm.node.launch.spec import StepEnded, StepKey
+from flurm.node.launch.spec import StepKey
+from flurm.node.step_events import StepEnded
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType, NodeStateFlag
 from protocol.errno import Errno
 from protocol.flurm_extensions import BatchCompletionInfo, encode_run_marker

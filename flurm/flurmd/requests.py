@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from flurm.bridge.accounting import to_wire
+from flurm.bridge.accounting.step_usage import tres_record
 from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDARD_TRES, Tres
 from flurm.flurmd import (
@@ -229,9 +229,9 @@ def _step_stat(exchange: RpcExchange, system: NodeSystem) -> Response:
     jobacct = usage.to_jobacct(step_usage, node_id)
     controllers = system.env.controllers
     jobacct.tres_list = list(controllers.tracked_tres) or [
-        to_wire.tres_record(INITIAL_REGISTRY.tres[name]) for name in STANDARD_TRES
+        tres_record(INITIAL_REGISTRY.tres[name]) for name in STANDARD_TRES
     ]
-    jobacct.tres_list += map(to_wire.tres_record, map(Tres, GPU_USAGE_TRES, step_usage.gpu_tres))
+    jobacct.tres_list += map(tres_record, map(Tres, GPU_USAGE_TRES, step_usage.gpu_tres))
     stat = StepStat(num_tasks=len(step_usage.tasks), jobacct=jobacct, step_pids=step_pids)
     return Response(MessageType.RESPONSE_JOB_STEP_STAT, controllers.pad_usage(stat))
 

@@ -13,7 +13,7 @@ import structlog
 
 from flurm.config import Config, SlurmdConfig
 from flurm.config.accounting import has_extern_steps
-from flurm.config.addresses import wildcard_address
+from flurm.config.addresses import flurmd_port, wildcard_address
 from flurm.config.dynamic_node import DynamicNode, parse_dynamic_node
 from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import CGROUP_CONF, MPI_CONF
@@ -23,7 +23,6 @@ from flurm.core.records.nodes import HelperSettings
 from flurm.flurmd.job_container import private_dir_bases
 from flurm.flurmd.memory_limits import memory_limit_settings
 from flurm.node import cgroups, inventory, spool, systemd_scope
-from flurm.node.daemon_startup import flurmd_port
 from flurm.node.gres.allocated import NO_NODE_GRES, NodeGres
 from flurm.node.gres.conf import load_gres_devices
 from flurm.node.gres.detect import GpuHost

@@ -8,7 +8,7 @@ import structlog
 from flurm.config import Config
 from flurm.config.plugstack import PluginLine, read_plugstack
 from flurm.flurmd.settings import FlurmdSettings
-from flurm.node.launch.plan_types import SpankStackSettings
+from flurm.node.launch.sections import SpankStackSettings
 from flurm.node.prolog_epilog import SPANK_MARKER
 from flurm.node.spank.daemon_side import SlurmdPlugins, check_plugins_load
 from flurm.node.spank.library import DEBUG, INFO

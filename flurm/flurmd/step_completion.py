@@ -16,14 +16,15 @@ from pathlib import Path
 import structlog
 from msgspec import structs
 
-from flurm.bridge.nodes.reports import PROLOG_ERROR
+from flurm.bridge.nodes.return_codes import PROLOG_ERROR
 from flurm.flurmd import messages as m
 from flurm.flurmd import reports
 from flurm.flurmd.job_state import NodeJob, State, StepsActor, current_settings, job_owner_uid
 from flurm.flurmd.prolog_epilog import EpilogFinished, put_bounded
 from flurm.node import private_dirs, spool
-from flurm.node.launch.spec import PROLOG_STAGE, StepEnded, StepFailedToStart, StepKey
+from flurm.node.launch.spec import StepKey
 from flurm.node.login_env import LOGIN_STAGE
+from flurm.node.step_events import PROLOG_STAGE, StepEnded, StepFailedToStart
 from protocol.errno import Errno
 from protocol.run_messages import RunTimedOut
 

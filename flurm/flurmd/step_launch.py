@@ -18,9 +18,10 @@ from flurm.flurmd.prolog_epilog import PrologFinished
 from flurm.flurmd.settings import FlurmdSettings
 from flurm.node import spool
 from flurm.node.launch.plan import LaunchRefusedError, StepdSettings
-from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, PROLOG_STAGE, StepKey
+from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, StepKey
 from flurm.node.lease_files import LeaseFile
 from flurm.node.private_dirs import PrivateDirsError
+from flurm.node.step_events import PROLOG_STAGE
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import background_thread
 from protocol.errno import Errno

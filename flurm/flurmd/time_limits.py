@@ -12,8 +12,9 @@ from flurm.flurmd.environment import NodeSystem
 from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.net import rpc
 from flurm.node import spool
-from flurm.node.launch.spec import StepKey, StepOverdue
+from flurm.node.launch.spec import StepKey
 from flurm.node.launcher import Launcher
+from flurm.node.step_events import StepOverdue
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errno import Errno

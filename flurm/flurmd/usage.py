@@ -15,7 +15,8 @@ from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, PAGES, VIRTUA
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import step_socket
 from flurm.node import processes, spool
-from flurm.node.launch.spec import EXTERN_STEP, MeasuredUsage, StepKey
+from flurm.node.launch.spec import EXTERN_STEP, StepKey
+from flurm.node.step_events import MeasuredUsage
 from flurm.node.stepd.jobacct_gather import UsageSample, sample_task_usage
 from protocol.messages import JobAccounting
 

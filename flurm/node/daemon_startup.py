@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from flurm.config import Config, ConfigError, munge_key_path
-from flurm.config.addresses import is_loopback
+from flurm.config.addresses import flurmd_port, is_loopback
 from flurm.config.local_host import NODE_LOCK_FILE
 from flurm.config.records import bracket_ipv6
 from flurm.net.ports import listen_on
@@ -55,12 +55,6 @@ def flurmd_command(config: Config, config_path: str | Path | None = None, *, bin
         if value is not None:
             argv += [option, str(value)]
     return argv
-
-
-def flurmd_port(config: Config, name: str) -> int:
-    """Return the port of a node's daemon: the node's own setting, unless [flurm.slurmd] overrides it."""
-    port, node = config.slurmd.slurmd_port, config.node(name)
-    return node.port if node is not None and port == config.slurmd_port else port
 
 
 def make_listen_error(config: Config, port: int, error: OSError, bind: str = "") -> ConfigError:

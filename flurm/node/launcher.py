@@ -31,27 +31,24 @@ from flurm.node import job_directory, output_records, private_dirs, spool, step_
 from flurm.node.deferred_commands import DeferredCommands
 from flurm.node.idle_stepds import IdleStepdPool, wake_stepd
 from flurm.node.job_cgroups import JobCgroups
-from flurm.node.launch.environment import DEFAULT_PROPAGATION, Propagation
 from flurm.node.launch.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.launch.plan import DEFAULT_STEPD_SETTINGS, StepdSettings, make_plan
 from flurm.node.launch.plan_types import BatchPlan, StepPlan
-from flurm.node.launch.spec import (
-    BATCH_STEP,
-    PROLOG_STAGE,
-    FinishedStep,
-    LaunchSpec,
-    RunningStep,
-    SignalTarget,
-    StepEnded,
-    StepEvent,
-    StepFailedToStart,
-    StepKey,
-    StepStarted,
-    WaitingStep,
-)
+from flurm.node.launch.propagation import DEFAULT_PROPAGATION, Propagation
+from flurm.node.launch.spec import BATCH_STEP, LaunchSpec, SignalTarget, StepKey
 from flurm.node.launch.srun_plan import make_srun_plan
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.run_program import retry_on_shortage
+from flurm.node.step_events import (
+    PROLOG_STAGE,
+    FinishedStep,
+    RunningStep,
+    StepEnded,
+    StepEvent,
+    StepFailedToStart,
+    StepStarted,
+    WaitingStep,
+)
 from flurm.node.stepd.step_socket import remove_stale_socket
 from flurm.node.stepd_connection import StepdConnection, connect_to_stepd
 from flurm.node.tunnels.launch import prepare_added_step, prepare_dev_step

@@ -16,7 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
 from flurm.node.output_file import describe_file, make_os_error, open_output
-from flurm.node.stepd.task_files import enter_directory, make_parent_dirs, output_open_flags, write_task_error
+from flurm.node.stepd.task_files import enter_directory, output_open_flags, write_task_error
+from flurm.portable.files import make_parent_dirs
+from protocol.job_output import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import BatchPlan, StepPlan
@@ -35,7 +37,6 @@ __all__ = [
 RECORDS_DIR = "outputs"
 MAX_RECORDS = 10_000
 """Records are stored by job ID modulo this number, so newer ones replace older ones."""
-CHUNK_BYTES = 1 << 20
 OPEN_GRACE_S = 5.0
 """This long after its start, a script is assumed to have opened its files, regardless of the file server's clock."""
 

@@ -7,7 +7,6 @@ variables, not even PATH, reaches Prolog, Epilog or HealthCheckProgram.
 
 from __future__ import annotations
 
-import glob
 import os
 from pathlib import Path
 
@@ -16,16 +15,15 @@ import msgspec
 from flurm.config import Config
 from flurm.config.discovery import CLIENT_CONF, is_started
 from flurm.config.values import strings
-from flurm.node.launch.environment import Propagation, compress_counts, expand_counts
-from flurm.node.launch.plan_types import SpankStackSettings
+from flurm.node.launch.environment import compress_counts, expand_counts
+from flurm.node.launch.propagation import Propagation
+from flurm.node.launch.sections import SpankStackSettings
 
 __all__ = [
     "SPANK_MARKER",
-    "ProgramNotFoundError",
     "ProgramSettings",
     "PrologJobInfo",
     "epilog_environment",
-    "expand_program_patterns",
     "health_environment",
     "program_settings",
     "prolog_environment",
@@ -35,10 +33,6 @@ HEALTH_CHECK_TIMEOUT_S = 60.0
 DEFAULT_UNKILLABLE_TIMEOUT_S = 60.0
 SPANK_MARKER = "SPANK"
 """The first entry in the list of prologs or epilogs if a SPANK plugin has the corresponding hook."""
-
-
-class ProgramNotFoundError(Exception):
-    """A program path or pattern in slurm.conf matches nothing on this node."""
 
 
 class ProgramSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -163,27 +157,6 @@ def program_settings(config: Config) -> ProgramSettings:
             config.propagate_prio_process,
         ),
     )
-
-
-def expand_program_patterns(patterns: tuple[str, ...]) -> list[str]:
-    """Expand glob patterns into program paths, each pattern's in reverse alphabetical order as in Slurm.
-
-    Raises ProgramNotFoundError if a pattern matches nothing, and OSError if file descriptors are exhausted.
-    """
-    paths: list[str] = []
-    for pattern in patterns:
-        if not (matches := _glob_reversed(pattern)):
-            os.close(os.open(os.devnull, os.O_RDONLY))  # glob hides a descriptor shortage; this raises it.
-            matches = _glob_reversed(pattern)
-        if not matches:
-            raise ProgramNotFoundError(f"no program matches {pattern}")
-        paths += matches
-    return paths
-
-
-def _glob_reversed(pattern: str) -> list[str]:
-    """Return the paths that match a glob pattern in reverse alphabetical order."""
-    return sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207  # The patterns are absolute.
 
 
 def prolog_environment(job: PrologJobInfo, node_name: str, cluster_name: str, slurm_conf: str) -> dict[str, str]:

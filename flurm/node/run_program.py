@@ -10,6 +10,7 @@ processes or file descriptors, the start is retried for up to `SHORTAGE_TIMEOUT_
 from __future__ import annotations
 
 import contextlib
+import glob
 import os
 import select
 import shutil
@@ -22,13 +23,18 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
 from typing import IO, TypeVar
 
-from flurm.node.prolog_epilog import ProgramNotFoundError, expand_program_patterns
 from flurm.portable import files
 from flurm.portable.polling import open_exit_fd
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import run_in_thread
 
-__all__ = ["retry_on_shortage", "run_site_program", "run_site_programs"]
+__all__ = [
+    "ProgramNotFoundError",
+    "expand_program_patterns",
+    "retry_on_shortage",
+    "run_site_program",
+    "run_site_programs",
+]
 
 SHORTAGE_TIMEOUT_S, _RETRY_DELAY_S = 60.0, 0.2
 _MIN_TMP_FREE_BYTES = 16 << 20
@@ -197,3 +203,28 @@ def _format_output(output: IO[bytes]) -> str:
     output.seek(0)
     text = output.read(_MAX_OUTPUT_BYTES).decode(errors="replace").strip()
     return f": {text}" if text else ""
+
+
+class ProgramNotFoundError(Exception):
+    """A program path or pattern in slurm.conf matches nothing on this node."""
+
+
+def expand_program_patterns(patterns: tuple[str, ...]) -> list[str]:
+    """Expand glob patterns into program paths, each pattern's in reverse alphabetical order as in Slurm.
+
+    Raises ProgramNotFoundError if a pattern matches nothing, and OSError if file descriptors are exhausted.
+    """
+    paths: list[str] = []
+    for pattern in patterns:
+        if not (matches := _glob_reversed(pattern)):
+            os.close(os.open(os.devnull, os.O_RDONLY))  # glob hides a descriptor shortage; this raises it.
+            matches = _glob_reversed(pattern)
+        if not matches:
+            raise ProgramNotFoundError(f"no program matches {pattern}")
+        paths += matches
+    return paths
+
+
+def _glob_reversed(pattern: str) -> list[str]:
+    """Return the paths that match a glob pattern in reverse alphabetical order."""
+    return sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207  # The patterns are absolute.

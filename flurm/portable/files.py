@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from flurm.portable import IS_LINUX, syscalls
+from flurm.util.output_errors import write_all
 
 __all__ = [
     "O_LOOKUP",
@@ -21,7 +22,9 @@ __all__ = [
     "drop_page_cache",
     "list_mount_points",
     "list_open_fds",
+    "make_parent_dirs",
     "open_anonymous_file",
+    "overwrite_in_place",
     "read_small_file",
     "read_symlink",
     "sync",
@@ -149,3 +152,26 @@ def _read_symlink_by_name(directory: int, name: str) -> tuple[int, str] | None:
     if not os.path.samestat(status, status_after) or status.st_ctime_ns != status_after.st_ctime_ns:
         raise PermissionError(errno.EPERM, f"the symbolic link {name} was replaced while it was being read")
     return status.st_uid, target
+
+
+def make_parent_dirs(path: str) -> None:
+    """Create the missing parent directories of `path`. Errors are left for the later open to report."""
+    with contextlib.suppress(OSError, ValueError):
+        os.makedirs(path.rpartition("/")[0], exist_ok=True)  # noqa: PTH103  # Task startup avoids pathlib.
+
+
+def overwrite_in_place(fd: int, data: bytes) -> None:
+    """Replace the content of an open file, leaving it unchanged if the disk is full. Raises OSError."""
+    info = os.fstat(fd)
+    if not stat.S_ISREG(info.st_mode):
+        write_all(fd, data)
+        return
+    try:
+        os.lseek(fd, 0, os.SEEK_END)
+        write_all(fd, data[info.st_size :])  # First write the part that needs new space.
+    except OSError:
+        os.ftruncate(fd, info.st_size)
+        raise
+    os.lseek(fd, 0, os.SEEK_SET)
+    write_all(fd, data[: info.st_size])
+    os.ftruncate(fd, len(data))

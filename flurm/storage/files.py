@@ -7,23 +7,16 @@ import errno
 import itertools
 import os
 import shutil
-import stat
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
 from flurm.portable.files import allocate, sync, sync_data
 from flurm.storage.errors import from_os_error
+from flurm.util.output_errors import write_all
 
 TEMP_SUFFIX = ".tmp"
 _serial = itertools.count()
-
-
-def write_all(fd: int, data: bytes) -> None:
-    """Write all of `data` to `fd`, continuing after short writes. Raises OSError."""
-    view = memoryview(data)
-    while view:
-        view = view[os.write(fd, view) :]
 
 
 def write_private(path: Path, data: bytes) -> None:
@@ -54,23 +47,6 @@ def make_directory(path: Path) -> Path:
     except OSError as error:
         raise from_os_error("creating directory", path, error) from error
     return path
-
-
-def overwrite_in_place(fd: int, data: bytes) -> None:
-    """Replace the content of an open file, leaving it unchanged if the disk is full. Raises OSError."""
-    info = os.fstat(fd)
-    if not stat.S_ISREG(info.st_mode):
-        write_all(fd, data)
-        return
-    try:
-        os.lseek(fd, 0, os.SEEK_END)
-        write_all(fd, data[info.st_size :])  # First write the part that needs new space.
-    except OSError:
-        os.ftruncate(fd, info.st_size)
-        raise
-    os.lseek(fd, 0, os.SEEK_SET)
-    write_all(fd, data[: info.st_size])
-    os.ftruncate(fd, len(data))
 
 
 @contextlib.contextmanager

@@ -13,8 +13,9 @@ from flurm.accounting.event_types import AuditRecord
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.job_filter import in_numbers, parse_numbers
 from flurm.accounting.registry.transaction import RegistryTransaction
-from flurm.bridge.accounting import to_wire, tres
+from flurm.bridge.accounting import tres
 from flurm.bridge.accounting.name_filters import NameList, lowercase_names, matches_filter
+from flurm.bridge.accounting.step_usage import tres_record
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU
@@ -129,7 +130,7 @@ def _reservation_with_usage(row: Any, runs: list[_Run], txn: RegistryTransaction
         time_start=row.start,
         time_end=row.end,
         tres_str=row.tres_str,
-        tres_list=[to_wire.tres_record(tres_row, reserved[tres_row.id], used[tres_row.id]) for tres_row in tres_rows],
+        tres_list=[tres_record(tres_row, reserved[tres_row.id], used[tres_row.id]) for tres_row in tres_rows],
         unused_wall=max(0.0, until_s - row.start - used[CPU] / (reserved.get(CPU) or 1)),
     )  # fmt: skip
 

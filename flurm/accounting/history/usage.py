@@ -16,6 +16,7 @@ from flurm.accounting.registry import clusters, filters, wckeys
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.accounting import to_wire
 from flurm.bridge.accounting.name_filters import matches_filter
+from flurm.bridge.accounting.step_usage import tres_record
 from flurm.core.records.registry import Tres
 from protocol import messages as wire
 from protocol.dbd_constants import AssocCondFlag
@@ -64,7 +65,7 @@ def _sum_allocated_seconds(connection: sa.Connection, where: Any) -> Any:
 
 def _tres_record(txn: RegistryTransaction, tres_id: int, count: int = 0) -> wire.DbTresNoalloc:
     """Build the slurmdbd record of a TRES with the given count. An unknown id gets the type `?`."""
-    return to_wire.tres_record(
+    return tres_record(
         next((row for row in txn.registry.tres.values() if row.id == tres_id), Tres("?", tres_id)), count
     )
 

@@ -6,6 +6,7 @@ from flurm.accounting.registry import associations, federations, wckeys
 from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
 from flurm.bridge.accounting import to_wire, tres
 from flurm.bridge.accounting.name_filters import list_rows, matches_filter
+from flurm.bridge.accounting.step_usage import tres_record
 from flurm.core.records.registry import ROOT, Association, ClusterRecord, new_tres, with_cluster
 from protocol import messages as wire
 from protocol.constants import NO_VAL
@@ -72,9 +73,7 @@ def remove(cond: wire.DbClusterCond, txn: RegistryTransaction) -> wire.DbdLines:
 
 def get_tres(cond: wire.DbTresCond, txn: RegistryTransaction) -> wire.DbdTres:
     """Handle DBD_GET_TRES: return the matching TRES, ordered by id."""
-    records = [
-        (row.name, to_wire.tres_record(row)) for row in sorted(txn.registry.tres.values(), key=lambda row: row.id)
-    ]
+    records = [(row.name, tres_record(row)) for row in sorted(txn.registry.tres.values(), key=lambda row: row.id)]
     return wire.DbdTres(
         [
             record

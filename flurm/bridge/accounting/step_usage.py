@@ -6,12 +6,13 @@ from collections.abc import Container, Iterable
 
 from msgspec.structs import replace
 
-from flurm.core.records.registry import ENERGY, STANDARD_TRES
+from flurm.core.records.registry import ENERGY, STANDARD_TRES, Tres
 from flurm.core.records.step_usage import MAX_USAGE, NO_USAGE, StepUsage, TresUsage
+from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL64
 from protocol.messages import DbStepStats, JobAccounting
 
-__all__ = ["from_wire", "pad_tres_arrays", "to_step_stats", "to_wire"]
+__all__ = ["from_wire", "pad_tres_arrays", "to_step_stats", "to_wire", "tres_record"]
 
 _STATISTICS = ("tot", "max", "max_nodeid", "max_taskid", "min", "min_nodeid", "min_taskid")
 _FIELDS = {direction: [f"tres_usage_{direction}_{part}" for part in _STATISTICS] for direction in ("in", "out")}
@@ -81,3 +82,9 @@ def pad_tres_arrays(usage: JobAccounting, tres_ids: Iterable[int]) -> JobAccount
         return usage
     arrays = {name: getattr(usage, name) + [INFINITE64] * len(missing) for names in _FIELDS.values() for name in names}
     return replace(usage, tres_ids=usage.tres_ids + missing, **arrays)
+
+
+def tres_record(row: Tres, count: int = 0, seconds: int = 0) -> wire.DbTresNoalloc:
+    """Return the wire record of a TRES with the given count and allocated seconds."""
+    kind, _, name = row.name.partition("/")
+    return wire.DbTresNoalloc(seconds, count, row.id, name or None, kind)

@@ -15,7 +15,6 @@ from flurm.core.records.registry import (
     Qos,
     Registry,
     SharedResource,
-    Tres,
     User,
     WcKey,
 )
@@ -26,7 +25,10 @@ from protocol.dbd_constants import ClusterFlag, ResourceType
 from protocol.versions import OLDEST, Version
 from protocol.wire import Bits
 
-__all__ = ["RegistryView", "resource_record", "tres_record"]
+__all__ = [
+    "RegistryView",
+    "resource_record",
+]
 
 _BOUNDS_CACHE = StateCache[None, dict[str, list[int]]]("associations")
 
@@ -182,12 +184,6 @@ class RegistryView:
             preempt_mode=row.preempt_mode,
             **limits.to_wire_fields(unknown_tres.omit(row.limits, self._registry), wire.DbQos),
         )
-
-
-def tres_record(row: Tres, count: int = 0, seconds: int = 0) -> wire.DbTresNoalloc:
-    """Return the wire record of a TRES with the given count and allocated seconds."""
-    kind, _, name = row.name.partition("/")
-    return wire.DbTresNoalloc(seconds, count, row.id, name or None, kind)
 
 
 def resource_record(row: SharedResource, clusters: list[str] | None) -> wire.DbRes:

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from flurm.bridge import name_service, slurm_versions, step_ids
 from flurm.bridge.admin_requests import Notify
+from flurm.bridge.array_tasks import parse_array_throttle
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task, update_checks
@@ -85,7 +86,7 @@ def update(record: wire.JobDescription, context: Context) -> Action:
         dependencies=dependencies,
         priority=None if record.priority == NO_VAL else record.priority,
         hold_kind=_HOLD_KINDS.get(record.alloc_sid),
-        array_limit=update_checks.parse_array_throttle(record),
+        array_limit=parse_array_throttle(record),
         resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
         strict=bool(dependencies) and slurm_versions.rejects_unsatisfiable_jobs(context.version),
         end_s=record.end_time if capabilities.supports_exact_end_time(context.cluster) else 0,

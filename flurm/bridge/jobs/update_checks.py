@@ -5,8 +5,7 @@ It also rejects values that would otherwise be accepted but have no effect, or w
 
 from __future__ import annotations
 
-import re
-
+from flurm.bridge.array_tasks import parse_array_throttle
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.accounts import with_account_defaults
@@ -20,10 +19,10 @@ from flurm.core.select.gres_request import GresRequest, valid_gres_requests_of
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = ["check_gres_node_count", "check_values", "parse_array_throttle"]
-
-_THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,10})")
-_MAX_THROTTLE = 0x7FFFFFFF
+__all__ = [
+    "check_gres_node_count",
+    "check_values",
+]
 
 
 def check_values(record: JobDescription, target: Target, jobs: list[Job], context: Context) -> Rejected | None:
@@ -73,12 +72,6 @@ def check_gres_node_count(old_spec: JobSpec, spec: JobSpec) -> Rejected | None:
             )
             return Rejected(Refusal.INVALID_GRES, text)
     return None
-
-
-def parse_array_throttle(record: JobDescription) -> int | None:
-    """Return the requested ArrayTaskThrottle, where 0 means no limit, or None if it is not set."""
-    match = _THROTTLE.fullmatch(record.array_inx or "")
-    return min(int(match[1]), _MAX_THROTTLE) if match else None
 
 
 def _fits_node_count(gres: GresRequest, spec: JobSpec) -> bool:

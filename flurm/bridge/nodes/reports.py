@@ -8,6 +8,7 @@ from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.nodes import gres as node_gres
+from flurm.bridge.nodes.return_codes import PROLOG_ERROR
 from flurm.bridge.nodes.run_options import gpu_usage_tres
 from flurm.bridge.nodes.topology import with_reported_topology
 from flurm.config import ConfigError
@@ -43,6 +44,16 @@ from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
 from protocol.flurm_extensions import BatchCompletionInfo, is_from_other_run, is_run_marker, report_delay_s
+from protocol.registration_flags import (
+    CODE_FLAG,
+    CONFINEMENT_FLAGS,
+    FLURMD_FLAG,
+    GPU_IMAGES_FLAG,
+    IMAGES_FLAG,
+    NO_CONTACT_FLAG,
+    PARTITIONS_KEY,
+    SUPERVISION_FLAG,
+)
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -70,22 +81,6 @@ _NODE_FAULTS = frozenset(
 """Errors caused by the node, for which the job is requeued. Any other error is a failure of the job."""
 
 
-FLURMD_FLAG = 0x8000
-"""Registration flag: the daemon is flurmd."""
-CONFINEMENT_FLAGS = {"devices": 0x4000, "memory": 0x2000}
-"""Registration flags for the resources that the daemon has the kernel constrain."""
-NO_CONTACT_FLAG = 0x1000
-"""Registration flag: the daemon registers only because no controller has contacted it for a heartbeat interval."""
-SUPERVISION_FLAG = 0x0800
-"""Registration flag: the daemon implements the options in `flurm.node.launch.run_options`."""
-CODE_FLAG = 0x0400
-"""Registration flag: the daemon unpacks code snapshots."""
-IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100
-"""Registration flags: the node has a working container runtime, and that runtime can pass GPUs to a container."""
-PARTITIONS_KEY = "Partitions"
-"""The key under which a dynamic node lists the partitions that it joins."""
-
-PROLOG_ERROR = "Prolog error"
 _PROLOG_FAULTS = (Errno.ESLURMD_PROLOG_FAILED, Errno.ESLURMD_SETUP_ENVIRONMENT_ERROR)
 """Registration statuses that refer to the last job. slurmd registers again after a failed prolog."""
 

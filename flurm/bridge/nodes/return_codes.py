@@ -8,7 +8,14 @@ from protocol import messages as wire
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["LAUNCH_TIMED_OUT", "NODE_FAULT_REASONS", "LaunchResult", "is_already_complete", "parse_launch_response"]
+__all__ = [
+    "LAUNCH_TIMED_OUT",
+    "NODE_FAULT_REASONS",
+    "PROLOG_ERROR",
+    "LaunchResult",
+    "is_already_complete",
+    "parse_launch_response",
+]
 
 NODE_FAULT_REASONS = {
     int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): "SlurmdSpoolDir is full",
@@ -26,6 +33,7 @@ _RETRYABLE = frozenset(
 
 A credential counts as revoked unless it is at least a second newer than the job's last termination on the node.
 """
+PROLOG_ERROR = "Prolog error"
 
 
 class LaunchResult(NamedTuple):

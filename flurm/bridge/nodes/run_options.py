@@ -9,7 +9,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import GPU_USAGE_TRES
-from flurm.node.launch.plan_types import RunOptions
+from flurm.node.launch.sections import RunOptions
 
 
 def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:

@@ -12,6 +12,7 @@ from flurm.cli.controller_problems import web_ui_advice
 from flurm.cli.doctor.check_context import DoctorContext
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
 from flurm.config import Config
+from flurm.config.addresses import flurmd_port
 from flurm.console.sanitize import sanitize_text
 from flurm.net.ports import listen_on
 from flurm.node import daemon_startup
@@ -53,7 +54,7 @@ def _required_ports(context: DoctorContext) -> list[tuple[str, str, int]]:
     node = (
         "slurmd_port",
         daemon_startup.loopback_bind_address(config),
-        daemon_startup.flurmd_port(config, config.slurmd.node_name),
+        flurmd_port(config, config.slurmd.node_name),
     )
     if context.is_node_only:
         return [("slurmd_port", "", node[2])]

@@ -21,9 +21,9 @@ from flurm.client.history.output_files import Part, Read
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
 from flurm.client.job_output import OVERLAP_BYTES, OutputReader, describe_unreachable, job_streams
-from flurm.node.output_records import CHUNK_BYTES
 from protocol.constants import NO_VAL, JobState
 from protocol.errno import Errno
+from protocol.job_output import CHUNK_BYTES
 from protocol.messages import JobInfo
 
 OPEN_TIMEOUT_S = 30

@@ -16,7 +16,7 @@ from flurm.client.sacctmgr.flat_file import format_dump_line
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT
-from flurm.storage.files import overwrite_in_place
+from flurm.portable.files import overwrite_in_place
 from protocol import messages as wire
 
 __all__ = ["dump"]

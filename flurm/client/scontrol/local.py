@@ -18,10 +18,10 @@ from typing import NamedTuple
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_ctime, format_time, or_null
+from flurm.config.addresses import flurmd_port
 from flurm.config.hostnames import find_local_nodes
 from flurm.config.records import Config
 from flurm.net import step_socket
-from flurm.node import daemon_startup
 from flurm.node.launch import spec
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages.job_info import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse
@@ -223,7 +223,7 @@ def _daemon_address(config: Config) -> tuple[str, int]:
     """Return the (host, port) of the node daemon on this host."""
     name = _local_node_name(config)
     node = config.node(name)
-    return (node and node.address) or "localhost", daemon_startup.flurmd_port(config, name)
+    return (node and node.address) or "localhost", flurmd_port(config, name)
 
 
 def _local_node_name(config: Config) -> str:

@@ -17,10 +17,10 @@ from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.ports import listen
 from flurm.config import Config
 from flurm.net.rpc import receive
-from flurm.node.stepd.pmi import MAX_KVS_BYTES
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.hostlist import expand
+from protocol.pmi import MAX_KVS_BYTES
 from protocol.versions import Version
 
 __all__ = ["PLUGINS", "check_layout", "plugin_id", "prepare"]

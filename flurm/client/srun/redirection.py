@@ -18,7 +18,7 @@ from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.streams import Endpoint
 from flurm.node.launch import filenames
 from flurm.node.launch.spec import LaunchSpec
-from flurm.node.stepd.task_files import make_parent_dirs
+from flurm.portable.files import make_parent_dirs
 from protocol.stdio import ALL_TASKS
 
 __all__ = ["Redirection", "TaskRange", "open_redirections", "stdin_sources"]

@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from flurm.storage.files import write_all
+from flurm.util.output_errors import write_all
 from protocol.code_snapshots import File
 from protocol.job_directory import MARKER_NAME
 

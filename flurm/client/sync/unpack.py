@@ -29,7 +29,7 @@ from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.sync.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
-from flurm.storage.files import write_all
+from flurm.util.output_errors import write_all
 from flurm.util.threads import create_thread_pool
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest

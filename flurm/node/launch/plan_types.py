@@ -11,7 +11,7 @@ Modules that run in a stepd import this one only under `TYPE_CHECKING`, to keep 
 
 from typing import Any, NotRequired, TypedDict, final
 
-from flurm.config.plugstack import PluginLine
+from flurm.node.launch.sections import RunOptions, SpankSection
 
 
 class SiteSection(TypedDict, total=False):
@@ -40,36 +40,6 @@ class SiteSection(TypedDict, total=False):
     pam_timeout_s: float
     private_dirs: dict[str, str]
     topology: dict[str, str]
-
-
-class CodeSection(TypedDict):
-    """A job's code snapshot, and the directory to unpack it into."""
-
-    digest: str
-    directory: str
-
-
-class RunOptions(TypedDict, total=False):
-    """The options that nodes enforce during one run of a job (see `run_options`). Empty for most jobs."""
-
-    number: int
-    """The job's restart count. Unlike the one in Slurm's messages, it is not limited to 16 bits."""
-    lease: str
-    """The ID of the lease without which a fenced run must not execute."""
-    stall_timeout_s: int
-    heartbeat_file: str
-    """The filename pattern of --heartbeat-file."""
-    time_left_s: int
-    """The running time after which the job exceeds its limit plus OverTimeLimit."""
-    grace_s: int
-    """How long the processes of a preemptible job may outlive its script after a SIGTERM to all of them."""
-    reports_output: bool
-    """Whether to report the initial sizes of the output files, because an earlier run may have written to them."""
-    gpu_tres: list[int]
-    """The IDs of gres/gpumem and gres/gpuutil, if GPU usage is to be measured."""
-    code: CodeSection
-    image: str
-    """The job's --container-* options, in shell syntax. Empty if only its steps name an image."""
 
 
 class ImageSection(TypedDict, total=False):
@@ -107,23 +77,6 @@ class CgroupSection(TypedDict):
 
     path: str
     owner: str
-
-
-class SpankStackSettings(TypedDict, total=False):
-    """The site's SPANK plugins, the path of slurm.conf and the plugins' log level. Empty if there are no plugins."""
-
-    plugins: list[PluginLine]
-    slurm_conf: str
-    level: int
-
-
-class SpankSection(SpankStackSettings, total=False):
-    """The site's SPANK plugins with the data of one step. Empty if there are no plugins."""
-
-    items: dict[str, int | str]
-    """The values for spank_get_item that the rest of the plan lacks."""
-    options: dict[str, str | None]
-    """The arguments of the plugin options that srun sent, by environment variable name."""
 
 
 class DisplaySection(TypedDict):

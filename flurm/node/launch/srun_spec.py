@@ -5,14 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
-from flurm.node.launch.plan_types import (
-    DisplaySection,
-    MemBindSection,
-    PmixSection,
-    RunOptions,
-    SpankSection,
-    TerminalSection,
-)
+from flurm.node.launch.plan_types import DisplaySection, MemBindSection, PmixSection, TerminalSection
+from flurm.node.launch.sections import RunOptions, SpankSection
 from flurm.node.launch.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
 
 __all__ = ["Display", "MemBindRequest", "PmiAddress", "PmixLayout", "SrunAddress", "SrunSpec", "Terminal"]

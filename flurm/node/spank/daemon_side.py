@@ -21,7 +21,7 @@ from pathlib import Path
 import structlog
 
 from flurm.config import ConfigError
-from flurm.node.launch.plan_types import SpankStackSettings
+from flurm.node.launch.sections import SpankStackSettings
 from flurm.node.run_program import retry_on_shortage
 from flurm.util.interpreter import package_environment
 

@@ -45,7 +45,8 @@ from flurm.portable.sockets import receive_message, send_message
 from protocol.spank import OPTION_PREFIX, strip_spank_options
 
 if TYPE_CHECKING:
-    from flurm.node.launch.plan_types import SpankSection, StepPlan, TaskPlan
+    from flurm.node.launch.plan_types import StepPlan, TaskPlan
+    from flurm.node.launch.sections import SpankSection
 
 __all__ = ["PluginHost"]
 

@@ -10,7 +10,7 @@ from itertools import groupby
 
 from flurm.node.launch.environment import expand_counts, parse_submitted_environment
 from flurm.node.launch.from_wire import allocated_cores
-from flurm.node.launch.plan_types import SpankSection, SpankStackSettings
+from flurm.node.launch.sections import SpankSection, SpankStackSettings
 from flurm.node.launch.spec import NO_VAL, LaunchSpec
 from flurm.node.launch.srun_spec import SrunSpec
 from protocol.hostlist import expand

@@ -24,14 +24,13 @@ from typing import TYPE_CHECKING
 from flurm.node.async_send import send_async
 from flurm.node.event_loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
+from protocol.pmi import MAX_KVS_BYTES
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import PmiSection
 
 __all__ = ["PmiServer"]
 
-MAX_KVS_BYTES = 1 << 26
-"""The limit on the total data that a step's tasks may store."""
 MAX_REQUEST_BYTES = 1 << 16
 _HEADER_BYTES = 6
 

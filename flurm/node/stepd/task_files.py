@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from flurm.node.error_numbers import ESLURMD_IO_ERROR
 from flurm.node.private_dirs import host_path
+from flurm.portable.files import make_parent_dirs
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
@@ -20,7 +21,6 @@ __all__ = [
     "SetupError",
     "enter_directory",
     "is_within",
-    "make_parent_dirs",
     "make_tmpdir",
     "open_files",
     "output_open_flags",
@@ -100,12 +100,6 @@ def make_tmpdir(path: str, prefix: str) -> str:
         write_task_error(2, f"Setting TMPDIR to {_FALLBACK_DIR}", prefix)
         return _FALLBACK_DIR
     return path
-
-
-def make_parent_dirs(path: str) -> None:
-    """Create the missing parent directories of `path`. Errors are left for the later open to report."""
-    with contextlib.suppress(OSError, ValueError):
-        os.makedirs(path.rpartition("/")[0], exist_ok=True)  # noqa: PTH103  # Task startup avoids pathlib.
 
 
 def write_task_error(stderr: int, text: str, prefix: str) -> None:

@@ -6,8 +6,7 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.array_tasks import parse_task_ids
-from flurm.bridge.jobs.update_checks import parse_array_throttle
+from flurm.bridge.array_tasks import parse_array_throttle, parse_task_ids
 from flurm.bridge.sanitize import sanitize_record
 from flurm.bridge.step_ids import format_selected_job
 from flurm.core.records.bits import bit_indexes

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.bridge.nodes.reports import SUPERVISION_FLAG
 from flurm.core.fencing.grants import MAX_CLOCK_DRIFT
 from flurm.node.launch.run_options import load_run_options
 from flurm.node.lease_state import REVOKED, LeaseState, Verdict
@@ -29,6 +28,7 @@ from flurm.simulation.tree.plan import NODES, Plan
 from protocol.constants import MessageType, NodeState, NodeStateFlag
 from protocol.leases import LeaseReply, LeaseRequest, to_message
 from protocol.messages import ForwardData, NodeRegistration, NodeUpdate
+from protocol.registration_flags import SUPERVISION_FLAG
 
 GUARD_INTERVAL_S, RENEWAL_INTERVAL_S, MEAN_DOWN_INTERVAL_S = 0.1, 2.0, 8.0
 

@@ -27,12 +27,11 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
 from flurm.node.output_file import FOREIGN_LINK
-from flurm.node.output_records import CHUNK_BYTES
 from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
-from protocol.job_output import JobOutputRequest
+from protocol.job_output import CHUNK_BYTES, JobOutputRequest
 from protocol.messages import ForwardData
 from protocol.schema import Record
 from protocol.versions import OLDEST

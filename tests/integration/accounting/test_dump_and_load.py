@@ -86,7 +86,7 @@ def test_dump_to_full_disk_leaves_old_file_intact(admin, monkeypatch, old):
             raise OSError(errno.ENOSPC, "No space left on device")
 
     admin.path.write_bytes(old) if old else admin.path.unlink()
-    monkeypatch.setattr("flurm.storage.files.write_all", write_to_full_disk)
+    monkeypatch.setattr("flurm.portable.files.write_all", write_to_full_disk)
     with pytest.raises(ValueError, match="No space left"):
         admin.dump()
     assert (admin.path.read_bytes() if admin.path.exists() else None) == old

@@ -9,7 +9,8 @@ from flurm.flurmd.controllers import ControllerClient, describe_controller_error
 from flurm.flurmd.messages import StepResult
 from flurm.flurmd.reports import batch_complete
 from flurm.net import rpc
-from flurm.node.launch.spec import BATCH_STEP, MeasuredUsage, StepEnded, StepKey
+from flurm.node.launch.spec import BATCH_STEP, StepKey
+from flurm.node.step_events import MeasuredUsage, StepEnded
 from protocol.auth import MungeKey, Signer
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno

@@ -4,7 +4,8 @@ import os
 
 import pytest
 
-from flurm.node.launch.spec import OpenMode, StepOpenedOutput
+from flurm.node.launch.spec import OpenMode
+from flurm.node.step_events import StepOpenedOutput
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno

@@ -7,8 +7,8 @@ import pytest
 
 from flurm.config import Config
 from flurm.node.launch.plan import StepdSettings
-from flurm.node.launch.spec import StepEnded, StepEvent, StepFailedToStart
 from flurm.node.prolog_epilog import program_settings
+from flurm.node.step_events import StepEnded, StepEvent, StepFailedToStart
 from tests.support.node.harness import USER, LauncherHarness, batch_spec
 
 GET_USER_ENV = ("PATH=/usr/bin:/bin", "SLURM_GET_USER_ENV=1")

@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.node.cgroups import Cgroup
-from flurm.node.launch.spec import StepEnded, StepStarted
+from flurm.node.step_events import StepEnded, StepStarted
 from tests.support.node.cgroup_tree import CAN_CREATE_CGROUPS, create_cgroup
 from tests.support.node.harness import LauncherHarness, batch_spec, make_node_directory, wait_until
 

@@ -16,7 +16,8 @@ import pytest
 
 from flurm.node import cgroups, spool, starter
 from flurm.node.launch.plan import StepdSettings, make_plan
-from flurm.node.launch.spec import OpenMode, StepEnded, StepFailedToStart, StepKey
+from flurm.node.launch.spec import OpenMode, StepKey
+from flurm.node.step_events import StepEnded, StepFailedToStart
 from flurm.node.stepd import task
 from flurm.node.stepd.manager import Stepd
 from flurm.node.stepd.task_process import TaskProcess

@@ -2,7 +2,7 @@
 
 from flurm.node import launcher
 from flurm.node.launch.plan import StepdSettings, make_plan
-from flurm.node.launch.spec import StepEnded, StepFailedToStart
+from flurm.node.step_events import StepEnded, StepFailedToStart
 from tests.support.node.harness import batch_spec
 
 

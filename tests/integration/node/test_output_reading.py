@@ -4,7 +4,7 @@ import os
 import tempfile
 
 from flurm.node import output_records
-from flurm.node.launch.spec import StepEnded
+from flurm.node.step_events import StepEnded
 from tests.support.node.harness import USER, batch_spec
 
 

@@ -13,15 +13,13 @@ import pytest
 from flurm.config import Config
 from flurm.node.launch.environment import parse_submitted_environment
 from flurm.node.prolog_epilog import (
-    ProgramNotFoundError,
     PrologJobInfo,
     epilog_environment,
-    expand_program_patterns,
     health_environment,
     program_settings,
     prolog_environment,
 )
-from flurm.node.run_program import run_site_program, run_site_programs
+from flurm.node.run_program import ProgramNotFoundError, expand_program_patterns, run_site_program, run_site_programs
 from tests.support.hanging_file import hanging_program
 
 RECORDED = json.loads((Path(__file__).parents[2] / "data/node/program_environments.json").read_text())

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from flurm.node import usage_history
-from flurm.node.launch.spec import StepEnded
+from flurm.node.step_events import StepEnded
 from flurm.node.stepd.manager import OUT_OF_MEMORY
 from tests.support.node.harness import TIMEOUT_S, USER, batch_spec
 from tests.support.waiting import wait_until

@@ -11,7 +11,8 @@ import pytest
 from flurm.flurmd.usage import step_pids
 from flurm.node import spool
 from flurm.node.idle_stepds import IdleStepdPool
-from flurm.node.launch.spec import StepEnded, StepKey, StepStarted
+from flurm.node.launch.spec import StepKey
+from flurm.node.step_events import StepEnded, StepStarted
 from flurm.node.stepd import main
 from tests.support.node.harness import batch_spec, wait_for_exit, wait_until
 from tests.thorough import thorough_only

@@ -13,7 +13,7 @@ import pytest
 
 from flurm.node import processes, spool
 from flurm.node.launch.plan import StepdSettings
-from flurm.node.launch.spec import StepEnded, StepFailedToStart, StepStarted
+from flurm.node.step_events import StepEnded, StepFailedToStart, StepStarted
 from flurm.node.stepd.manager import Stepd
 from flurm.portable import kernel
 from tests.support.node.harness import USER, LauncherHarness, batch_spec, wait_until

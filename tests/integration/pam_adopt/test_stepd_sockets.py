@@ -14,9 +14,10 @@ from flurm.net import step_socket
 from flurm.net.ports import socket_inode
 from flurm.node.cgroups import Cgroup
 from flurm.node.launch.extern_plan import ExternSpec
-from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, StepEnded, StepStarted
+from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP
 from flurm.node.lease_files import LeaseFile, lease_clock_s
 from flurm.node.lease_state import REVOKED, LeaseState
+from flurm.node.step_events import StepEnded, StepStarted
 from flurm.node.stepd.adopted_logins import AdoptedLogins
 from flurm.node.stepd.step_socket import MAX_CLIENTS
 from flurm.portable import IS_LINUX

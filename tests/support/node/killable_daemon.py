@@ -8,8 +8,8 @@ import json
 import sys
 from pathlib import Path
 
-from flurm.node.launch.spec import StepEvent
 from flurm.node.launcher import Launcher
+from flurm.node.step_events import StepEvent
 from tests.support.node.harness import batch_spec
 
 

@@ -9,7 +9,7 @@ import sys
 import structlog
 
 from flurm.node.launch.plan import StepdSettings
-from flurm.node.launch.spec import StepEnded, StepFailedToStart
+from flurm.node.step_events import StepEnded, StepFailedToStart
 from tests.support.node.harness import LauncherHarness, batch_spec, make_node_directory
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
 

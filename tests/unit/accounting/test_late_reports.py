@@ -12,7 +12,8 @@ from flurm.core.records.registry import CPU
 from flurm.core.records.steps import StepSpec
 from flurm.flurmd import reports
 from flurm.flurmd.messages import StepResult
-from flurm.node.launch.spec import BATCH_STEP, MeasuredUsage, StepEnded, StepKey
+from flurm.node.launch.spec import BATCH_STEP, StepKey
+from flurm.node.step_events import MeasuredUsage, StepEnded
 from protocol.flurm_extensions import with_report_delay
 from tests.support.accounting.lab import AccountingLab
 from tests.support.core.world import ALICE, ROOT

@@ -5,7 +5,6 @@ import dataclasses
 import pytest
 from msgspec.structs import replace
 
-from flurm.bridge.nodes.reports import FLURMD_FLAG, NO_CONTACT_FLAG
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.apply import apply
@@ -13,6 +12,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from protocol import messages as wire
 from protocol.constants import DynamicNode, MessageType
+from protocol.registration_flags import FLURMD_FLAG, NO_CONTACT_FLAG
 from tests.support.bridge.node_requests import NODE_DEFINITION, dispatch, registration_command
 from tests.support.bridge.request_helpers import (
     ALICE,

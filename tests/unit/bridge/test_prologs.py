@@ -26,6 +26,7 @@ from protocol.auth.authenticator import Authenticator, NoneSigner
 from protocol.constants import MessageType, ReadyBit
 from protocol.errno import Errno
 from protocol.job_reasons import JobReason
+from protocol.registration_flags import FLURMD_FLAG
 from protocol.versions import Version
 from tests.support.bridge.step_requests import make_step_context
 from tests.support.core.world import ROOT, World
@@ -184,7 +185,7 @@ def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, wa
 @pytest.mark.parametrize(
     ("overrides", "is_lost"),
     [({}, False), ({"after_s": 1800}, False), ({"after_s": 1900}, True), ({"daemon_s": 5}, True),
-     ({"daemon_s": 5, "after_s": 6}, False), ({"prolog": ()}, True), ({"flags": reports.FLURMD_FLAG}, True),
+     ({"daemon_s": 5, "after_s": 6}, False), ({"prolog": ()}, True), ({"flags": FLURMD_FLAG}, True),
      ({"state": NodeState.UNKNOWN}, True)],
     ids=str,
 )  # fmt: skip

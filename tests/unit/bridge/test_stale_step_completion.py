@@ -7,7 +7,8 @@ from flurm.core.effects import Done
 from flurm.core.records.steps import StepSpec
 from flurm.flurmd import messages as m
 from flurm.flurmd import reports
-from flurm.node.launch.spec import MeasuredUsage, StepEnded, StepKey
+from flurm.node.launch.spec import StepKey
+from flurm.node.step_events import MeasuredUsage, StepEnded
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType
 from protocol.messages import StepComplete

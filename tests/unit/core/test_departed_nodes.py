@@ -7,7 +7,6 @@ import pytest
 
 from actors.flurmd.registrar import Registrar, State
 from flurm.bridge.handler_results import ManagerCall
-from flurm.bridge.nodes.reports import FLURMD_FLAG
 from flurm.config import Config
 from flurm.controller.agent.node_rpcs import AgentTask, TaskKind, TaskRun
 from flurm.core import commands as c
@@ -22,6 +21,7 @@ from flurm.node.launch.spec import StepKey
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, MessageType
 from protocol.errno import Errno
+from protocol.registration_flags import FLURMD_FLAG
 from protocol.versions import NEWEST
 from tests.support.bridge.request_helpers import dispatch_request, make_request_context
 from tests.support.core.world import ROOT, World, rejection_code

@@ -10,7 +10,8 @@ from flurm.client.sattach.command import _Attachment
 from flurm.flurmd import messages as m
 from flurm.flurmd.sattach import ATTACHED
 from flurm.node import spool
-from flurm.node.launch.spec import StepKey, TaskEvent
+from flurm.node.launch.spec import StepKey
+from flurm.node.step_events import TaskEvent
 from protocol.messages.launch import TaskExit
 
 KEY, SRUN, SATTACH = StepKey(7), 1, 2

@@ -2,7 +2,7 @@
 
 from flurm.flurmd.usage import to_jobacct
 from flurm.node.energy import EnergyMeter
-from flurm.node.launch.spec import MeasuredUsage
+from flurm.node.step_events import MeasuredUsage
 from flurm.node.stepd.jobacct_gather import UsageMeter
 
 ZONES = {"0": "package-0", "0:0": "core", "0:1": "dram", "1": "psys"}

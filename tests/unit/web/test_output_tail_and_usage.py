@@ -15,12 +15,11 @@ from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import rpc
 from flurm.node import usage_history
-from flurm.node.output_records import CHUNK_BYTES
 from flurm.web.pages import probes, usage_sampler
 from flurm.web.pages.probes import TAIL_BYTES, NodeProbes, to_display_lines
 from flurm.web.pages.usage_sampler import UsageSample, merge_shortest_pair, parse_usage_history
 from protocol.auth import NoneSigner
-from protocol.job_output import JobOutputRequest
+from protocol.job_output import CHUNK_BYTES, JobOutputRequest
 from protocol.messages import ForwardData, StepStat
 from tests.support.core.world import ALICE, World
 

@@ -1,0 +1,6 @@
+"""The limit on PMI data that step daemons and srun agree on. Standard library only."""
+
+from __future__ import annotations
+
+MAX_KVS_BYTES = 1 << 26
+"""The limit on the total data that a step's tasks may store."""

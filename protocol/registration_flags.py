@@ -1,0 +1,18 @@
+"""What flurmd says about itself in the fields of a node registration that Slurm leaves unused."""
+
+from __future__ import annotations
+
+FLURMD_FLAG = 0x8000
+"""Registration flag: the daemon is flurmd."""
+CONFINEMENT_FLAGS = {"devices": 0x4000, "memory": 0x2000}
+"""Registration flags for the resources that the daemon has the kernel constrain."""
+NO_CONTACT_FLAG = 0x1000
+"""Registration flag: the daemon registers only because no controller has contacted it for a heartbeat interval."""
+SUPERVISION_FLAG = 0x0800
+"""Registration flag: the daemon implements the options in `flurm.node.launch.run_options`."""
+CODE_FLAG = 0x0400
+"""Registration flag: the daemon unpacks code snapshots."""
+IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100
+"""Registration flags: the node has a working container runtime, and that runtime can pass GPUs to a container."""
+PARTITIONS_KEY = "Partitions"
+"""The key under which a dynamic node lists the partitions that it joins."""
