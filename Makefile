@@ -35,7 +35,7 @@ $(RUNS): pyproject.toml .ci/setup-python
 	@.ci/setup-python $(VENV) observer
 	@touch $@ $(NATIVE)
 
-$(NATIVE): $(wildcard protocol/native/*.[ch]) flurm/node/starter.c flurm/client/launcher.c flurm/node/spank/interface.c protocol/native/build.py | $(RUNS)
+$(NATIVE): $(wildcard protocol/native/*.[ch]) flurm/node/starter.c flurm/client/launcher.c flurm/slurm/spank/interface.c protocol/native/build.py | $(RUNS)
 	@$(PY) protocol/native/build.py
 	@touch $@
 
@@ -176,4 +176,4 @@ tla: $(READY) ## model-check the TLA+ specifications and check simulation traces
 	$(PY) -m specs --all --model $(MODEL)
 
 clean: ## remove the virtual environment, caches and build output
-	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis build/docs dist protocol/native/*.so flurm/node/_starter flurm/client/_launcher flurm/node/spank/*.so
+	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis build/docs dist protocol/native/*.so flurm/node/_starter flurm/client/_launcher flurm/slurm/spank/*.so

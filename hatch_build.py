@@ -28,7 +28,7 @@ class FlurmBuildHook(BuildHookInterface):
             return
         runpy.run_path(str(root / "flurm" / "nesting.py"))["copy"](root, staging, nested=True)
         package = staging / "flurm"
-        for pattern in ("protocol/native/*.so", "node/_starter", "client/_launcher", "node/spank/*.so"):
+        for pattern in ("protocol/native/*.so", "node/_starter", "client/_launcher", "slurm/spank/*.so"):
             for stale_binary in package.glob(pattern):
                 stale_binary.unlink()
         if self._build_native(package / "protocol" / "native", package):
@@ -43,7 +43,7 @@ class FlurmBuildHook(BuildHookInterface):
             ("build", native, "cannot build the native core; FLURM will use the Python implementation"),
             ("build_starter", node, "cannot build the starter; FLURM will use the Python implementation"),
             ("build_launcher", package / "client", "cannot build the launcher; each command will start Python"),
-            ("build_spank", node / "spank", "cannot build SPANK support, so no SPANK plugins can be loaded"),
+            ("build_spank", package / "slurm/spank", "cannot build SPANK support, so no SPANK plugins can be loaded"),
         ):
             try:
                 built.append(builder[function_name](directory))

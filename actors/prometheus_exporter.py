@@ -43,7 +43,13 @@ APP_BY_SOCKET = {
 }
 """Maps a socket's file name (None for TCP) to its application and the `http_servers` class that controls access."""
 SOCKET_MODES = {CONTROL_SOCKET: 0o600, REST_SOCKET: 0o666}
-APP_MODULES = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.routes", "flurm.web.rest")
+APP_MODULES = (
+    "flurm.web.app",
+    "flurm.web.console",
+    "flurm.web.control",
+    "flurm.web.routes",
+    "flurm.web.rest_api.routes",
+)
 """A running application holds functions of these modules, so it must be recreated when they are upgraded."""
 DEFAULT_HOST = "127.0.0.1"
 _Opened = TypeVar("_Opened")

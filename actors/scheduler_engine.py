@@ -24,7 +24,6 @@ import structlog
 from actors.sched_plugin import BUILTIN_PLUGINS
 from actors.tracer import TRACER, SpanBatch
 from flurm.bridge.info.stats import BackfillStats
-from flurm.bridge.name_service import groups_of
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha.step_down import FailureStreak
@@ -43,6 +42,7 @@ from flurm.sched.plugin_chain import FIFO, PluginChain
 from flurm.sched.priority import decay
 from flurm.sched.queue_admission import QueueAdmission
 from flurm.sched.results import Plan, Progress, SweepReport
+from flurm.slurm.name_service import groups_of
 
 PLUGIN_TIMEOUT_S = 30.0
 JOBS_PER_TIMEOUT = 100_000

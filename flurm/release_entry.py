@@ -23,7 +23,7 @@ _NODE_MODULES = (
     runtime_module_name("actors.flurmd"),
 )
 _CONTROLLER_MODULES = (
-    "flurm.cli.foreground", "flurm.cli.daemons.controller", "flurm.net.server.http_servers", "flurm.web.app",
+    "flurm.cli.cluster.foreground", "flurm.cli.daemons.controller", "flurm.net.server.http_servers", "flurm.web.app",
     "flurm.accounting.history.database", runtime_module_name("actors"), runtime_module_name("supervisors"),
 )  # fmt: skip
 

@@ -9,7 +9,7 @@ CONFINEMENT_FLAGS = {"devices": 0x4000, "memory": 0x2000}
 NO_CONTACT_FLAG = 0x1000
 """Registration flag: the daemon registers only because no controller has contacted it for a heartbeat interval."""
 SUPERVISION_FLAG = 0x0800
-"""Registration flag: the daemon implements the options in `flurm.node.launch.run_options`."""
+"""Registration flag: the daemon implements the options in `flurm.slurm.launch.run_options`."""
 CODE_FLAG = 0x0400
 """Registration flag: the daemon unpacks code snapshots."""
 IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100

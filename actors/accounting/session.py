@@ -22,7 +22,6 @@ import structlog
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.session import ClientSession, is_session_limit_reached
 from flurm.bridge.configure import slurm_user_id
-from flurm.bridge.sanitize import sanitize_record
 from flurm.controller.accounting.environment import AccountingEnvironment
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentRpcError
@@ -30,6 +29,7 @@ from flurm.net.server.listener import IncomingRequest
 from flurm.net.server.sockets import send_all
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
 from flurm.portable.sockets import has_hung_up
+from flurm.slurm.sanitize import sanitize_record
 from flurm.util.keepalive import enable_keepalive
 from protocol.auth import CredentialError
 from protocol.auth.authenticator import AccessDenied, UserNameConflict

@@ -4,5 +4,5 @@ Start with `steps`, which owns the launcher. `handler` serves requests, `registr
 controllers, `reporter` resends reports until a controller acknowledges them, and `srun_notifier` sends task events to
 srun. See supervisors/flurmd_sup.py.
 
-The logic behind these actors is in `flurm.flurmd`. This package may import that one and the layers below it.
+The logic behind these actors is in `flurm.node.daemon`. This package may import that one and the layers below it.
 """

@@ -14,12 +14,12 @@ import msgspec
 import structlog
 
 from flurm.core.records.gres import GPU
-from flurm.flurmd import messages as m
-from flurm.flurmd import usage
-from flurm.flurmd.controllers import STANDBY_ERRORS, return_code
-from flurm.flurmd.environment import NodeEnvironment
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S
 from flurm.net import rpc
+from flurm.node.daemon import messages as m
+from flurm.node.daemon import usage
+from flurm.node.daemon.controllers import STANDBY_ERRORS, return_code
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
 from flurm.node.gres.sampling import GpuSampler
 from flurm.node.nvml.client import NvmlError
 from flurm.otp import GenServer, NoReply, Ok, OtpError

@@ -13,15 +13,15 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.authorization import RpcAccess
-from flurm.flurmd.client_connection import ClientConnection
-from flurm.flurmd.decode import decode_request
-from flurm.flurmd.environment import NodeEnvironment, NodeSystem
-from flurm.flurmd.forward import FanOut, forward_addresses
-from flurm.flurmd.requests import ROUTES, authorize_request, serve_request
-from flurm.flurmd.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.net.server.listener import IncomingRequest, Listener
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.authorization import RpcAccess
+from flurm.node.daemon.client_connection import ClientConnection
+from flurm.node.daemon.decode import decode_request
+from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
+from flurm.node.daemon.forward import FanOut, forward_addresses
+from flurm.node.daemon.requests import ROUTES, authorize_request, serve_request
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from protocol.auth import Authenticator, CredentialError
 from protocol.auth.authenticator import UserNameConflict

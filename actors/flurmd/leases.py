@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import Address, describe_controller_error, return_code
-from flurm.flurmd.environment import NodeEnvironment
 from flurm.net import rpc
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import Address, describe_controller_error, return_code
+from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.lease_files import LeaseFile, holder_id, lease_clock_s, list_leases
 from flurm.node.lease_state import RENEWALS_PER_LEASE, RETRIES_PER_LEASE, REVOKED
 from flurm.otp import GenServer, NoReply, Ok, TimerRef

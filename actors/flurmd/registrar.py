@@ -15,23 +15,23 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.flurmd import feature_helpers
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import ControllerClient, describe_controller_error, retry_delay_s, return_code
-from flurm.flurmd.environment import NodeEnvironment
-from flurm.flurmd.registration import (
+from flurm.net import rpc
+from flurm.node import inventory
+from flurm.node.daemon import feature_helpers
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import ControllerClient, describe_controller_error, retry_delay_s, return_code
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.registration import (
     build_registration,
     configured_node_programs,
     effective_hardware,
     find_missing_partitions,
 )
-from flurm.flurmd.settings import FlurmdSettings
-from flurm.net import rpc
-from flurm.node import inventory
-from flurm.node.gres.device import present_devices
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.inventory import Hardware
-from flurm.node.launch.spec import StepKey
 from flurm.otp import GenServer, NoReply, Ok, OtpError, TimerRef
+from flurm.slurm.gres_device import present_devices
+from flurm.slurm.launch.spec import StepKey
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError

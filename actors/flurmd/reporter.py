@@ -18,11 +18,11 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import ControllerClient, describe_controller_error, retry_delay_s, return_code
-from flurm.flurmd.environment import NodeEnvironment
-from flurm.flurmd.step_completion_tree import PARENT_TIMEOUT_S, StepCompletionTree
 from flurm.net import rpc
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import ControllerClient, describe_controller_error, retry_delay_s, return_code
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.step_completion_tree import PARENT_TIMEOUT_S, StepCompletionTree
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.util.linked_pool import LinkedPool
 from protocol.constants import MessageType

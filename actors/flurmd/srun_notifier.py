@@ -22,15 +22,15 @@ from typing import Any, NamedTuple
 import msgspec
 import structlog
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeEnvironment, NodeSystem
-from flurm.flurmd.sattach import attached_clients
 from flurm.net import rpc
 from flurm.node import spool
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
+from flurm.node.daemon.sattach import attached_clients
 from flurm.node.launch.plan_types import ClientAddress
-from flurm.node.launch.spec import StepKey
 from flurm.node.step_events import TaskEvent
 from flurm.otp import GenServer, NoReply, Ok
+from flurm.slurm.launch.spec import StepKey
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError

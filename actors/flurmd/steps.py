@@ -22,15 +22,13 @@ from typing import Any
 
 import structlog
 
-from flurm.bridge.nodes.return_codes import LAUNCH_TIMED_OUT
-from flurm.flurmd import job_directories, reports, step_completion, step_launch, time_limits
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeEnvironment
-from flurm.flurmd.job_state import NodeJob, State, job_owner_uid
-from flurm.flurmd.pending_srun_events import PendingSrunEvents
-from flurm.flurmd.prolog_epilog import EpilogFinished, PrologEpilogRunner, PrologFinished
 from flurm.node import shutdown, spool
-from flurm.node.launch.spec import BATCH_STEP, NO_VAL, SignalTarget, StepKey
+from flurm.node.daemon import job_directories, reports, step_completion, step_launch, time_limits
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.job_state import NodeJob, State, job_owner_uid
+from flurm.node.daemon.pending_srun_events import PendingSrunEvents
+from flurm.node.daemon.prolog_epilog import EpilogFinished, PrologEpilogRunner, PrologFinished
 from flurm.node.launcher import Launcher, StepFilter
 from flurm.node.step_events import (
     FinishedStep,
@@ -47,6 +45,8 @@ from flurm.node.step_events import (
 from flurm.node.suspend_state import SuspendedJobs
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.portable.machine import boot_id
+from flurm.slurm.launch.return_codes import LAUNCH_TIMED_OUT
+from flurm.slurm.launch.spec import BATCH_STEP, NO_VAL, SignalTarget, StepKey
 from protocol.constants import Signal
 from protocol.run_messages import OutputOpened, TimeLeft
 

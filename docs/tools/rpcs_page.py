@@ -7,7 +7,7 @@ from flurm.bridge import extensions
 from flurm.bridge.authorization import describe_permission
 from flurm.bridge.requests import TABLE, RejectingHandler, RpcSpec
 from flurm.config.reference.markdown import render_table
-from flurm.flurmd import requests as node_requests
+from flurm.node.daemon import requests as node_requests
 from protocol.constants import MessageType
 from protocol.errno import Errno
 

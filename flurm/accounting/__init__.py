@@ -8,6 +8,6 @@ Start reading at `requests.py`, the table of slurmdbd requests. See also docs/ad
 
 The modules that use SQLAlchemy are imported only when a database is first needed.
 
-May import `flurm.bridge` and the layers below it in pyproject.toml, but not `flurm.controller`, `flurm.dbd` or
+`daemon` is flurmdbd. This package may import `flurm.bridge` and the layers below it, but not `flurm.controller` or
 `actors`. Conversions that the bridge also needs are in `flurm.bridge.accounting`.
 """

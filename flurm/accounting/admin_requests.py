@@ -6,12 +6,12 @@ from collections import Counter
 from pathlib import Path
 
 from flurm.accounting.history import purge, rollup
-from flurm.accounting.periods import HOUR_S
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting.name_filters import lowercase_names
-from flurm.bridge.sanitize import restore_text
 from flurm.config.purge_ages import PURGE_KINDS, format_purge_age
 from flurm.net.persistent import PersistentRpcError
+from flurm.slurm.periods import HOUR_S
+from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, LogLevel
 from protocol.constants import DbdMessageType as Dbd

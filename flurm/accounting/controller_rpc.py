@@ -18,9 +18,9 @@ from flurm.accounting.registry.transaction import validate_name
 from flurm.accounting.session import ClientSession
 from flurm.bridge.accounting import to_wire
 from flurm.bridge.accounting.name_filters import list_rows
-from flurm.bridge.accounting.step_usage import tres_record
-from flurm.bridge.sanitize import sanitize_record
 from flurm.core.records.registry import TABLES, Association, ClusterRecord, Registry, Row, User, WcKey
+from flurm.slurm.sanitize import sanitize_record
+from flurm.slurm.step_usage import tres_record
 from protocol import messages as wire
 from protocol.constants import NO_VAL64, JobFlag, MessageType
 from protocol.constants import DbdMessageType as Dbd

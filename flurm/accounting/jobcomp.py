@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-from flurm.bridge import name_service
 from flurm.bridge.info.jobs import job_info
-from flurm.bridge.sanitize import restore_text
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.slurm import name_service
+from flurm.slurm.sanitize import restore_text
 from protocol.constants import INFINITE
 from protocol.versions import NEWEST
 

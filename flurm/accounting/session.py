@@ -13,11 +13,11 @@ from typing import Any
 
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.registry.transaction import RegistryTransaction
-from flurm.bridge import name_service
 from flurm.bridge.configure import slurm_user_id
 from flurm.core.policy.quotas import DEFAULT_ACCOUNT
 from flurm.core.records.registry import Association, Registry, Tres
 from flurm.net.persistent import PersistentRpcError
+from flurm.slurm import name_service
 from protocol.errno import Errno
 from protocol.messages import DbdLines
 

@@ -16,9 +16,9 @@ from concurrent.futures import Future, wait
 from itertools import chain
 from operator import attrgetter
 
-from flurm.bridge import name_service
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, User
+from flurm.slurm import name_service
 from flurm.util.threads import run_in_thread
 
 __all__ = ["UidResolver"]

@@ -16,10 +16,10 @@ from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
 from flurm.api.options import Command, OptionValue, build_job_description, check_env
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.api.validation import require_int
-from flurm.bridge import state_names
 from flurm.client import job_monitor, jobs, submit_retry
 from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
+from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol.constants import ShowFlag
 

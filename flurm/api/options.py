@@ -17,7 +17,6 @@ from flurm.api.dependencies import check_purged_dependencies
 from flurm.api.errors import strip_cli_prefix
 from flurm.api.handle import check_same_cluster, log
 from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
-from flurm.cli.value_formats import add_format_hint, to_slurm_value
 from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
@@ -26,6 +25,7 @@ from flurm.client.hostfiles import NODE_LIST_OPTIONS
 from flurm.client.options import Argument, ParsedOptions, UsageError
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
+from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.config.errors import closest_match
 from protocol import fault_tolerance
 from protocol.messages import JobDescription

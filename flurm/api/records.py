@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
 
-from flurm.bridge import state_names
 from flurm.client import job_monitor, jobs
 from flurm.client.formatting import user_name
 from flurm.core.records.wait_status import describe_signal
+from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
 from protocol.fault_tolerance import reported_options

@@ -33,7 +33,6 @@ from flurm.app.reconfigure import ConfigReloader
 from flurm.app.shutdown import drain_for_restart, leave_service
 from flurm.app.startup import StartupError
 from flurm.bridge.admin_requests import AdminRequest
-from flurm.bridge.name_service import set_lifetimes
 from flurm.config import Config, load
 from flurm.config.accounting import accounting_backend
 from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
@@ -62,6 +61,7 @@ from flurm.net.server.slurm_port_http import ProbeService
 from flurm.node import daemon_startup as node_daemon
 from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
+from flurm.slurm.name_service import set_lifetimes
 from flurm.storage.layout import Store
 from flurm.util import inherited_fds
 from flurm.util.threads import rename_current_thread

@@ -22,7 +22,7 @@ from flurm.config.job_context import started_in_job_comment
 from flurm.config.load import SYSTEM_CONFIG_FILES
 from flurm.config.managed.cache import CACHE_FILE, ClusterConfig
 from flurm.net.hosts import local_address_for
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 

@@ -25,11 +25,12 @@ import structlog
 from flurm.config import Config, ConfigError, load
 from flurm.config.machine import Machine, detect_machine
 from flurm.node import daemon_startup, spool
+from flurm.node import upgrade_requests as node_requests
+from flurm.node.upgrade_requests import NodeRequest
+from flurm.portable import trusted_paths
 from flurm.portable.kernel import set_process_file_limit
-from flurm.storage import trusted_paths
-from flurm.upgrade import handover, node_requests
+from flurm.upgrade import handover
 from flurm.upgrade.catalog import running_directory
-from flurm.upgrade.node_requests import NodeRequest
 from flurm.util.supervised_threads import ServiceThread
 
 __all__ = ["EmbeddedNode", "machine_with_previous_name"]

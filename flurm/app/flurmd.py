@@ -20,32 +20,31 @@ from msgspec import structs
 from flurm.app import launchers
 from flurm.app.host_sync import HostSync
 from flurm.app.node_upgrades import NodeUpgrades
-from flurm.bridge.name_service import current_user_name, uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.auth import reload_keys
 from flurm.config.munge_key import read_key
 from flurm.config.reconfigure import check_file_not_empty
 from flurm.controller import sack_socket
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import ControllerClient
-from flurm.flurmd.environment import NodeEnvironment
-from flurm.flurmd.health_and_reboot import NodeMaintenance
-from flurm.flurmd.settings import RESTART_ONLY_SETTINGS, FlurmdSettings, build_flurmd_settings
-from flurm.flurmd.slow_requests import MAX_LAUNCHES, MAX_LAUNCHES_PER_USER, SlowRequestPool
-from flurm.flurmd.spank import check_plugins, load_plugins
-from flurm.flurmd.step_completion_tree import StepCompletionTree
-from flurm.flurmd.x11 import X11Displays
 from flurm.net.server.fd_budget import allowed_connections
 from flurm.net.server.listener import Listener
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.net.server.slurm_port_http import ProbeService
 from flurm.node import file_limit, slurmd_leftovers
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.health_and_reboot import NodeMaintenance
+from flurm.node.daemon.settings import RESTART_ONLY_SETTINGS, FlurmdSettings, build_flurmd_settings
+from flurm.node.daemon.slow_requests import MAX_LAUNCHES, MAX_LAUNCHES_PER_USER, SlowRequestPool
+from flurm.node.daemon.spank import check_plugins, load_plugins
+from flurm.node.daemon.step_completion_tree import StepCompletionTree
+from flurm.node.daemon.x11 import X11Displays
 from flurm.node.daemon_startup import SCRIPT_DRAIN_TIMEOUT_S, SpoolLock, check_spool_allows_exec, make_listen_error
 from flurm.node.spank.daemon_side import SlurmdPlugins
 from flurm.otp import Crash, OtpError, RuntimeEvent, System
-from flurm.portable import kernel
-from flurm.storage import trusted_paths
+from flurm.portable import kernel, trusted_paths
+from flurm.slurm.name_service import current_user_name, uid_and_gid
 from flurm.util import inherited_fds
 from flurm.util.log_levels import LEVELS
 from flurm.util.os_errors import describe_error, is_resource_exhausted

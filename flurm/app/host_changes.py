@@ -1,7 +1,7 @@
 """The record of whether FLURM may change this host outside its own directories, and of what it has created there.
 
-`flurm.cli.hosts.preparation` writes it, and the daemon reads it before it touches /etc/hosts. A host that joined under
-0.2.0 has no record, and is left alone.
+`flurm.cli.cluster.hosts.preparation` writes it, and the daemon reads it before it touches /etc/hosts. A host
+that joined under 0.2.0 has no record, and is left alone.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.storage.files import write_atomically
 
 RECORD_FILE, LOCK_FILE = "host-changes.json", "host-changes.lock"

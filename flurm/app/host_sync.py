@@ -23,9 +23,9 @@ from flurm.config import Config, ConfigError, create_signer, load
 from flurm.config.addresses import is_loopback
 from flurm.config.managed.cache import ClusterConfig, read_cache
 from flurm.config.roles import ConfigRole
-from flurm.flurmd.controllers import describe_controller_error, return_code
-from flurm.flurmd.settings import PREFERRED_VERSION
 from flurm.net import dns_srv, rpc
+from flurm.node.daemon.controllers import describe_controller_error, return_code
+from flurm.node.daemon.settings import PREFERRED_VERSION
 from flurm.storage.errors import StorageError
 from flurm.util.supervised_threads import ServiceThread
 from protocol.constants import MessageType

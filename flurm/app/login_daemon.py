@@ -10,11 +10,11 @@ from collections.abc import Callable
 import structlog
 
 from flurm.app.host_sync import HostSync
-from flurm.bridge.name_service import current_user_name
 from flurm.config import Config, create_signer
 from flurm.net.server.munge_service import MungeService
 from flurm.node.daemon_startup import SpoolLock, local_spool_dir
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
+from flurm.slurm.name_service import current_user_name
 from protocol.auth import Signer
 
 log = structlog.get_logger(__name__)

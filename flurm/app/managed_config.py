@@ -20,7 +20,7 @@ from flurm.app.controller_keys import ControllerKeys
 from flurm.app.host_names import HostNames
 from flurm.app.reconfigure import ConfigReloader
 from flurm.app.startup import StartupError, discover_site_plugins
-from flurm.bridge import configure, name_service, runtime_changes
+from flurm.bridge import configure, runtime_changes
 from flurm.bridge.cluster_config import current_cluster_config
 from flurm.bridge.host_addresses import current_table
 from flurm.config import Config, ConfigError, load
@@ -40,6 +40,7 @@ from flurm.core.effects import Rejected
 from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
 from flurm.sched.diagnostics.stranded import describe_lockout, describe_stranded_jobs
+from flurm.slurm import name_service
 from flurm.storage.errors import StorageError
 from flurm.util.supervised_threads import ServiceThread
 from protocol.hostlist import expand, fold, sort_hostnames

@@ -23,7 +23,7 @@ from flurm.config.managed.cache import CACHE_FILE, DEFAULT_TEXT, SOURCE_NAME, Cl
 from flurm.config.managed.rules import FIXED_KEYS, HOST_KEYS, check_cluster_text, find_secrets
 from flurm.config.records import NodeConfig
 from flurm.config.toml_source import TomlSource
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.storage.files import write_atomically
 
 __all__ = ["install_host", "seed_cluster", "seed_defaults"]

@@ -11,14 +11,15 @@ import pykka
 
 from flurm import __version__
 from flurm.config import ConfigError
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeEnvironment
+from flurm.node import upgrade_requests as node_requests
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon_startup import LOCK_FILE
 from flurm.otp import OtpError, System, debug
 from flurm.otp.code import CodeError, Loader
 from flurm.otp.release import PACKAGES, read_release
 from flurm.otp.upgrade import UpgradeError, Upgrader
-from flurm.upgrade import handover, node_requests
+from flurm.upgrade import handover
 from flurm.upgrade.catalog import running_directory
 from flurm.upgrade.manager import ReleaseManager
 

@@ -11,10 +11,8 @@ from pathlib import Path
 import msgspec
 
 from flurm.bridge.jobs.run_history import to_job_runs
-from flurm.bridge.run_records import JobRuns
 from flurm.client.history.output import read_run_output
 from flurm.client.history.report import describe_cause
-from flurm.console.sanitize import sanitize_text
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.notifications.events import ArraySummary, Kind, Notification
 from flurm.controller.notifications.transport import Message
@@ -25,6 +23,8 @@ from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.notifications import Destination
 from flurm.net import rpc
+from flurm.slurm.run_records import JobRuns
+from flurm.util.terminal_text import sanitize_text
 from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError

@@ -17,7 +17,7 @@ import structlog
 from msgspec.structs import replace
 
 from flurm.app import client_conf
-from flurm.bridge import configure, name_service
+from flurm.bridge import configure
 from flurm.bridge.configure import LoadedConfig
 from flurm.config import Config, ConfigError, diff_configs, effective_config
 from flurm.config.auth import reload_keys
@@ -32,6 +32,7 @@ from flurm.controller.names import HEALTH_SCHEDULER, NODE_AGENT, NODE_MANAGER, S
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.enums import Refusal
 from flurm.node.config_check import check_node_config_files
+from flurm.slurm import name_service
 from flurm.util.log_levels import LEVELS
 
 log = structlog.get_logger(__name__)

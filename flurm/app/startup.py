@@ -13,7 +13,6 @@ from pathlib import Path
 from actors.sched_plugin import BUILTIN_PLUGINS, installed_plugins
 from flurm.app.peering import Peering, peer_tls_files
 from flurm.bridge import configure
-from flurm.bridge.name_service import current_user_name, uid_and_gid
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.addresses import uses_ipv6
 from flurm.config.drop_in import controller_listen_address
@@ -34,6 +33,7 @@ from flurm.otp.code import Loader
 from flurm.otp.release import PACKAGES
 from flurm.otp.runtime.run_queue import RunQueue
 from flurm.portable import IS_LINUX
+from flurm.slurm.name_service import current_user_name, uid_and_gid
 from flurm.storage.accept_loss import open_after_power_failure
 from flurm.storage.layout import Store
 from flurm.tls.files import CertificateError

@@ -12,7 +12,6 @@ from enum import StrEnum
 from functools import cache, partial
 from typing import NamedTuple
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.info.command_lines import without_command_line
 from flurm.bridge.info.job_filter import without_hidden_jobs
@@ -25,6 +24,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.scripts.triggers import can_set_trigger
 from flurm.sched.partition_access import has_allowed_group
+from flurm.slurm import name_service
 from protocol.constants import PrivateData, ShowFlag
 
 __all__ = [

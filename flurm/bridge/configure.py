@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.bridge import name_service
 from flurm.bridge.fingerprints import compute_fingerprint, is_same_config
 from flurm.bridge.node_rank import rank_nodes
 from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
@@ -32,6 +31,7 @@ from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.demand import SELECT_TYPE_PARAMETERS
 from flurm.core.select.node_share import specialized_core_mask
+from flurm.slurm import name_service
 from protocol.constants import CpuBind
 from protocol.hostlist import fold
 from protocol.versions import Version

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from flurm.bridge import name_service
 from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info import nodes as show_nodes
@@ -13,7 +12,6 @@ from flurm.bridge.info import stats as show_stats
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.bridge.info.steps import NameResolver
 from flurm.bridge.sackds import SackdTable
-from flurm.bridge.sanitize import sanitize_text
 from flurm.config.configless import ConfigFiles
 from flurm.config.records import Config
 from flurm.core.outcome import can_modify_job
@@ -21,6 +19,8 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.raft.records import Configuration
 from flurm.sched.results import PendingReason
+from flurm.slurm import name_service
+from flurm.slurm.sanitize import sanitize_text
 from flurm.util.user_names import is_same_user
 from protocol.auth import Authenticator
 from protocol.auth.identity import TokenIdentity

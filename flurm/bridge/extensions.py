@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.bridge import gateway_location, notifications, personal_credentials, quotas, run_records, tokens
+from flurm.bridge import gateway_location, notifications, personal_credentials, quotas, tokens
 from flurm.bridge.authorization import (
     ADMINS_ACCESS_DENIED,
     ANY_USER,
@@ -28,6 +28,7 @@ from flurm.bridge.handler_results import Action, RpcResponse
 from flurm.bridge.jobs import retained_jobs, run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
+from flurm.slurm import run_records
 from protocol.extensions import extension_name
 from protocol.gateway import LOCATION_ADDRESS
 from protocol.gpu_samples import LISTING_ADDRESS, SAMPLES_ADDRESS

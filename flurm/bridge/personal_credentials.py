@@ -6,7 +6,6 @@ from typing import Any
 
 import msgspec
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
@@ -17,6 +16,7 @@ from flurm.core.effects import Rejected
 from flurm.core.outcome import is_administrator, is_super_user
 from flurm.core.records.enums import Refusal
 from flurm.core.records.personal_credentials import PersonalCredential
+from flurm.slurm import name_service
 from protocol.constants import MessageType
 from protocol.messages import BatchScript, ForwardData
 from protocol.personal_credentials import (

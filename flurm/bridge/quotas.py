@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from flurm.bridge import name_service
 from flurm.bridge.authorization import is_hidden_from_caller
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
@@ -24,6 +23,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association
 from flurm.sched.diagnostics.stranded import MAX_USERS_NAMED, describe_stranded_jobs
+from flurm.slurm import name_service
 from protocol.constants import MessageType, PrivateData
 from protocol.messages import BatchScript
 from protocol.messages.launch import ForwardData

@@ -7,7 +7,6 @@ from enum import Enum, auto
 
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
-from flurm.bridge.step_ids import to_selected_step
 from flurm.core.effects import (
     CrontabSet,
     Done,
@@ -23,6 +22,7 @@ from flurm.core.jobs.targets import format_tasks, parse_target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.state_cache import StateCache
+from flurm.slurm.step_ids import to_selected_step
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NO_VAL, KillFlag, MessageType
 from protocol.errno import Errno, errno_text

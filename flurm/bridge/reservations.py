@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from flurm.bridge import authorization, name_service
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.info.resources import node_bits, node_list
@@ -21,6 +21,7 @@ from flurm.core.reservations import access
 from flurm.sched.local_time import utc_offset_s
 from flurm.sched.partition_access import has_reservation_group_access
 from flurm.sched.timeline import YEAR_S
+from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, MessageType, PrivateData, ReservationFlag
 from protocol.messages.reservations import CoreSpec

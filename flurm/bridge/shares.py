@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from flurm.bridge import authorization
-from flurm.bridge.accounting import limits, tres
+from flurm.bridge.accounting import limits
 from flurm.bridge.accounting.name_filters import list_rows, lowercase_names, matches_filter
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.context import Context
@@ -28,6 +28,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import NODE, STANDARD_TRES, Association, Registry
 from flurm.core.records.state_cache import StateCache
 from flurm.sched.priority.fair_tree import ShareTree, raw_shares
+from flurm.slurm import tres
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
 

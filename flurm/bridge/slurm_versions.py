@@ -7,7 +7,7 @@ Versions 22.05 and 24.11 were observed. A difference between them is assumed to 
 
 from __future__ import annotations
 
-from flurm.node.launch.filenames import default_output_pattern
+from flurm.slurm.launch.filenames import default_output_pattern
 from protocol.versions import Version
 
 __all__ = [

@@ -1,7 +1,8 @@
 """The `flurm` and `flurmd` command-line programs.
 
-Start with `main.py`, the entry point. `group.py` lists the commands and imports each one from the module of the same
-name. `daemons` holds the startup code of the daemons.
+Start with `main.py`, the entry point. `group.py` lists the commands by their section of `flurm --help`. Each section
+is a folder, and each command the module of its name. `daemons` holds the startup code of the daemons. Installed
+launchers name `main`, `warm`, `flurmd` and the `slurm*` modules, so those never move.
 
 This package may import everything except the public API (`flurm.api`, `flurm.aio` and `flurm.testing`).
 """

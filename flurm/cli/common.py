@@ -32,12 +32,12 @@ from flurm.config.discovery import (
 )
 from flurm.config.load import SYSTEM_STATE_DIR
 from flurm.config.local_host import is_node_or_login_host
-from flurm.console.sanitize import sanitize_text
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
 from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 from flurm.util.os_errors import format_os_error
+from flurm.util.terminal_text import sanitize_text
 from protocol.fault_tolerance import parse_duration_s
 
 CONTROLLER_LOG = "flurm.log"

@@ -189,7 +189,7 @@ def _make_config_loader(
 
 def _make_configless_loader(overrides: dict[str, object]) -> Callable[[], Config] | None:
     """Return a loader for the files of the controllers in DNS, or None without a record or with a local cluster."""
-    from flurm.cli.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
+    from flurm.cli.daemons.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
     from flurm.cli.daemons.daemon import DaemonError
     from flurm.config import ConfigError, load
     from flurm.config.discovery import CLIENT_CONF
@@ -229,8 +229,14 @@ def _join_cluster(token: str, path: str | Path | None, overrides: dict[str, obje
     The paths of the key and the MUNGE socket are added to `overrides`. The process exits if the token is invalid or no
     controller accepts it. Raises ConfigError or OSError.
     """
-    from flurm.cli.hosts import token_node
-    from flurm.cli.hosts.token_input import InvalidJoinTokenError, JoinError, ensure_key, hide_argument, load_token
+    from flurm.cli.cluster.hosts import token_node
+    from flurm.cli.cluster.hosts.token_input import (
+        InvalidJoinTokenError,
+        JoinError,
+        ensure_key,
+        hide_argument,
+        load_token,
+    )
     from flurm.config import ConfigError, load
     from flurm.config.roles import ConfigRole
     from flurm.storage.errors import StorageError

@@ -91,13 +91,16 @@ COMMAND_GROUPS = {
     },
 }
 """The summary of each command, under its heading in `flurm --help`."""
+GROUP_PACKAGES = dict(zip(COMMAND_GROUPS, ("jobs", "cluster", "admin", "setup", "upgrades", "debug"), strict=True))
+"""The package in `flurm.cli` that has the commands under each heading."""
 FOLDED_GROUP = "Debugging"
 """`flurm --help` gives only the names of these commands."""
 COMMANDS = {name: summary for commands in COMMAND_GROUPS.values() for name, summary in commands.items()}
+_PACKAGE_OF = {name: GROUP_PACKAGES[heading] for heading, commands in COMMAND_GROUPS.items() for name in commands}
 
 
 class LazyGroup(click.Group):
-    """A click group that imports each subcommand from `flurm.cli.<prefix><name>` on demand.
+    """A click group that imports each subcommand from the module of its name on demand.
 
     A module name that would be a Python keyword has a trailing underscore.
     """
@@ -108,7 +111,7 @@ class LazyGroup(click.Group):
         """Create a click group without importing its subcommands.
 
         `commands_by_module` maps each subcommand name to its one-line help. The subcommand's module is
-        `flurm.cli.<prefix><name>`.
+        `flurm.cli.<prefix><name>`, or without a prefix is in the package of the command's heading.
         """
         super().__init__(*args, **kwargs)
         self.summaries, self._prefix = commands_by_module, prefix
@@ -121,8 +124,8 @@ class LazyGroup(click.Group):
         """Import and return the subcommand `name`, or return None if it does not exist."""
         if name not in self.summaries:
             return None
-        stem = f"{self._prefix}{name.replace('-', '_')}"
-        module = importlib.import_module(f"flurm.cli.{stem}_" if iskeyword(stem) else f"flurm.cli.{stem}")
+        prefix, stem = self._prefix or f"{_PACKAGE_OF[name]}.", name.replace("-", "_")
+        module = importlib.import_module(f"flurm.cli.{prefix}{stem}{'_' * iskeyword(stem)}")
         return _expand_short_help(module.command)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

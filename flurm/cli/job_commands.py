@@ -13,8 +13,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import job_hints
-from flurm.cli.value_formats import add_format_hint, to_slurm_value
+from flurm.cli.jobs import job_hints
 from flurm.client import batch_submit, job_monitor
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
@@ -23,6 +22,7 @@ from flurm.client.main import run
 from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, recent, with_arg
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
+from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.client.version_negotiation import NegotiatingClient
 from protocol import fault_tolerance
 from protocol.messages import JobDescription

@@ -65,7 +65,7 @@ def dispatch(arguments: list[str]) -> int:
         from flurm.cli.daemons.startup_imports import importing_daemon_code
 
         with importing_daemon_code():
-            importlib.import_module("flurm.cli.foreground")
+            importlib.import_module("flurm.cli.cluster.foreground")
     try:
         if arguments and arguments[0] in CLIENT_COMMANDS:
             from flurm.client.main import run

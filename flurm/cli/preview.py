@@ -18,10 +18,9 @@ from msgspec.structs import replace
 
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge import quotas
-from flurm.bridge.name_service import uid_of
 from flurm.cli import job_commands
 from flurm.cli.common import format_table, read_config
-from flurm.cli.workload import NOT_MODELLED, echo_note, fetch_site, load_policies, progress_bar
+from flurm.cli.debug.workload import NOT_MODELLED, echo_note, fetch_site, load_policies, progress_bar
 from flurm.client.accounting.connection import open_accounting
 from flurm.config import Config, ConfigError
 from flurm.config.accounting import accounting_backend, tracked_tres
@@ -34,6 +33,7 @@ from flurm.simulation.workload.metrics import ReplayResult, format_duration
 from flurm.simulation.workload.replay import replay_workload
 from flurm.simulation.workload.site import Site, build_cluster
 from flurm.simulation.workload.traces import TraceJob
+from flurm.slurm.name_service import uid_of
 from protocol.quotas import QuotaRequest
 
 _PRIVATE_INPUTS = ("accounts", "jobs", "users")

@@ -292,8 +292,8 @@ class ControllerClient:
         if not isinstance(body, expected):
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         if sys.stdout.isatty() and not _is_verbatim(expected):
-            from flurm.bridge.sanitize import transform_strings
-            from flurm.console.sanitize import sanitize_text
+            from flurm.slurm.sanitize import transform_strings
+            from flurm.util.terminal_text import sanitize_text
 
             transform_strings(body, sanitize_text)
         return body

@@ -14,7 +14,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import NodeEnd, NodeOffError, NoDirectoryError
 from flurm.client.errors import CommandError
 from flurm.client.job_targets import parse_job_target
-from flurm.console.sanitize import sanitize_text
+from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
 from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, format_address
 from protocol.job_directory import job_of_directory

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, BinaryIO
 
-from flurm.bridge import state_names
 from flurm.client import federation, jobs
 from flurm.client.cancelled_array_tasks import ArrayTaskTracker
 from flurm.client.connection import ControllerClient
@@ -30,6 +29,7 @@ from flurm.client.job_output import (
 from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
 from flurm.client.steps.wait_statuses import exit_status
 from flurm.core.records.enums import Reason
+from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
 from protocol.errno import Errno

@@ -16,14 +16,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from flurm.bridge.state_names import format_node_state
 from flurm.client import federation, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.nodes import fetch_node
 from flurm.client.output_paths import expand_job_path
 from flurm.client.steps.node_client import NodeClient
-from flurm.node import output_file
+from flurm.portable import output_file
+from flurm.slurm.state_names import format_node_state
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, OpenMode
 from protocol.errno import Errno

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import re
 
-from flurm.bridge.array_tasks import format_id_ranges, format_task_expression, parse_task_ids
 from flurm.client.formatting import format_quantity
+from flurm.slurm.array_tasks import format_id_ranges, format_task_expression, parse_task_ids
 from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag
 from protocol.hostlist import expand
 from protocol.messages.job_info import JobInfo

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flurm.bridge.state_names import with_cpu_usage
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.config.records import NodeConfig
 from flurm.net.hosts import local_address_for
+from flurm.slurm.state_names import with_cpu_usage
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages.nodes import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest

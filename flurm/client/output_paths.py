@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from flurm.client.formatting import user_name
-from flurm.node.launch import filenames
-from flurm.node.launch.spec import LaunchSpec
+from flurm.slurm.launch import filenames
+from flurm.slurm.launch.spec import LaunchSpec
 from protocol.hostlist import expand
 from protocol.messages.dbd_jobs import DbJob
 from protocol.messages.job_info import JobInfo

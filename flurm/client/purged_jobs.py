@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 
-from flurm.bridge.sanitize import restore_record
 from flurm.client import jobs
 from flurm.client.accounting.connection import AccountingClient, open_accounting
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.config.accounting import accounting_backend
+from flurm.slurm.sanitize import restore_record
 from protocol import messages as wire
 from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag

@@ -22,7 +22,7 @@ from flurm.config.records import Config
 from protocol.spank import INHERITED_PREFIX, NO_ARGUMENT, OPTION_PREFIX, OPTION_TYPE
 
 if TYPE_CHECKING:
-    from flurm.node.spank import stack
+    from flurm.slurm.spank import stack
     from protocol import messages as wire
 
 __all__ = ["load_plugins"]
@@ -41,8 +41,8 @@ def load_plugins(command: str, config: Config) -> SpankHooks:
     if not lines:
         return NO_PLUGINS
     caller.require_own_process()
-    from flurm.node.spank.library import INFO, SpankContext
-    from flurm.node.spank.stack import LogTarget, PluginStack
+    from flurm.slurm.spank.library import INFO, SpankContext
+    from flurm.slurm.spank.stack import LogTarget, PluginStack
 
     context = SpankContext.LOCAL if command == "srun" else SpankContext.ALLOCATOR
     plugin_stack = PluginStack(context, LogTarget(2, INFO, f"{command}: "), LogTarget())
@@ -108,8 +108,8 @@ class _LoadedSpankHooks(SpankHooks):
         Options inherited through the environment are applied before those in `given`. Raises CommandError if a plugin
         rejects a value or fails.
         """
-        from flurm.node.spank.library import INFO
-        from flurm.node.spank.stack import LogTarget
+        from flurm.slurm.spank.library import INFO
+        from flurm.slurm.spank.stack import LogTarget
 
         verbosity = sum((dest == "verbose") - (dest == "quiet") for dest, _ in given)
         self._stack.set_log_target("user", LogTarget(2, INFO + max(-1, verbosity), f"{self._command}: "))

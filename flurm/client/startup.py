@@ -19,10 +19,9 @@ DEFERRED_LIBRARIES = (
 )  # fmt: skip
 DEFERRED_MODULES = {
     "flurm": ("config",),
-    "flurm.bridge": ("name_service",),
     "flurm.config": ("auth", "burst_buffer", "client_settings", "lint", "mcs", "suggestions", "toml_lines"),
     "flurm.core": ("policy.tres", "records.cluster", "records.nodes", "records.topology", "select.licenses"),
-    "flurm.node": ("launch.spec",),
+    "flurm.slurm": ("launch.spec", "name_service"),
     "protocol": (
         "auth", "compiler", "credential", "messages", "auth.authenticator", "auth.jwt", "auth.slurm_token",
         "messages.config", "messages.credentials", "messages.dbd_cond",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Protocol
 
-from flurm.bridge import name_service
+from flurm.slurm import name_service
 
 __all__ = ["Directory", "current_uid", "find_uid", "uid_of"]
 

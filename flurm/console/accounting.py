@@ -8,10 +8,10 @@ import msgspec
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry.transaction import RegistryTransaction
-from flurm.bridge.name_service import user_name
 from flurm.console.refused import CallRefusedError
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.environment import ControllerSystem
+from flurm.slurm.name_service import user_name
 from flurm.storage.errors import StorageError
 from flurm.util.threads import run_in_thread
 

@@ -19,8 +19,6 @@ from typing import Any
 from actors.sched_plugin import create_policies
 from flurm import nesting
 from flurm.bridge.info.jobs import job_run_time_s, wire_job_state
-from flurm.bridge.name_service import groups_of
-from flurm.bridge.state_names import format_job_state
 from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
 from flurm.console.base import ConsoleObject
@@ -45,6 +43,8 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.sched.diagnostics.explain import explain_job, format_unknown_job
+from flurm.slurm.name_service import groups_of
+from flurm.slurm.state_names import format_job_state
 from flurm.util.log_levels import LEVELS
 from protocol.hostlist import fold
 

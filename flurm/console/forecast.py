@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from datetime import datetime
 from itertools import takewhile
 
-from flurm.bridge.name_service import groups_of
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
@@ -17,6 +16,7 @@ from flurm.sched.diagnostics.what_if import NO_END_S, WhatIfSimulation, run_end_
 from flurm.sched.local_time import local_windows
 from flurm.sched.policies import Policy
 from flurm.sched.timeline import has_unlimited_time
+from flurm.slurm.name_service import groups_of
 
 MAX_COMPUTE_S = 10.0
 """Limits how long a forecast competes with the controller's other work."""

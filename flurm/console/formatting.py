@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from flurm.console.sanitize import sanitize_text
 from flurm.core.records.notifications import Secret
 from flurm.core.records.record import stored_names
+from flurm.util.terminal_text import sanitize_text
 
 __all__ = ["format_value", "to_jsonable"]
 

@@ -6,11 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from flurm.console.sanitize import sanitize_text
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from flurm.core.select.node_names import compress
+from flurm.util.terminal_text import sanitize_text
 
 MAX_GROUPS, MAX_NAMES, MAX_REASON_CHARS = 10, 16, 300
 

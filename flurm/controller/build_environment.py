@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from flurm.bridge import name_service
 from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.sackds import SackdTable
@@ -26,6 +25,7 @@ from flurm.controller.rpc.acceptor import Acceptor
 from flurm.controller.rpc.forwarding import Forwarder
 from flurm.core.logins import is_login_revoked
 from flurm.net import rpc
+from flurm.slurm import name_service
 from flurm.storage.layout import Store
 from protocol.auth import Authenticator
 from protocol.auth.jwt import TokenId

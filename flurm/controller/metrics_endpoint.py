@@ -12,12 +12,12 @@ import time
 from http import HTTPStatus
 
 from flurm.bridge.info.metrics import PAGES, SCHEDULER_PAGE, render_page
-from flurm.bridge.name_service import user_name
 from flurm.config.records import bracket_ipv6
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.read_replica.view import ReplicaView
 from flurm.core.outcome import is_super_user
 from flurm.net.server.slurm_port_http import respond
+from flurm.slurm.name_service import user_name
 from flurm.util.threads import background_thread
 from flurm.util.work_time import work_time_s
 from protocol.auth import CredentialError, Identity

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import structlog
 
-from flurm.bridge import name_service
 from flurm.config import Config
 from flurm.net.server.credential_socket import (
     CredentialSocket,
@@ -22,6 +21,7 @@ from flurm.net.server.credential_socket import (
     SocketInUseError,
     UnsafeSocketPathError,
 )
+from flurm.slurm import name_service
 from protocol.auth import FrameSigner, Identity, TokenSigner, sack
 from protocol.auth.identity import TokenIdentity
 

@@ -1,9 +1,9 @@
 """Job execution on a compute node: launching, confining and supervising steps.
 
-Start with `launcher`, which flurmd uses to start and control steps. `launch` turns launch RPCs into step plans, and
+`daemon` is flurmd, which uses `launcher` to start and control steps. `launch` turns launch RPCs into step plans, and
 `stepd` is the step daemon that executes a plan, like slurmstepd. `gres`, `pmix` and `spank` implement the Slurm
 features of those names.
 
-This package may import `flurm.net` and the layers below it. Modules marked "Standard library only" run in a stepd and
-must not import third-party packages.
+This package imports neither `flurm.controller` nor `flurm.client`. Modules marked "Standard library only" run in a
+stepd and must not import third-party packages.
 """

@@ -17,8 +17,8 @@ from flurm.config.local_host import NODE_LOCK_FILE
 from flurm.config.records import bracket_ipv6
 from flurm.net.ports import listen_on
 from flurm.node import spool
-from flurm.portable import processes
-from flurm.storage import owner_lock, trusted_paths
+from flurm.portable import processes, trusted_paths
+from flurm.storage import owner_lock
 
 LOCK_FILE = NODE_LOCK_FILE
 LOG_FILE = "flurmd.log"

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
-from flurm.node.launch.spec import StepKey
+from flurm.slurm.launch.spec import StepKey
 
 __all__ = ["DeferredCommands"]
 

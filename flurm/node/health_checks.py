@@ -11,9 +11,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from functools import partial
 
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.health import GpuChecker
 from flurm.portable.files import list_mount_points
+from flurm.slurm.gres_device import GresDevice
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import run_in_thread
 from protocol.node_health import GPU_CHECK, HealthChecks

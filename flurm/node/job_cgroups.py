@@ -16,7 +16,7 @@ from pathlib import Path
 from flurm.node import cgroups, spool, systemd_scope
 from flurm.node.cgroups import Cgroup
 from flurm.node.launch.plan_types import CgroupSection
-from flurm.node.launch.spec import StepKey
+from flurm.slurm.launch.spec import StepKey
 
 __all__ = ["JobCgroups"]
 

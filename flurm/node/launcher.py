@@ -35,10 +35,8 @@ from flurm.node.launch.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.launch.plan import DEFAULT_STEPD_SETTINGS, StepdSettings, make_plan
 from flurm.node.launch.plan_types import BatchPlan, StepPlan
 from flurm.node.launch.propagation import DEFAULT_PROPAGATION, Propagation
-from flurm.node.launch.spec import BATCH_STEP, LaunchSpec, SignalTarget, StepKey
 from flurm.node.launch.srun_plan import make_srun_plan
 from flurm.node.launch.srun_spec import SrunSpec
-from flurm.node.run_program import retry_on_shortage
 from flurm.node.step_events import (
     PROLOG_STAGE,
     FinishedStep,
@@ -54,6 +52,8 @@ from flurm.node.stepd_connection import StepdConnection, connect_to_stepd
 from flurm.node.tunnels.launch import prepare_added_step, prepare_dev_step
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
+from flurm.slurm.launch.spec import BATCH_STEP, LaunchSpec, SignalTarget, StepKey
+from flurm.slurm.site_programs import retry_on_shortage
 from flurm.util.supervised_threads import LinkedThread, call_if_killed
 from flurm.util.threads import background_thread
 from protocol import tunnels

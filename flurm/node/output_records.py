@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
-from flurm.node.output_file import describe_file, make_os_error, open_output
 from flurm.node.stepd.task_files import enter_directory, output_open_flags, write_task_error
 from flurm.portable.files import make_parent_dirs
+from flurm.portable.output_file import describe_file, make_os_error, open_output
 from protocol.job_output import CHUNK_BYTES
 
 if TYPE_CHECKING:

@@ -15,9 +15,9 @@ import msgspec
 from flurm.config import Config
 from flurm.config.discovery import CLIENT_CONF, is_started
 from flurm.config.values import strings
-from flurm.node.launch.environment import compress_counts, expand_counts
 from flurm.node.launch.propagation import Propagation
-from flurm.node.launch.sections import SpankStackSettings
+from flurm.slurm.launch.environment import compress_counts, expand_counts
+from flurm.slurm.launch.sections import SpankStackSettings
 
 __all__ = [
     "SPANK_MARKER",

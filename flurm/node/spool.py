@@ -38,8 +38,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from flurm.portable import files
-from flurm.storage import trusted_paths
+from flurm.portable import files, trusted_paths
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan

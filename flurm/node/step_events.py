@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from flurm.node.launch.spec import StepKey
 from flurm.node.stepd.jobacct_gather import UsageSample
+from flurm.slurm.launch.spec import StepKey
 
 PROLOG_STAGE = "prolog"
 

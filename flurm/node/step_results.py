@@ -13,13 +13,13 @@ from flurm.node import processes, spool
 from flurm.node.daemon_startup import SpoolLock
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.launch.plan_types import StepPlan
-from flurm.node.launch.spec import StepKey
 from flurm.node.step_events import MeasuredUsage, StepEnded, StepFailedToStart, TaskEvent
 from flurm.node.stepd.extern_step import kill_logins
 from flurm.node.stepd.freezer import kill_unguarded
 from flurm.node.stepd.jobacct_gather import UsageSample
 from flurm.node.stepd.step_socket import remove_stale_socket
 from flurm.portable.machine import boot_id
+from flurm.slurm.launch.spec import StepKey
 
 __all__ = [
     "parse_task_event",

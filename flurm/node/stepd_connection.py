@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool, step_results
-from flurm.node.launch.spec import StepKey
 from flurm.node.step_events import StepAbortRequested, StepEvent, StepOpenedOutput, StepOverdue, StepStarted
 from flurm.portable.sockets import NO_SIGNAL, connect_unix
+from flurm.slurm.launch.spec import StepKey
 
 __all__ = ["StepdConnection", "connect_to_stepd"]
 

@@ -23,8 +23,7 @@ import structlog
 
 from flurm.node.daemon_startup import SpoolLock
 from flurm.otp.upgrade import UpgradeError
-from flurm.portable import processes
-from flurm.storage import trusted_paths
+from flurm.portable import processes, trusted_paths
 from flurm.upgrade.manager import ReleaseManager
 from flurm.upgrade.requests import MARGIN_S, TIMEOUT_S, await_outcome
 

@@ -16,13 +16,13 @@ from textual.widgets import DataTable, Footer, Header, Sparkline, Static, Tabbed
 from textual.widgets.tree import TreeNode
 
 from flurm.cli.common import NotRunningError
-from flurm.cli.top import compute_rates, format_bytes
-from flurm.cli.tree_screen import format_uptime
+from flurm.cli.debug.top import compute_rates, format_bytes
+from flurm.cli.debug.tree_screen import format_uptime
 from flurm.client.formatting import user_name
 from flurm.config import Config
-from flurm.console.sanitize import sanitize_text
 from flurm.observer.job_cancel import ConfirmDialog, cancel_job
 from flurm.observer.polling import ControllerSnapshot, fetch_process_details, fetch_snapshot, stop_recording
+from flurm.util.terminal_text import sanitize_text
 
 HISTORY_LENGTH = 120
 _PAGES = ("jobs", "tree", "top", "nodes", "load")

@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
-from flurm.bridge import name_service
-from flurm.bridge.times import parse_timestamp
 from flurm.rest.request_context import RequestContext
+from flurm.slurm import name_service
+from flurm.slurm.times import parse_timestamp
 from protocol import hostlist
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, NO_VAL64
 

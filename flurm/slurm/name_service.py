@@ -24,10 +24,10 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from flurm.bridge.sanitize import restore_text, sanitize_text
 from flurm.config.addresses import is_loopback
 from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm.sanitize import restore_text, sanitize_text
 from flurm.util.threads import APPLICATION, background_thread, blocking_section, run_in_thread
 from protocol.auth.identity import TokenIdentity
 from protocol.messages.common import UserIdentity

@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
-from flurm.storage import code_store, damaged, rejoin, trusted_paths
+from flurm.portable import trusted_paths
+from flurm.storage import code_store, damaged, rejoin
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.layout import RESTORE_MARKER

@@ -20,8 +20,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from flurm.portable import processes
-from flurm.storage import owner_lock, trusted_paths
+from flurm.portable import processes, trusted_paths
+from flurm.storage import owner_lock
 from flurm.storage.errors import StateDirLockedError, from_os_error
 from flurm.storage.files import make_directory
 

@@ -16,7 +16,7 @@ import os
 import signal
 from pathlib import Path
 
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.util import inherited_fds
 
 __all__ = ["acquire"]

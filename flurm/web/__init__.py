@@ -2,5 +2,5 @@
 
 Start with `app.py`, which assembles the routes.
 
-This package may import `flurm.client` and the layers below it, but not `supervisors`, `flurm.app` or `flurm.cli`.
+This package may import `flurm.console` and the layers below it, but not `supervisors`, `flurm.app` or `flurm.cli`.
 """

@@ -28,13 +28,14 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.net.server.http_callers import caller_of, groups_of
 from flurm.otp import OtpError
-from flurm.web import console, control, rest
+from flurm.web import console, control
 from flurm.web import routes as web_routes
 from flurm.web.access import AccessControl, may_view
 from flurm.web.auth import HttpUser
 from flurm.web.headers import SecurityHeadersMiddleware
 from flurm.web.limits import CallerLimiter, RequestLimits
 from flurm.web.metrics import ControllerCollector
+from flurm.web.rest_api import routes as rest
 from flurm.web.viewer import ADMIN_UID, ANONYMOUS_UID, Viewer
 from protocol import native
 

@@ -25,7 +25,6 @@ import anyio.lowlevel
 import anyio.to_thread
 from starlette.requests import HTTPConnection
 
-from flurm.bridge.name_service import user_name
 from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.rpc import forwarding
@@ -34,8 +33,9 @@ from flurm.net.persistent import PersistentRpcError
 from flurm.net.server.http_callers import ACCOUNT
 from flurm.net.server.http_servers import PEER
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
-from flurm.rest.packed import PackedReply, decode_controller_reply
+from flurm.slurm.name_service import user_name
 from flurm.web.limits import CallerLimiter
+from flurm.web.rest_api.packed import PackedReply, decode_controller_reply
 from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
 from protocol.codec import encode_body
 from protocol.constants import HeaderFlag, MessageType

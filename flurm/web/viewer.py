@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from actors.health_checker import count_nodes
-from flurm.bridge import authorization, name_service, requests
+from flurm.bridge import authorization, requests
 from flurm.bridge.authorization import ANONYMOUS_UID
 from flurm.bridge.context import Context
 from flurm.bridge.info.job_filter import is_hidden
@@ -26,6 +26,7 @@ from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.reservations import Reservation
+from flurm.slurm import name_service
 from protocol.constants import MessageType, PrivateData
 from protocol.messages import PartitionInfoRequest, ReservationInfoRequest
 from protocol.schema import Record

@@ -69,7 +69,7 @@ def build_launcher(directory: Path = CLIENT_DIR, flags: Iterable[str] = ()) -> P
     return _compile(directory / "_launcher", ["-D_FILE_OFFSET_BITS=64", *flags, str(directory / "launcher.c")])
 
 
-def build_spank(directory: Path = NODE_DIR / "spank") -> Path | None:
+def build_spank(directory: Path = NODE_DIR.parent / "slurm/spank") -> Path | None:
     """Compile the library that SPANK plugins call, and return its path.
 
     Returns None on systems other than Linux. Raises BuildError.

@@ -2,5 +2,5 @@
 
 Start with `backend`. `update_sender` pushes registry changes to the controllers.
 
-This package may import `flurm.controller` and the layers below it, but not `actors` or `flurm.flurmd`.
+The import rules of `flurm.accounting` apply here too.
 """

@@ -17,6 +17,7 @@ from typing import Any
 import structlog
 
 from flurm.accounting.backend import AccountingBackend
+from flurm.accounting.daemon.update_sender import PUSH_TIMEOUT_S, UpdateSender
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.event_types import AccountingEvent
 from flurm.accounting.history import registry_store
@@ -26,7 +27,6 @@ from flurm.accounting.store import AccountingStore
 from flurm.config import Config, ConfigError
 from flurm.config.reconfigure import effective_config
 from flurm.core.records.registry import INITIAL_REGISTRY, ClusterRecord, Registry, Row, with_cluster
-from flurm.dbd.update_sender import PUSH_TIMEOUT_S, UpdateSender
 from flurm.net import rpc
 from flurm.net.persistent import PersistentRpcError
 from flurm.storage.errors import StorageError

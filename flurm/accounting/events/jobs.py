@@ -38,7 +38,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Partition
 from flurm.core.records.registry import BILLING, ENERGY, MEMORY, NORMAL_QOS_ID
 from flurm.core.records.wait_status import FAILURE_STATUS
-from flurm.node.launch.filenames import default_output_pattern
+from flurm.slurm.launch.filenames import default_output_pattern
 from protocol.constants import INFINITE, NO_VAL, JobFlag, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag

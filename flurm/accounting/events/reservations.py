@@ -9,7 +9,6 @@ from collections.abc import Iterator
 
 from flurm.accounting.event_types import AccountingEvent
 from flurm.accounting.events.jobs import format_node_indexes
-from flurm.bridge.accounting import tres
 from flurm.bridge.reservations import flags_to_wire
 from flurm.core.change_set import ChangeSet
 from flurm.core.policy.tres import tracked_amounts
@@ -18,6 +17,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU
 from flurm.core.records.reservations import Reservation, access_list_allows
 from flurm.core.reservations.access import reservation_tres, reserved_cpu_count
+from flurm.slurm import tres
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
 from protocol.messages import DbReservation

@@ -16,8 +16,6 @@ from flurm.accounting.events.jobs import (
     make_db_index,
     run_end_s,
 )
-from flurm.bridge import step_ids
-from flurm.bridge.accounting import step_usage
 from flurm.core.change_set import ChangeSet
 from flurm.core.commands import BatchEnded, StepEnded
 from flurm.core.policy import tres
@@ -28,6 +26,7 @@ from flurm.core.records.resources import NO_RESOURCES
 from flurm.core.records.steps import NO_STEPS, Step, StepShare, StepSpec
 from flurm.core.steps.completion import extern_step
 from flurm.core.steps.lifecycle import SIGKILL, merge_completion, step_end_s
+from flurm.slurm import step_ids, step_usage
 from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold

@@ -9,11 +9,11 @@ import sqlalchemy as sa
 from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
-from flurm.accounting.periods import day_start
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.accounting.name_filters import NameList, lowercase_names
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.core.records.enums import JobState
+from flurm.slurm.periods import day_start
 from protocol.constants import NO_VAL
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.messages import DbJobCond, SelectedStep

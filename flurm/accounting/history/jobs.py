@@ -27,13 +27,13 @@ from flurm.accounting.history.rows import Row
 from flurm.accounting.history.schema import NEVER, UINT64_MASK
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, no_change_error
 from flurm.accounting.registry.wckeys import resolve_job_wckey
-from flurm.bridge import step_ids
 from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.jobs.job_desc import MAX_NAME_LEN
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState
 from flurm.core.records.steps import step_id_matches
 from flurm.net.persistent import PersistentRpcError
+from flurm.slurm import step_ids
 from protocol import hostlist
 from protocol import messages as wire
 from protocol.constants import MAX_NORMAL_STEP, NO_VAL, JobStateFlag

@@ -13,12 +13,12 @@ from flurm.accounting.event_types import AuditRecord
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.job_filter import in_numbers, parse_numbers
 from flurm.accounting.registry.transaction import RegistryTransaction
-from flurm.bridge.accounting import tres
 from flurm.bridge.accounting.name_filters import NameList, lowercase_names, matches_filter
-from flurm.bridge.accounting.step_usage import tres_record
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU
+from flurm.slurm import tres
+from flurm.slurm.step_usage import tres_record
 from protocol import hostlist
 from protocol import messages as wire
 from protocol.constants import NODE_STATE_BASE

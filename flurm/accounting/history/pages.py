@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
-from flurm.accounting.periods import DAY, HOUR, MONTH, day_start, hour_start, month_start
+from flurm.slurm.periods import DAY, HOUR, MONTH, day_start, hour_start, month_start
 
 __all__ = [
     "Page",

@@ -21,7 +21,7 @@ from flurm.accounting.history import pages, rollup
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database
 from flurm.accounting.history.retained_jobs import IS_RETAINED
-from flurm.accounting.periods import HOUR_S, day_start, hour_start, month_start
+from flurm.slurm.periods import HOUR_S, day_start, hour_start, month_start
 from flurm.storage.files import make_directory, write_atomically
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag
 

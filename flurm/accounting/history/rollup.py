@@ -22,10 +22,10 @@ from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, columns_equal
 from flurm.accounting.history.ingest import EventWriter
 from flurm.accounting.history.job_filter import parse_numbers
-from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
-from flurm.bridge.accounting import tres
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.registry import CPU, ENERGY, NORMAL_QOS_ID
+from flurm.slurm import tres
+from flurm.slurm.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
 from protocol.constants import NODE_STATE_BASE
 
 __all__ = ["ASSOCIATION", "CLUSTER", "SECONDS_COLUMNS", "WCKEY", "roll_up_due", "roll_up_range"]

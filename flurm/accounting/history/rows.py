@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 
 from flurm.accounting.history.schema import NEVER, to_signed
-from flurm.bridge.accounting import step_usage, tres
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
+from flurm.slurm import step_usage, tres
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_BASE, NO_VAL, SIG_OOM, JobStateFlag
 from protocol.dbd_constants import DbJobFlag

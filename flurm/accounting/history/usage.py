@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import columns_equal
 from flurm.accounting.history.rollup import ASSOCIATION, CLUSTER, SECONDS_COLUMNS, WCKEY
-from flurm.accounting.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
 from flurm.accounting.registry import clusters, filters, wckeys
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.accounting import to_wire
 from flurm.bridge.accounting.name_filters import matches_filter
-from flurm.bridge.accounting.step_usage import tres_record
 from flurm.core.records.registry import Tres
+from flurm.slurm.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
+from flurm.slurm.step_usage import tres_record
 from protocol import messages as wire
 from protocol.dbd_constants import AssocCondFlag
 from protocol.versions import Version

@@ -15,8 +15,8 @@ from flurm.accounting.history import schema as t
 from flurm.accounting.history.rollup import ASSOCIATION, CLUSTER, WCKEY
 from flurm.accounting.history.rows import Row
 from flurm.accounting.importing.source import SlurmdbdReader
-from flurm.bridge.accounting import tres
 from flurm.core.records.registry import CPU, Registry
+from flurm.slurm import tres
 from protocol.constants import INFINITE, NO_VAL
 
 __all__ = ["convert_rows", "read_tables"]

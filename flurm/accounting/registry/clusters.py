@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from flurm.accounting.registry import associations, federations, wckeys
 from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
-from flurm.bridge.accounting import to_wire, tres
+from flurm.bridge.accounting import to_wire
 from flurm.bridge.accounting.name_filters import list_rows, matches_filter
-from flurm.bridge.accounting.step_usage import tres_record
 from flurm.core.records.registry import ROOT, Association, ClusterRecord, new_tres, with_cluster
+from flurm.slurm import tres
+from flurm.slurm.step_usage import tres_record
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd

@@ -8,9 +8,8 @@ from itertools import islice
 from typing import Any
 
 from flurm.accounting.registry.scope import Scope
-from flurm.bridge.accounting import limits, tres
+from flurm.bridge.accounting import limits
 from flurm.bridge.accounting.name_filters import rows_of_users
-from flurm.bridge.sanitize import sanitize_record
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import (
@@ -26,6 +25,8 @@ from flurm.core.records.registry import (
     User,
     WcKey,
 )
+from flurm.slurm import tres
+from flurm.slurm.sanitize import sanitize_record
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd

@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from flurm.bridge.accounting import tres
 from flurm.core.records.registry import Limits
+from flurm.slurm import tres
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers, DbQos
 from protocol.versions import Version

@@ -8,12 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from flurm.bridge import name_service
 from flurm.core.effects import Rejected
 from flurm.core.records.burst_buffer import BufferPools, BurstBufferSettings
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
+from flurm.slurm import name_service
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 

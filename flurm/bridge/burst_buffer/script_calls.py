@@ -13,11 +13,11 @@ import msgspec
 
 from flurm.bridge.burst_buffer.directives import MAX_BUFFER_BYTES, expand_directives
 from flurm.bridge.info.jobs import job_info
-from flurm.bridge.sanitize import restore_record, restore_text
 from flurm.core.commands import BufferCallDone
 from flurm.core.records.burst_buffer import BufferFunction, BufferPool
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.slurm.sanitize import restore_record, restore_text
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 

@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection
 
 from flurm.bridge.info.requested import requested_memory
 from flurm.bridge.jobs.fields import FIELDS
-from flurm.bridge.sanitize import restore_record, restore_text
 from flurm.core.jobs import task_licenses
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.select import gres_request
+from flurm.slurm.sanitize import restore_record, restore_text
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription, StepId
 from protocol.versions import Version

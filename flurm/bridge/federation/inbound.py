@@ -18,7 +18,6 @@ from flurm.bridge.jobs.fault_tolerance import without_fault_tolerance
 from flurm.bridge.jobs.job_desc import MAX_NAME_LEN
 from flurm.bridge.jobs.job_submit_fields import PluginResult
 from flurm.bridge.jobs.job_submit_targets import plugin_targets
-from flurm.bridge.sanitize import sanitize_record
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.federation.outbox import federation_of
@@ -28,6 +27,7 @@ from flurm.core.records import federation_messages as messages
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.federation import cluster_bit
 from flurm.core.records.jobs import Job
+from flurm.slurm.sanitize import sanitize_record
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_BASE, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
 from protocol.siblings import SiblingBatchItem, SiblingMessageType

@@ -21,13 +21,13 @@ from msgspec.structs import replace
 from flurm.bridge.info import jobs as info_jobs
 from flurm.bridge.info.command_lines import HIDE_COMMANDS, without_command_line
 from flurm.bridge.info.jobs import SpecInfoCache, UserNameLookup
-from flurm.bridge.sanitize import restore_text
 from flurm.core.jobs.dependencies import format_dependencies
 from flurm.core.jobs.expedite import is_expediting
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.federation import origin_of
 from flurm.core.records.jobs import Job, JobSpec, Script
+from flurm.slurm.sanitize import restore_text
 from flurm.util.throttle import LargeDict
 from protocol.codec import pack
 from protocol.constants import NO_VAL, ShowFlag

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator
 from flurm.bridge.context import Context
 from flurm.bridge.info.nodes import derived_node_flags, wire_node_state
 from flurm.bridge.info.stats import stats_response
-from flurm.bridge.name_service import user_name
 from flurm.core.jobs.arrays import count_jobs
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
+from flurm.slurm.name_service import user_name
 from flurm.util.throttle import backing_off
 from protocol.constants import NO_VAL64, NodeStateFlag
 

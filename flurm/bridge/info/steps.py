@@ -11,7 +11,6 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from flurm.bridge import step_ids
 from flurm.bridge.info.nodes import node_alias_list
 from flurm.bridge.info.requested import requested_memory
 from flurm.bridge.info.resources import cpu_groups, format_tres_memory, has_default_cpus, node_bits
@@ -28,7 +27,8 @@ from flurm.core.select import gres_request
 from flurm.core.select.node_names import expand
 from flurm.core.steps.distribution import ARBITRARY, assign_arbitrary_task_ids, assign_task_ids, distribution_method
 from flurm.core.steps.ports import format_ports
-from flurm.node.launch.environment import compress_counts, expand_counts
+from flurm.slurm import step_ids
+from flurm.slurm.launch.environment import compress_counts, expand_counts
 from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,

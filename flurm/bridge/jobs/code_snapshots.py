@@ -11,11 +11,11 @@ import secrets
 
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.identities import job_user_identity
-from flurm.bridge.sanitize import sanitize_text
 from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
+from flurm.slurm.sanitize import sanitize_text
 from protocol.code_snapshots import InvalidSnapshotError, requested_snapshot
 from protocol.job_directory import job_directory_name
 from protocol.messages import JobDescription

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from flurm.bridge import name_service, slurm_versions, step_ids
+from flurm.bridge import slurm_versions
 from flurm.bridge.admin_requests import Notify
-from flurm.bridge.array_tasks import parse_array_throttle
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.jobs import node_constraints, privileged_fields, tres_per_task, update_checks
@@ -34,6 +33,8 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.record import UNLIMITED
 from flurm.core.reservations.access import reservation_names
 from flurm.core.steps.lifecycle import jobs_with_step
+from flurm.slurm import name_service, step_ids
+from flurm.slurm.array_tasks import parse_array_throttle
 from protocol import messages as wire
 from protocol.constants import (
     ALLOC_SID_ADMIN_HOLD,

@@ -6,7 +6,6 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.jobs import fault_tolerance, submission
 from flurm.bridge.replies import ResponseForm, rc_response, to_wire
-from flurm.bridge.sanitize import restore_text
 from flurm.core.commands import SetCrontab, SubmitJob
 from flurm.core.compat import capabilities
 from flurm.core.effects import CrontabSet, Rejected
@@ -16,6 +15,7 @@ from flurm.core.outcome import is_operator, is_super_user
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import Refusal
 from flurm.sched.local_time import next_cron_time_s
+from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno

@@ -13,20 +13,20 @@ from typing import Any
 
 import msgspec
 
-from flurm.bridge import name_service
 from flurm.bridge.authorization import partitions_denied_to_user
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.partitions import partition_info
-from flurm.bridge.jobs.gres_spelling import GresSpelling, respell
 from flurm.bridge.jobs.owner import requested_owner
 from flurm.bridge.jobs.partition_access import client_host
-from flurm.bridge.script_constants import CONSTANTS, ERROR, SUCCESS
 from flurm.core.policy.effective_limits import effective_limits_of
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.scheduling import LimitKey
 from flurm.core.select.gres_request import TRES_FIELDS
+from flurm.slurm import name_service
+from flurm.slurm.gres_spelling import GresSpelling, respell
+from flurm.slurm.lua.script_constants import CONSTANTS, ERROR, SUCCESS
 from protocol.constants import (
     INFINITE,
     MEM_PER_CPU,

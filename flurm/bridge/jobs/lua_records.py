@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.bridge.accounting import tres as amounts
 from flurm.bridge.context import Context
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.jobs.job_submit_fields import job_fields, memory_fields, partitions_for
@@ -20,6 +19,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import Reservation
 from flurm.core.select.node_names import compress
+from flurm.slurm import tres as amounts
 from protocol.constants import NICE_OFFSET, NO_VAL
 from protocol.credential import format_sluid
 from protocol.versions import NEWEST

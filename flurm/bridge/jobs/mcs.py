@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from flurm.bridge import name_service
 from flurm.core.effects import Rejected
 from flurm.core.policy.mcs import needs_label
 from flurm.core.records.cluster import Cluster
@@ -10,6 +9,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.mcs import Mcs
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm import name_service
 
 
 def with_group_label(mcs: Mcs | None, spec: JobSpec) -> JobSpec | Rejected:

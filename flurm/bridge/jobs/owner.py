@@ -14,7 +14,6 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.core.commands import (
     AnyCommand,
@@ -36,6 +35,7 @@ from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.slurm import name_service
 from flurm.util.user_names import describe_conflict
 from protocol.auth.authenticator import Authenticator, UserNameConflict
 from protocol.auth.identity import Identity

@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import implicit_partition, resolve_alternate
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Partition
 from flurm.sched.partition_access import check_partition_access
+from flurm.slurm import name_service
 from protocol.hostlist import HostlistError, expand
 
 __all__ = ["client_host", "client_host_for_display", "filter_allowed_partitions"]

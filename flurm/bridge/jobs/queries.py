@@ -5,7 +5,7 @@ Each is a function of an immutable cluster snapshot. Only `read_blob`, which fet
 
 from __future__ import annotations
 
-from flurm.bridge import authorization, step_ids
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RetainedJobQuery, RpcResponse
 from flurm.bridge.info import job_export
@@ -25,6 +25,7 @@ from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.slurm import step_ids
 from protocol import messages as wire
 from protocol.constants import ARRAY_NO_TASK, NO_VAL, MessageType, PrivateData, ShowFlag
 from protocol.errno import Errno

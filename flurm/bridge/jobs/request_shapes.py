@@ -12,13 +12,13 @@ from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.config.records import Config
 from flurm.core.effects import Rejected
 from flurm.core.jobs.passed_checks import NODE_TABLES, POLICY_TABLES
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.state_cache import StateCache
+from flurm.slurm import name_service
 from protocol.messages import JobDescription
 
 __all__ = ["PER_JOB_FIELDS", "translate_once"]

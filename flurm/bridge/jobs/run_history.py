@@ -6,13 +6,13 @@ from flurm.bridge.authorization import may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
-from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment, encode_reply_item
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, JobRun, RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
+from flurm.slurm.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment, encode_reply_item
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchScript

@@ -5,7 +5,6 @@ The client sends the file directly to the nodes. The credential lists the nodes 
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.nodes.credentials import sluid_of
@@ -17,6 +16,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.steps import NO_STEPS
+from flurm.slurm import step_ids
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, SpecialStep
 from protocol.credential import sign_sbcast_credential

@@ -17,13 +17,13 @@ from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.info.requested import SPLIT_SHARING_MODES, job_sharing_mode
 from flurm.bridge.info.resources import cpu_groups
 from flurm.bridge.nodes.power_saving import oversubscribe_name, resume_file
-from flurm.bridge.sanitize import restore_text
 from flurm.config.power_actions import find_stored_action
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.scripts.prolog_epilog import MAIL, POWER, REBOOT, RESERVATION, RESUME, TRIGGER
+from flurm.slurm.sanitize import restore_text
 from protocol.constants import JobExclusive
 from protocol.hostlist import expand, fold, fold_sorted
 from protocol.spank import sanitize_control_env

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids
 from flurm.core.effects import SrunEvent
+from flurm.slurm import step_ids
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.schema import Record

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from flurm.bridge import step_ids, unsupported
+from flurm.bridge import unsupported
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.info.steps import build_step_layout
@@ -33,6 +33,7 @@ from flurm.core.select import gres_request
 from flurm.core.select.node_names import NodeListError, expand, expansion_work, has_unknown_nodes
 from flurm.core.steps.distribution import ARBITRARY, distribution_method
 from flurm.core.steps.ports import format_ports
+from flurm.slurm import step_ids
 from protocol import messages as wire
 from protocol import versions
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag

@@ -5,7 +5,6 @@ It also rejects values that would otherwise be accepted but have no effect, or w
 
 from __future__ import annotations
 
-from flurm.bridge.array_tasks import parse_array_throttle
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.accounts import with_account_defaults
@@ -16,6 +15,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.select.gres_request import GresRequest, valid_gres_requests_of
+from flurm.slurm.array_tasks import parse_array_throttle
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 

@@ -5,7 +5,7 @@ For an existing job, the response also explains why it is pending (`flurm why`).
 
 from __future__ import annotations
 
-from flurm.bridge import authorization, name_service
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.info.requested import requested_cpus
@@ -20,6 +20,7 @@ from flurm.core.select import licenses
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.diagnostics.will_run import will_run
 from flurm.sched.partition_access import expand_reservation_groups
+from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, PrivateData
 

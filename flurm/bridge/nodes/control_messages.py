@@ -5,15 +5,15 @@ The controller sends a termination's credential directly, so it is signed only i
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.nodes.shared_job_data import get_shared_job_data
-from flurm.bridge.sanitize import restore_text
 from flurm.core.effects import ForwardStepCompletion, SignalJob
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.slurm import step_ids
+from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import (
     BATCH_STEP,

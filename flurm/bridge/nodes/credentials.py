@@ -6,22 +6,22 @@ presents it to the nodes.
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids
 from flurm.bridge.info.nodes import node_alias_list
 from flurm.bridge.info.requested import SPLIT_SHARING_MODES, job_sharing_mode
 from flurm.bridge.info.resources import cpu_groups
 from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.identities import job_user_identity
 from flurm.bridge.nodes.run_options import run_options_of
-from flurm.bridge.sanitize import restore_text
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import Step
 from flurm.core.select.request import arbitrary_task_counts, tasks_scale_with_nodes
-from flurm.node.launch.environment import compress_counts, expand_counts, tasks_per_node
-from flurm.node.launch.run_options import store_run_options
+from flurm.slurm import step_ids
+from flurm.slurm.launch.environment import compress_counts, expand_counts, tasks_per_node
+from flurm.slurm.launch.run_options import store_run_options
+from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, EXTERN_STEP, NO_VAL, NO_VAL16
 from protocol.credential import NodeCores, make_credential_body

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from flurm.bridge import name_service
-from flurm.bridge.sanitize import restore_text, sanitize_text
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec, UserIdentity
+from flurm.slurm import name_service
+from flurm.slurm.sanitize import restore_text, sanitize_text
 from protocol import messages as wire
 from protocol.auth.identity import TokenIdentity
 from protocol.versions import Version

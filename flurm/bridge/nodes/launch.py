@@ -20,7 +20,6 @@ from flurm.bridge.nodes.identities import job_user_identity, with_launch_identit
 from flurm.bridge.nodes.prologs_health_checks import launches_prologs
 from flurm.bridge.nodes.reports import supports_fast_completion
 from flurm.bridge.nodes.shared_job_data import get_shared_job_data
-from flurm.bridge.sanitize import restore_text
 from flurm.config.addresses import advertised_host, is_loopback
 from flurm.config.records import Config
 from flurm.config.select_types import slurmd_select_plugin
@@ -28,7 +27,8 @@ from flurm.core.jobs.defaults import replace_tres_cpus
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.select.memory import has_proportional_memory
-from flurm.node.launch.environment import compress_counts, expand_counts
+from flurm.slurm.launch.environment import compress_counts, expand_counts
+from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import (
     BATCH_STEP,

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids
-from flurm.bridge.accounting import step_usage
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.nodes import gres as node_gres
-from flurm.bridge.nodes.return_codes import PROLOG_ERROR
 from flurm.bridge.nodes.run_options import gpu_usage_tres
 from flurm.bridge.nodes.topology import with_reported_topology
 from flurm.config import ConfigError
@@ -40,6 +37,8 @@ from flurm.core.records.registry import STANDARD_TRES
 from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS, step_id_matches
 from flurm.core.steps import completion_tree, last_step
+from flurm.slurm import step_ids, step_usage
+from flurm.slurm.launch.return_codes import PROLOG_ERROR
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno

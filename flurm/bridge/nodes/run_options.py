@@ -1,6 +1,5 @@
 """The options that a job's nodes must enforce during its current run."""
 
-from flurm.bridge.sanitize import restore_text
 from flurm.core.compat import capabilities
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
@@ -9,7 +8,8 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import GPU_USAGE_TRES
-from flurm.node.launch.sections import RunOptions
+from flurm.slurm.launch.sections import RunOptions
+from flurm.slurm.sanitize import restore_text
 
 
 def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:

@@ -13,7 +13,6 @@ from flurm.bridge.jobs.cpu_bind import default_cpu_bind
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.nodes.identities import with_launch_identity
 from flurm.bridge.nodes.launch import BlobReader
-from flurm.bridge.sanitize import restore_record, restore_text
 from flurm.config.cpu_bind import with_default_binding
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
@@ -21,7 +20,8 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import Step
 from flurm.core.steps.ports import format_ports
-from flurm.node.launch.launch_tasks import build_launch_tasks, step_variables
+from flurm.slurm.launch.launch_tasks import build_launch_tasks, step_variables
+from flurm.slurm.sanitize import restore_record, restore_text
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, LaunchFlag, StepFlag

@@ -9,7 +9,7 @@ import click
 from flurm.cli.common import evaluate_and_print, format_table, read_config, to_local_time
 from flurm.cli.group import config_option
 from flurm.client.accounting.connection import parse_past_time, parse_uid
-from flurm.console.sanitize import sanitize_text
+from flurm.util.terminal_text import sanitize_text
 
 
 @click.command("audit")

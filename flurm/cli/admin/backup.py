@@ -29,7 +29,8 @@ from flurm.cli.group import config_option
 from flurm.config import Config
 from flurm.config.discovery import find_uninitialized_site
 from flurm.config.managed.cache import ClusterConfig
-from flurm.storage import backup, trusted_paths
+from flurm.portable import trusted_paths
+from flurm.storage import backup
 from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.files import atomic_writer
 

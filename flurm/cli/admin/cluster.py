@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from flurm.cli import rotate_keys
+from flurm.cli.admin import rotate_keys
 from flurm.cli.common import evaluate_and_print, format_table, json_option, read_config
 from flurm.cli.group import config_option
 

@@ -196,7 +196,7 @@ def _read_joined_config(path: Path | None) -> Config:
 
 
 def _set_keys(path: Path | None, *assignments: str) -> None:
-    from flurm.cli.config import set_keys
+    from flurm.cli.admin.config import set_keys
 
     click.get_current_context().invoke(set_keys, config_path=path, assignments=assignments)
 

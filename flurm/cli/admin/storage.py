@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from flurm.accounting.store import DIRECTORY
-from flurm.cli.backup import REBUILD_ADVICE, other_running_controllers, restore_config_cache
+from flurm.cli.admin.backup import REBUILD_ADVICE, other_running_controllers, restore_config_cache
 from flurm.cli.common import NotRunningError, evaluate, read_config, single_member_configuration
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.group import config_option

@@ -11,8 +11,8 @@ import click
 from msgspec.structs import replace
 
 from flurm.app.managed_host import seed_cluster
-from flurm.cli.hosts import files, keys, network, preparation, relocation, requests
-from flurm.cli.hosts.service import Service, foreground_option
+from flurm.cli.cluster.hosts import files, keys, network, preparation, relocation, requests
+from flurm.cli.cluster.hosts.service import Service, foreground_option
 from flurm.config import Config
 from flurm.config.addresses import is_loopback
 from flurm.config.directories import has_controller_state

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import click
 
+from flurm.cli.cluster.hosts import files, preparation, requests
+from flurm.cli.cluster.hosts.joining import Join, configured_name
+from flurm.cli.cluster.hosts.service import foreground_option
+from flurm.cli.cluster.hosts.token_input import hide_argument, load_token
 from flurm.cli.common import SECONDS
-from flurm.cli.hosts import files, preparation, requests
-from flurm.cli.hosts.joining import Join, configured_name
-from flurm.cli.hosts.service import foreground_option
-from flurm.cli.hosts.token_input import hide_argument, load_token
 from flurm.config import Config
 from flurm.controller.join.tokens import CONTROLLER, NODE
 

@@ -10,8 +10,8 @@ import click
 import tomlkit
 from msgspec.structs import replace
 
-from flurm.cli.hosts import files, preparation, requests
-from flurm.cli.hosts.service import Service
+from flurm.cli.cluster.hosts import files, preparation, requests
+from flurm.cli.cluster.hosts.service import Service
 from flurm.client.errors import RpcError
 from flurm.config import Config, ConfigError, load
 from flurm.config.managed.editing import unset_key

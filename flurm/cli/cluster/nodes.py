@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from flurm.cli import join_tokens, node_check
+from flurm.cli.cluster import join_tokens, node_check
 from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, json_option, read_config
 from flurm.cli.group import config_option
 from flurm.console.formatting import format_value

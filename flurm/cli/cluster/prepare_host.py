@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.hosts import files, preparation
+from flurm.cli.cluster.hosts import files, preparation
 
 
 @click.command(name="prepare-host")

@@ -19,6 +19,8 @@ from typing import Any
 
 import click
 
+from flurm.cli.cluster.startup_advice import describe_wait
+from flurm.cli.cluster.status import describe_web_ui
 from flurm.cli.common import (
     CONTROLLER_LOG,
     STARTING_FD_VARIABLE,
@@ -30,12 +32,10 @@ from flurm.cli.common import (
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.error_messages import format_internal_error
 from flurm.cli.group import config_option
-from flurm.cli.startup_advice import describe_wait
-from flurm.cli.status import describe_web_ui
 from flurm.config import Config
 from flurm.config.discovery import CLIENT_CONF, CONTROL_SOCKET
 from flurm.node.daemon_startup import LOG_FILE as NODE_LOG
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.storage.lock import startup_marker, transfer_startup_marker
 
 READY_TIMEOUT_S = 600.0

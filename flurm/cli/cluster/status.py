@@ -10,10 +10,10 @@ from typing import Any
 
 import click
 
+from flurm.cli.cluster.controller_problems import CGROUP_FALLBACKS, list_problems, web_ui_advice
+from flurm.cli.cluster.startup_advice import certificate_warning, describe_wait
 from flurm.cli.common import control_request, read_config
-from flurm.cli.controller_problems import CGROUP_FALLBACKS, list_problems, web_ui_advice
 from flurm.cli.group import config_option
-from flurm.cli.startup_advice import certificate_warning, describe_wait
 from flurm.client.login_selection import selected_login
 from flurm.config import Config
 from flurm.config.managed.cache import read_cache
@@ -40,7 +40,7 @@ def command(config_path: Path | None, as_json: bool) -> None:
         status = control_request(config, "/api/status?now")
     except click.ClickException as error:
         from flurm.cli import user_view
-        from flurm.cli.host_status import print_status
+        from flurm.cli.cluster.host_status import print_status
 
         if config_path is None and selected_login():
             user_view.print_view(None, error, user_view.fetch_status, None if as_json else user_view.format_status)
@@ -55,7 +55,7 @@ def command(config_path: Path | None, as_json: bool) -> None:
     else:
         peer_problems: list[tuple[str, str]] = []
         if len(config.controllers) > 1 and status.get("serves"):
-            from flurm.cli.host_status import list_peer_problems
+            from flurm.cli.cluster.host_status import list_peer_problems
 
             peer_problems = list(list_peer_problems(config_path))
         for label, text in _status_lines(status, config, peer_problems):

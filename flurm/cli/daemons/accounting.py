@@ -17,10 +17,10 @@ from pathlib import Path
 import structlog
 
 from actors.accounting.acceptor import DbdEnvironment
+from flurm.accounting.daemon.backend import DbdBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.importing.source import NOT_IMPORTED, needs_import, url_needs_import
 from flurm.app.shutdown import DRAIN_TIMEOUT_S
-from flurm.bridge.name_service import uid_and_gid
 from flurm.cli.daemons import daemon, logs
 from flurm.cli.daemons.controller import CODE_PATHS, check_munge_key_readable
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, PidFile
@@ -31,11 +31,11 @@ from flurm.config.debug_levels import from_slurm_level
 from flurm.config.records import Config
 from flurm.config.slurmdbd import DbdConfig, includes_this_host, load_slurmdbd_conf
 from flurm.controller.failure_tracker import FailureTracker
-from flurm.dbd.backend import DbdBackend
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.server.listener import DRAIN_POLL_S, Listener
 from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.otp import System
+from flurm.slurm.name_service import uid_and_gid
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import StateDirLock
 from flurm.util import systemd

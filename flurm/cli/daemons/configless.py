@@ -13,7 +13,7 @@ from flurm.config import Config, create_signer, munge_key_path
 from flurm.config.auth import system_slurm_key_path
 from flurm.config.records import bracket_ipv6
 from flurm.net import dns_srv, rpc
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.util import atomic_write
 from protocol.auth import FrameSigner
 from protocol.constants import ConfigRequestFlag, MessageType

@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from flurm.cli.daemons.early_signals import NOOP_SIGNALS, take_pending_signal
+from flurm.portable import trusted_paths
 from flurm.portable.files import chown
 from flurm.portable.processes import send_signal
-from flurm.storage import trusted_paths
 from flurm.util import systemd
 from flurm.util.threads import background_thread
 

@@ -6,7 +6,7 @@ import contextlib
 import os
 from pathlib import Path
 
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 
 __all__ = ["rotate"]
 

@@ -19,11 +19,11 @@ from flurm.cli.daemons.log_rate_limit import LogRateLimiter
 from flurm.cli.daemons.log_rotation import rotate
 from flurm.cli.daemons.log_writer import BackgroundLogWriter
 from flurm.config import Config
-from flurm.console.sanitize import sanitize_text
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.util.log_levels import LEVELS, NamedLogger, filter_by_module_level
 from flurm.util.output_errors import write_all
 from flurm.util.supervised_threads import handle_uncaught_exception
+from flurm.util.terminal_text import sanitize_text
 
 EXIT_FLUSH_TIMEOUT_S = 2.0
 """How long an exiting daemon waits for queued log lines to be written."""

@@ -19,8 +19,8 @@ import structlog
 from msgspec import structs
 
 from flurm.app.flurmd import NodeDaemon
-from flurm.cli.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
 from flurm.cli.daemons import logs
+from flurm.cli.daemons.configless import CONFIGLESS_DIR, ConfiglessCache, find_servers
 from flurm.cli.daemons.daemon import (
     DaemonError,
     DaemonUser,
@@ -38,12 +38,12 @@ from flurm.config import Config, ConfigError
 from flurm.config.drop_in import SYSTEM_SLURM_CONF, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.hostnames import find_local_nodes
 from flurm.config.roles import ConfigRole
-from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node import slurmd_leftovers
+from flurm.node.daemon.settings import build_flurmd_settings
 from flurm.node.daemon_startup import SpoolLockedError
 from flurm.node.gres.conf import describe_device
 from flurm.otp import OtpError
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.upgrade import handover
 from flurm.util import systemd
 

@@ -33,7 +33,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
 
     Return 0 for a requested stop and 1 otherwise, so that the daemon gets restarted. Startup errors propagate.
     """
-    from flurm.upgrade import node_requests
+    from flurm.node import upgrade_requests as node_requests
 
     limit_malloc_arenas()
     started = threading.Event()

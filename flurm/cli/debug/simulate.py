@@ -115,7 +115,7 @@ def command(
       flurm simulate --workload jobs.swf --config slurm.conf
     """
     if workload is not None:
-        from flurm.cli.workload import run_replay
+        from flurm.cli.debug.workload import run_replay
 
         gc.set_threshold(GC_THRESHOLD)
         run_replay(workload, config_path, shares)

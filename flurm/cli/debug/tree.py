@@ -18,9 +18,9 @@ from rich.text import Text
 from rich.tree import Tree
 
 from flurm.cli.common import control_request, read_config
+from flurm.cli.debug.top import compute_rates, fetch_process_stats, format_bytes
+from flurm.cli.debug.tree_screen import format_uptime, render_screen
 from flurm.cli.group import config_option
-from flurm.cli.top import compute_rates, fetch_process_stats, format_bytes
-from flurm.cli.tree_screen import format_uptime, render_screen
 from flurm.config import Config
 
 PIPE_WIDTH = 200

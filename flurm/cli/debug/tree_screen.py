@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.cli.top import format_bytes
+from flurm.cli.debug.top import format_bytes
 
 __all__ = ["format_uptime", "render_screen"]
 

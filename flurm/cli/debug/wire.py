@@ -14,7 +14,7 @@ COMMANDS = {
 }
 
 
-@click.group(name="wire", cls=LazyGroup, commands_by_module=COMMANDS, prefix="wire_")
+@click.group(name="wire", cls=LazyGroup, commands_by_module=COMMANDS, prefix="debug.wire_")
 def command() -> None:
     """Record, decode and inspect Slurm protocol messages.
 

@@ -19,12 +19,12 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.config import Config, ConfigError, load
 from flurm.config.accounting import accounting_backend
-from flurm.console.sanitize import sanitize_text
 from flurm.core.records.name_case import ascii_lower
 from flurm.sched.policies import Policy
 from flurm.simulation.workload import live, metrics, traces
 from flurm.simulation.workload.replay import replay_workload
 from flurm.simulation.workload.site import Site
+from flurm.util.terminal_text import sanitize_text
 from protocol.errno import Errno
 
 NOT_MODELLED = (

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import forward, job_commands, job_hints
+from flurm.cli import job_commands
 from flurm.cli.group import config_option
+from flurm.cli.jobs import forward, job_hints
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -20,8 +21,8 @@ from flurm.client.job_output import OutputReader, job_streams
 from flurm.client.options import flag, recent, with_arg
 from flurm.client.sbatch.request import Script
 from flurm.client.tunnels import openssh, targets, websocket
-from flurm.console.sanitize import sanitize_text
 from flurm.util.output_errors import INTERRUPTED
+from flurm.util.terminal_text import sanitize_text
 from protocol import fault_tolerance, tunnels
 from protocol.constants import NO_VAL, MessageType
 from protocol.container_images import PULL_NOTICE, READY_NOTICE

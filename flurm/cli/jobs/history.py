@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 import click
 
-from flurm.bridge.state_names import format_job_state
 from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
@@ -21,6 +20,7 @@ from flurm.client.job_targets import array_task_ids
 from flurm.client.purged_jobs import to_job_info
 from flurm.client.squeue.gpu_column import count_job_gpus
 from flurm.client.users import current_uid
+from flurm.slurm.state_names import format_job_state
 from protocol import hostlist
 from protocol.constants import DbdMessageType, JobState
 from protocol.dbd_constants import JobCondFlag

@@ -6,11 +6,11 @@ import re
 import sys
 from collections.abc import Iterator
 
-from flurm.bridge.times import format_full_duration
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
+from flurm.slurm.times import format_full_duration
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, PartitionInfoRequest, PartitionInfoResponse

@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 import click
 
 from flurm.cli import job_commands
+from flurm.cli.cluster.status import describe_web_ui
 from flurm.cli.common import ControlPermissionError, NotRunningError, control_request
 from flurm.cli.group import config_option
-from flurm.cli.status import describe_web_ui
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_duration

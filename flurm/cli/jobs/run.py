@@ -7,8 +7,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import job_commands, job_hints
+from flurm.cli import job_commands
 from flurm.cli.group import config_option
+from flurm.cli.jobs import job_hints
 from flurm.client import job_monitor, job_output, jobs
 from flurm.client.errors import NotConfiguredError
 from flurm.util.output_errors import INTERRUPTED

@@ -13,8 +13,6 @@ from typing import Any
 
 import click
 
-from flurm.accounting.periods import day_start
-from flurm.bridge.times import format_full_duration
 from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
@@ -24,6 +22,8 @@ from flurm.client.sacct.fields import SacctRow, expand_array_tasks
 from flurm.client.users import current_uid
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
+from flurm.slurm.periods import day_start
+from flurm.slurm.times import format_full_duration
 from protocol.constants import NO_VAL, DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.messages import DbJobCond

@@ -6,8 +6,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli import job_commands, job_hints
+from flurm.cli import job_commands
 from flurm.cli.group import config_option
+from flurm.cli.jobs import job_hints
 
 
 @click.command("submit", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)

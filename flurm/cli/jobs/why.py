@@ -7,7 +7,6 @@ from pathlib import Path
 
 import click
 
-from flurm.bridge import state_names
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.client import job_monitor, jobs
@@ -17,6 +16,7 @@ from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.tunnels.targets import idle_reason
+from flurm.slurm import state_names
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.container_images import IMAGE_COMMENT
 from protocol.errno import Errno

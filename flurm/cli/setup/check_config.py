@@ -15,8 +15,8 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from flurm.cli.plugin_script_checks import find_script_problems, find_script_warnings
-from flurm.cli.program_checks import find_unrunnable_programs
+from flurm.cli.setup.plugin_script_checks import find_script_problems, find_script_warnings
+from flurm.cli.setup.program_checks import find_unrunnable_programs
 from flurm.config.drop_in import is_controller_host, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import build_site_config

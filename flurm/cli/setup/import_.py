@@ -17,10 +17,10 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from flurm.bridge import configure, name_service
+from flurm.bridge import configure
 from flurm.cli.common import DIRECTORY, single_member_configuration
 from flurm.cli.daemons.daemon import set_safe_umask
-from flurm.cli.plugin_script_checks import find_script_problems
+from flurm.cli.setup.plugin_script_checks import find_script_problems
 from flurm.client.connection import current_user_signer
 from flurm.client.errors import NotConfiguredError
 from flurm.config import Config, ConfigError, tls_files
@@ -36,6 +36,7 @@ from flurm.migrate.convert import job_state_file
 from flurm.migrate.convert.cluster import ImportResult, convert_cluster
 from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot, format_backlog_warning
 from flurm.migrate.fetch import MigrationError, SlurmctldClient, fetch_accounting_ids
+from flurm.slurm import name_service
 from flurm.storage import bootstrap
 from flurm.storage.errors import StorageError
 from flurm.util.deferred_signals import defer_signals
@@ -104,7 +105,7 @@ def command(
     if source and click.get_current_context().get_parameter_source("accounting") is ParameterSource.ENVIRONMENT:
         accounting = None  # The variable is left over from the accounting import.
     if accounting and not (source or state_dir or spool_dir or shutdown or force):
-        from flurm.cli import import_accounting
+        from flurm.cli.setup import import_accounting
 
         import_accounting.run(accounting, slurm_conf, dry_run=dry_run, as_json=as_json)
         return

@@ -9,12 +9,12 @@ import click
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history.database import Database
 from flurm.accounting.importing.importer import import_slurmdbd
-from flurm.bridge.name_service import uid_of
 from flurm.cli.daemons.controller import CODE_PATHS
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser
 from flurm.config import ConfigError
 from flurm.config.drop_in import slurm_conf_path
 from flurm.config.slurmdbd import SLURMDBD_CONF, load_slurmdbd_conf
+from flurm.slurm.name_service import uid_of
 
 __all__ = ["run"]
 

@@ -7,14 +7,14 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from flurm.bridge.jobs.gres_spelling import choose_spelling, mixes_spellings
 from flurm.client.cli_filter.location import cli_filter_script_path
 from flurm.config import Config
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
 from flurm.controller.job_submit.python_hook import python_literals
-from flurm.controller.scripts.lua_runtime import compile_script, source
-from flurm.controller.scripts.lua_source import string_literals, version_dependent_calls
-from flurm.controller.scripts.permissions import check_script_permissions
+from flurm.slurm.gres_spelling import choose_spelling, mixes_spellings
+from flurm.slurm.lua.lua_runtime import compile_script, source
+from flurm.slurm.lua.lua_source import string_literals, version_dependent_calls
+from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.optional_deps import missing_extra_message
 from flurm.util.os_errors import format_os_error
 

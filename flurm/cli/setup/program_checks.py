@@ -15,14 +15,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
-from flurm.bridge.name_service import uid_of
 from flurm.config import Config
 from flurm.config.power_actions import find_action
 from flurm.config.slurmconf.cluster_keys import CLUSTER_KEYS
 from flurm.config.slurmconf.value_types import PROGRAM, PROGRAMS
-from flurm.console.sanitize import sanitize_text
 from flurm.node.prolog_epilog import program_settings
-from flurm.node.run_program import ProgramNotFoundError, expand_program_patterns
+from flurm.slurm.name_service import uid_of
+from flurm.slurm.site_programs import ProgramNotFoundError, expand_program_patterns
+from flurm.util.terminal_text import sanitize_text
 
 __all__ = ["find_unrunnable_programs"]
 

@@ -19,15 +19,16 @@ from flurm.cli.common import (
     read_config,
 )
 from flurm.cli.group import config_option
-from flurm.cli.local_node import local_node, node_options
-from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
+from flurm.cli.upgrades.local_node import local_node, node_options
+from flurm.cli.upgrades.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
 from flurm.console.fleet import REJECTED
 from flurm.console.formatting import format_value
 from flurm.console.refused import CallRefusedError
-from flurm.upgrade import node_requests, requests
+from flurm.node import upgrade_requests as node_requests
+from flurm.node.upgrade_requests import NodeRequest
+from flurm.upgrade import requests
 from flurm.upgrade.catalog import DIRECTORY
-from flurm.upgrade.node_requests import NodeRequest
 
 TIMEOUT_S = 60.0
 TRANSFER_TIMEOUT_S = 40.0

@@ -9,9 +9,9 @@ import click
 
 from flurm.cli.common import evaluate_and_print, read_config, to_local_time
 from flurm.cli.group import config_option
-from flurm.cli.local_node import local_node, node_options
+from flurm.cli.upgrades.local_node import local_node, node_options
 from flurm.console.formatting import format_value
-from flurm.upgrade.node_requests import NodeRequest, send_request
+from flurm.node.upgrade_requests import NodeRequest, send_request
 
 
 @click.command(name="versions")

@@ -35,7 +35,7 @@ MAX_CPU_S = 60.0
 """Far below the smallest RLIMIT_CPU that the launcher accepts."""
 MAX_GROWTH_KIB = 64 << 10
 HOST_CACHES = {
-    "flurm.bridge.name_service": ("_cache", "_case_variants", "_in_flight"),
+    "flurm.slurm.name_service": ("_cache", "_case_variants", "_in_flight"),
     "flurm.client.formatting": ("user_name", "group_name"),
     "flurm.config.munge_key": ("loaded_keys",),
     "flurm.net.hosts": ("_address_cache",),

@@ -9,9 +9,6 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from flurm.bridge import name_service
-from flurm.bridge.accounting import tres
-from flurm.bridge.times import parse_timestamp
 from flurm.client import formatting, users
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
@@ -19,6 +16,8 @@ from flurm.config.accounting import accounting_addresses, accounting_backend, bu
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentConnection, PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
+from flurm.slurm import name_service, tres
+from flurm.slurm.times import parse_timestamp
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PersistFlag

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 from flurm.client.accounting.connection import split_commas
 from flurm.client.help_lists import HelpList
 from flurm.client.options import ParsedOptions, flag
-from flurm.console.sanitize import sanitize_text
+from flurm.util.terminal_text import sanitize_text
 
 __all__ = [
     "LAYOUT_OPTIONS",

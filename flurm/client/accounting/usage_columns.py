@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from flurm.bridge.accounting.tres import parse_amounts
-from flurm.bridge.times import format_full_duration
 from flurm.client.accounting.table import Column
 from flurm.client.accounting.units import format_size
 from flurm.client.job_fields.task_layout import format_cpu_freq
 from flurm.core.records.registry import CPU, DISK, MEMORY, PAGES, VIRTUAL_MEMORY
+from flurm.slurm.times import format_full_duration
+from flurm.slurm.tres import parse_amounts
 from protocol import hostlist
 from protocol.constants import NO_VAL
 from protocol.messages.dbd_jobs import DbStep

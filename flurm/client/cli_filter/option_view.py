@@ -7,14 +7,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from flurm.bridge.jobs.gres_spelling import GresSpelling, respell
-from flurm.bridge.times import format_full_duration
 from flurm.client.formatting import format_time
 from flurm.client.help import command_options
 from flurm.client.job_fields.parsers import parse_duration_min, parse_size_mib, parse_time_value
 from flurm.client.options import Argument, ParsedOptions
 from flurm.client.sbatch.options import collect_options
 from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS
+from flurm.slurm.gres_spelling import GresSpelling, respell
+from flurm.slurm.times import format_full_duration
 from protocol.constants import INFINITE
 
 __all__ = ["OptionView"]

@@ -12,9 +12,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from flurm.bridge.jobs.gres_spelling import choose_spelling
-from flurm.bridge.lua import SLURM_TABLE
-from flurm.bridge.script_constants import CONSTANTS
 from flurm.client.cli_filter.option_view import OptionView
 from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions
@@ -23,10 +20,13 @@ from flurm.client.spank import sync_environ
 from flurm.client.spank_hooks import SpankHooks
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.config.records import Config
-from flurm.controller.scripts.lua_runtime import compile_script
-from flurm.controller.scripts.lua_serializers import add_serializers
-from flurm.controller.scripts.lua_source import run_main_chunk
-from flurm.controller.scripts.permissions import check_script_permissions
+from flurm.slurm.gres_spelling import choose_spelling
+from flurm.slurm.lua.lua_runtime import compile_script
+from flurm.slurm.lua.lua_serializers import add_serializers
+from flurm.slurm.lua.lua_source import run_main_chunk
+from flurm.slurm.lua.script_constants import CONSTANTS
+from flurm.slurm.lua.slurm_table import SLURM_TABLE
+from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.optional_deps import missing_extra_message
 from protocol.constants import NO_VAL
 

@@ -24,9 +24,9 @@ from flurm.client.job_output import describe_unreachable
 from flurm.client.job_targets import array_task_ids, is_task_range, parse_job_target
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.sync.expiry import directory_of
-from flurm.console.sanitize import sanitize_text
 from flurm.util.file_copy import operations
 from flurm.util.file_copy.operations import Fields, Message
+from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
 from protocol import hostlist, job_files
 from protocol.constants import MessageType

@@ -12,11 +12,11 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 
 from flurm.client.errors import CommandError
-from flurm.console.sanitize import sanitize_text
 from flurm.util.file_copy import operations, pages
 from flurm.util.file_copy.operations import Fields, Message
 from flurm.util.file_copy.pages import Entry
 from flurm.util.file_copy.writing import Guard
+from flurm.util.terminal_text import sanitize_text
 from protocol.job_directory import OWN_NAMES
 
 

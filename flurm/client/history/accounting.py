@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from flurm.bridge.accounting.tres import parse_amounts
-from flurm.bridge.run_records import CAUSE_BY_STATE, JobRuns, decode_comment
-from flurm.bridge.sanitize import restore_record
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.registry import MEMORY
+from flurm.slurm.run_records import CAUSE_BY_STATE, JobRuns, decode_comment
+from flurm.slurm.sanitize import restore_record
+from flurm.slurm.tres import parse_amounts
 from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, JobStateFlag
 from protocol.hostlist import expand
 from protocol.messages import DbJob

@@ -7,10 +7,10 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client.formatting import format_duration
 from flurm.client.history.report import RunInfo
 from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.slurm.run_records import JobRuns
 from protocol.container_images import START_FAILED_TEXT
 from protocol.errno import Errno
 from protocol.job_directory import MISSING_DIRECTORY_TEXT, UNPACK_FAILED, find_job_directory

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
@@ -21,6 +20,7 @@ from flurm.client.history.output_files import Part, Read
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
 from flurm.client.job_output import OVERLAP_BYTES, OutputReader, describe_unreachable, job_streams
+from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState
 from protocol.errno import Errno
 from protocol.job_output import CHUNK_BYTES

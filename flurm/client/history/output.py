@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client.history import output_files
 from flurm.client.history.source import OutputSource
 from flurm.client.output_tail import TAIL_BYTES, to_display_lines
-from flurm.console.sanitize import sanitize_text
 from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.slurm.run_records import JobRuns
+from flurm.util.terminal_text import sanitize_text
 
 MAX_LINES, MAX_LINE_CHARS = 10, 300
 

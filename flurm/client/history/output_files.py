@@ -12,11 +12,11 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client.history.source import OutputSource
 from flurm.client.output_paths import expand_job_path
 from flurm.client.output_tail import MAX_TAIL_READS, EndSearch
 from flurm.core.records.fault_tolerance import RunCause
+from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL
 from protocol.job_output import JobOutputRequest, parse_file_status
 from protocol.messages import JobInfo

@@ -6,9 +6,6 @@ from collections import defaultdict
 from collections.abc import Container, Sequence
 from datetime import UTC, datetime
 
-from flurm.bridge.array_tasks import format_id_ranges
-from flurm.bridge.run_records import JobRuns, decode_reply, format_address
-from flurm.bridge.sanitize import restore_text
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.history import accounting, advice
@@ -16,6 +13,9 @@ from flurm.client.history.output import RunOutput, read_run_output
 from flurm.client.history.report import JobHistory, RunInfo, describe_cause, exit_code
 from flurm.client.history.source import ClientSource, HistorySource
 from flurm.core.records.fault_tolerance import JobRun
+from flurm.slurm.array_tasks import format_id_ranges
+from flurm.slurm.run_records import JobRuns, decode_reply, format_address
+from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.dbd_constants import JobCondFlag

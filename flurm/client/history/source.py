@@ -8,12 +8,12 @@ import time
 from pathlib import Path
 from typing import Protocol
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client import job_output
 from flurm.client.accounting.connection import open_accounting
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.steps.node_client import NodeClient
+from flurm.slurm.run_records import JobRuns
 from protocol import messages as wire
 from protocol.constants import DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag

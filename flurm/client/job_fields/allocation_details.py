@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from flurm.bridge.info.cores import iter_job_nodes
 from flurm.client.job_fields.schema import FormatContext
+from flurm.slurm.cores import iter_job_nodes
 from protocol.constants import NO_VAL
 from protocol.hostlist import fold
 from protocol.messages.job_info import JobInfo

@@ -6,7 +6,6 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.bridge.times import format_full_duration
 from flurm.client.errors import CommandError
 from flurm.client.formatting import format_duration, user_name
 from flurm.client.job_fields.environment import add_job_env
@@ -24,6 +23,7 @@ from flurm.client.job_fields.schema import (
 )
 from flurm.client.options import flag, optional_arg, recent, with_arg
 from flurm.client.text_files import decode_text_file
+from flurm.slurm.times import format_full_duration
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag, OpenMode
 from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription

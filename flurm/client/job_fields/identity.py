@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from flurm.bridge import name_service
-from flurm.bridge.state_names import format_job_state, format_job_state_compact
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.formatting import group_name, nice_value, user_name
@@ -11,6 +9,8 @@ from flurm.client.job_fields.formatters import or_na
 from flurm.client.job_fields.parsers import always, parse_int, skip_empty
 from flurm.client.job_fields.schema import Column, FormatContext, JobField, Update, line_if_set, new_line, same_line
 from flurm.client.options import flag, optional_arg, with_arg
+from flurm.slurm import name_service
+from flurm.slurm.state_names import format_job_state, format_job_state_compact
 from protocol.constants import NICE_OFFSET, NO_VAL, JobFlag
 from protocol.messages.job_info import JobInfo
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from flurm.bridge.times import parse_minutes, parse_timestamp
 from flurm.client.errors import CommandError
+from flurm.slurm.times import parse_minutes, parse_timestamp
 
 __all__ = [
     "InvalidCountError",

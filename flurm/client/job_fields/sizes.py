@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.bridge.times import format_full_duration
 from flurm.client import jobs
 from flurm.client.formatting import count_or_star, format_duration, format_memory, format_quantity
 from flurm.client.job_fields.allocation_details import allocation_detail_lines
@@ -31,6 +30,7 @@ from flurm.client.job_fields.schema import (
     same_line,
 )
 from flurm.client.options import flag, optional_arg, recent, with_arg
+from flurm.slurm.times import format_full_duration
 from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
 from protocol.messages.common import MultiCoreData
 from protocol.messages.job_info import JobInfo

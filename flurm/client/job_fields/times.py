@@ -7,7 +7,6 @@ import re
 import signal as signals
 from collections.abc import Callable
 
-from flurm.bridge.times import format_full_duration
 from flurm.client import jobs
 from flurm.client.formatting import format_duration, format_time
 from flurm.client.job_fields.formatters import time_or_na
@@ -23,6 +22,7 @@ from flurm.client.job_fields.schema import (
     same_line,
 )
 from flurm.client.options import flag, optional_arg, with_arg
+from flurm.slurm.times import format_full_duration
 from protocol.constants import INFINITE, NO_VAL, JobFlag
 from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription

@@ -8,11 +8,6 @@ import sys
 import time
 from collections.abc import Callable
 
-from flurm.accounting.periods import day_start
-from flurm.bridge import name_service
-from flurm.bridge import state_names as bridge_state_names
-from flurm.bridge.state_names import format_job_state
-from flurm.bridge.times import parse_minutes
 from flurm.client import cluster_selection, formatting, help_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import (
@@ -42,6 +37,11 @@ from flurm.client.sacct.fields import (
 )
 from flurm.client.steps.step_ids import parse_selected_step
 from flurm.client.users import current_uid
+from flurm.slurm import name_service
+from flurm.slurm import state_names as bridge_state_names
+from flurm.slurm.periods import day_start
+from flurm.slurm.state_names import format_job_state
+from flurm.slurm.times import parse_minutes
 from protocol import credential
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState

@@ -8,10 +8,6 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.bridge import state_names
-from flurm.bridge.accounting.tres import parse_amounts
-from flurm.bridge.array_tasks import format_task_expression
-from flurm.bridge.times import format_full_duration
 from flurm.client import formatting, jobs
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.accounting.table import Column
@@ -19,6 +15,10 @@ from flurm.client.accounting.units import AUTO_UNIT, format_size
 from flurm.client.accounting.usage_columns import CPU_FREQ_COLUMNS, USAGE_COLUMNS, disk_columns
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
+from flurm.slurm import state_names
+from flurm.slurm.array_tasks import format_task_expression
+from flurm.slurm.times import format_full_duration
+from flurm.slurm.tres import parse_amounts
 from protocol import credential
 from protocol.constants import (
     BATCH_STEP,

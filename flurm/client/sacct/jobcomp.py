@@ -10,14 +10,14 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-from flurm.bridge import state_names
-from flurm.bridge.times import format_full_duration
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import parse_gid, parse_past_time, parse_uid, split_commas
 from flurm.client.sacct.fields import COLUMNS, parse_job_state
 from flurm.client.steps.step_ids import parse_selected_step
 from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm import state_names
+from flurm.slurm.times import format_full_duration
 from protocol.constants import NO_VAL
 from protocol.hostlist import expand
 

@@ -7,14 +7,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from flurm.bridge.accounting.tres import parse_amounts
-from flurm.bridge.times import format_full_duration, parse_minutes, parse_seconds
 from flurm.client.accounting.connection import TRES_IN_MIB, AccountingClient, split_commas
 from flurm.client.accounting.table import format_float, match_keyword
 from flurm.client.federation import STATES, format_federation_state
 from flurm.config.values import memory_mib
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ADMIN_LEVELS, CPU, MEMORY, NODE, SHARES_USE_PARENT
+from flurm.slurm.times import format_full_duration, parse_minutes, parse_seconds
+from flurm.slurm.tres import parse_amounts
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, PreemptMode
 from protocol.dbd_constants import ClusterClass, QosFlag
 from protocol.messages.accounting import DbCluster

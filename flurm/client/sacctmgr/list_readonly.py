@@ -6,15 +6,15 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from flurm.accounting.periods import day_start
-from flurm.bridge import state_names
-from flurm.bridge.times import format_full_duration
 from flurm.client import formatting
 from flurm.client.abbreviations import parse_keywords
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import AccountingClient, parse_past_time, parse_uid, split_commas, strip_quotes
 from flurm.client.accounting.table import Column
 from flurm.client.scontrol.reservations import format_reservation_flags
+from flurm.slurm import state_names
+from flurm.slurm.periods import day_start
+from flurm.slurm.times import format_full_duration
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag
 from protocol.constants import DbdMessageType as Dbd

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from copy import copy
 from typing import Any
 
-from flurm.bridge.accounting.tres import format_amounts, parse_amounts
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr import fields as v
 from flurm.client.sacctmgr.current_state import AssocKey, CurrentState, assoc_key
@@ -19,6 +18,7 @@ from flurm.client.sacctmgr.flat_file import (
     parse_entry,
 )
 from flurm.core.records.registry import ROOT
+from flurm.slurm.tres import format_amounts, parse_amounts
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages.accounting import DbAssocMembers
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from flurm.bridge import state_names
 from flurm.client import formatting
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import AccountingClient
@@ -16,6 +15,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.sacctmgr.list_readonly import ListSpec, field_column, parse_list_args
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType, ShowFlag

@@ -23,7 +23,7 @@ from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.job_options import build_interactive_job, build_option_table, cap_nodes_to_tasks, int_option
 from flurm.client.steps.wait_statuses import exit_status
 from flurm.config import Config
-from flurm.node.launch.environment import arbitrary_task_counts, compress_counts, tasks_per_node
+from flurm.slurm.launch.environment import arbitrary_task_counts, compress_counts, tasks_per_node
 from flurm.util.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from flurm.bridge import name_service
 from flurm.client import caller, cluster_selection, federation, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
@@ -33,6 +32,7 @@ from flurm.client.sbatch.options import (
 from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.submit_retry import retry_while_busy
+from flurm.slurm import name_service
 from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno

@@ -11,8 +11,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from flurm.bridge.state_names import parse_job_state
-from flurm.bridge.step_ids import format_selected_job
 from flurm.client import cluster_selection, federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -24,6 +22,8 @@ from flurm.client.users import current_uid, uid_of
 from flurm.core.jobs.targets import parse_target
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm.state_names import parse_job_state
+from flurm.slurm.step_ids import format_selected_job
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand

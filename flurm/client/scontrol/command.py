@@ -11,7 +11,6 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
-from flurm.bridge.name_service import uid_of
 from flurm.client import caller, cluster_selection, prompt
 from flurm.client.abbreviations import Keyword, lookup_keyword, primary_keywords
 from flurm.client.connection import ControllerClient
@@ -25,6 +24,7 @@ from flurm.client.scontrol.entities import request_or_fail, run_simple_rpc
 from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.pairs import single_arg_or_none
 from flurm.client.scontrol.show import ENTITIES, ShowOptions, ping, print_node_addresses, show
+from flurm.slurm.name_service import uid_of
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text

@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from flurm.bridge.times import format_full_duration
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_time
+from flurm.slurm.times import format_full_duration
 from protocol.constants import JobStateFlag, MessageType, ShowFlag
 from protocol.messages.job_info import JobInfoRequest, JobInfoResponse
 

@@ -20,8 +20,8 @@ from flurm.client.scontrol.pairs import single_arg_or_none
 from flurm.client.scontrol.update import UpdateRequest, empty_job_update
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
 from flurm.core.records.bits import bit_indexes
+from flurm.portable import trusted_paths
 from flurm.portable.files import overwrite_in_place
-from flurm.storage import trusted_paths
 from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import (
     ALLOC_SID_USER_HOLD,

@@ -22,7 +22,7 @@ from flurm.config.addresses import flurmd_port
 from flurm.config.hostnames import find_local_nodes
 from flurm.config.records import Config
 from flurm.net import step_socket
-from flurm.node.launch import spec
+from flurm.slurm.launch import spec
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages.job_info import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse
 from protocol.messages.nodes import SlurmdStatus

@@ -6,13 +6,13 @@ import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-from flurm.bridge.times import format_full_duration, parse_minutes, parse_timestamp
 from flurm.client.abbreviations import lookup_keyword
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.formatting import format_time, or_null
 from flurm.client.scontrol.pairs import Pair, Setter, text_setter
 from flurm.client.scontrol.show_job import join_lines
+from flurm.slurm.times import format_full_duration, parse_minutes, parse_timestamp
 from protocol.constants import NO_VAL, NO_VAL64, MessageType
 from protocol.constants import ReservationFlag as F
 from protocol.messages.reservations import (

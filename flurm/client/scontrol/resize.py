@@ -10,7 +10,7 @@ from pathlib import Path
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from protocol.constants import NO_VAL
 from protocol.messages.job_submit import JobDescription
 
@@ -31,7 +31,7 @@ def write_scripts(change: JobDescription, controller: ControllerClient) -> int:
     if "SLURM_JOB_ID" not in os.environ or not job.isdecimal() or (change.min_nodes == NO_VAL and not change.req_nodes):
         return 0
     from flurm.client.steps.allocation import cpus_per_node, fetch_allocation
-    from flurm.node.launch.environment import compress_counts
+    from flurm.slurm.launch.environment import compress_counts
 
     try:
         allocation = fetch_allocation(int(job), controller)

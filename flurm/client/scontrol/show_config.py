@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from flurm.bridge.times import format_full_duration
 from flurm.client.formatting import format_time, user_name
 from flurm.client.job_fields.task_layout import format_cpu_freq
 from flurm.client.preempt_mode import format_preempt_mode
 from flurm.client.scontrol.show_node_partition import format_job_defaults, format_memory_limit
 from flurm.config.cpu_bind import format_cpu_bind_flags
 from flurm.config.option_codes import DEBUG_FLAGS, PRIORITY_BITS, PRIVATE_BITS
+from flurm.slurm.times import format_full_duration
 from protocol.constants import (
     INFINITE,
     NO_VAL,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from flurm.bridge.state_names import format_job_state
-from flurm.bridge.times import format_full_duration
 from flurm.client.formatting import format_time, or_null
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.schema import FormatContext
 from flurm.client.job_fields.task_layout import format_cpu_freq_request
 from flurm.client.squeue.fields import format_step_info_id
+from flurm.slurm.state_names import format_job_state
+from flurm.slurm.times import format_full_duration
 from protocol.constants import INFINITE, JobState
 from protocol.hostlist import count
 from protocol.messages.job_info import JobInfo

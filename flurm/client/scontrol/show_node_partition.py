@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from flurm.bridge.state_names import format_partition_state, node_base_name, node_flag_names
-from flurm.bridge.times import format_full_duration
 from flurm.client.formatting import format_quantity, format_time, or_null, user_name
 from flurm.client.preempt_mode import format_preempt_mode
 from flurm.client.scontrol.show_job import join_lines
 from flurm.config.cpu_bind import format_cpu_bind_flags
+from flurm.slurm.state_names import format_partition_state, node_base_name, node_flag_names
+from flurm.slurm.times import format_full_duration
 from protocol.constants import (
     INFINITE,
     MEM_PER_CPU,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from flurm.bridge.times import parse_minutes
 from flurm.client.errors import CommandError
 from flurm.client.scontrol.pairs import Pair, Setter, apply_pairs, int_setter, limit_setter, set_cpu_bind, text_setter
+from flurm.slurm.times import parse_minutes
 from protocol.constants import (
     INFINITE,
     INFINITE16,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pwd
 from collections.abc import Callable
 
-from flurm.bridge.state_names import format_node_state, format_node_state_complete, format_partition_state
 from flurm.client.format_strings import FormatField, Truncation
 from flurm.client.formatting import format_duration, format_time, or_null
 from flurm.client.preempt_mode import format_preempt_mode
 from flurm.client.sinfo.groups import NodeGroup
+from flurm.slurm.state_names import format_node_state, format_node_state_complete, format_partition_state
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from flurm.bridge.state_names import NODE_STATE_NAMES
 from flurm.client.errors import CommandError
+from flurm.slurm.state_names import NODE_STATE_NAMES
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.hostlist import expand
 from protocol.messages.nodes import NodeInfo

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from flurm.bridge.state_names import format_node_state
 from flurm.client.format_strings import Column
+from flurm.slurm.state_names import format_node_state
 from protocol.constants import PartitionFlag
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from flurm.bridge.state_names import format_partition_state
+from flurm.slurm.state_names import format_partition_state
 from protocol.constants import NodeState, NodeStateFlag, PartitionFlag
 from protocol.hostlist import expand, fold_sorted
 from protocol.messages.nodes import NodeInfo

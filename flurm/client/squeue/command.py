@@ -12,8 +12,6 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from flurm.bridge.state_names import JOB_STATE_NAMES
-from flurm.bridge.times import parse_seconds
 from flurm.client import caller, cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -50,6 +48,8 @@ from flurm.client.squeue.filters import (
 from flurm.client.squeue.sorting import sort_jobs, sort_latest_first, sort_steps
 from flurm.client.users import current_uid
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm.state_names import JOB_STATE_NAMES
+from flurm.slurm.times import parse_seconds
 from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno

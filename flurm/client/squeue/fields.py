@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge.state_names import format_job_state
 from flurm.client.format_strings import FormatField, Truncation
 from flurm.client.formatting import format_duration, format_time, user_name
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.formatters import or_empty, str_or_null
 from flurm.client.job_fields.schema import Column, FormatContext, JobField
 from flurm.client.job_fields.task_layout import format_cpu_freq
+from flurm.slurm.state_names import format_job_state
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, PENDING_STEP
 from protocol.job_ids import format_het_suffix
 from protocol.messages.job_info import JobInfo

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.bridge.state_names import JOB_STATE_NAMES, parse_job_state
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.squeue.arrays import narrow_to_tasks
 from flurm.client.squeue.fields import format_step_info_id
 from flurm.client.users import find_uid
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm.state_names import JOB_STATE_NAMES, parse_job_state
 from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages.job_info import JobInfo

@@ -7,7 +7,6 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from itertools import pairwise
 
-from flurm.bridge.accounting.tres import parse_amounts
 from flurm.client.accounting.connection import parse_gid, parse_uid, split_commas
 from flurm.client.accounting.table import Column
 from flurm.client.sreport.query import ReportQuery, Row
@@ -15,6 +14,7 @@ from flurm.client.sreport.units import UsageAmount
 from flurm.client.steps.step_ids import parse_selected_step
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU
+from flurm.slurm.tres import parse_amounts
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag, DbJobFlag, JobCondFlag

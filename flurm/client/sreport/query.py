@@ -8,11 +8,11 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from flurm.accounting.periods import day_start
 from flurm.client.abbreviations import Keyword
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import AccountingClient, parse_past_time, split_commas
 from flurm.client.sreport.units import UNITS
+from flurm.slurm.periods import day_start
 from protocol import messages as wire
 
 __all__ = ["ReportQuery", "Row"]

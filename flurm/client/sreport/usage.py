@@ -10,13 +10,13 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.times import format_full_duration
 from flurm.client import formatting
 from flurm.client.accounting.tree import walk_tree
 from flurm.client.scontrol.reservations import format_reservation_flags
 from flurm.client.sreport.query import ReportQuery, Row
 from flurm.client.sreport.units import UsageAmount
 from flurm.core.records.registry import ENERGY
+from flurm.slurm.times import format_full_duration
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag

@@ -35,7 +35,7 @@ from flurm.client.steps.job_options import build_interactive_job, int_option
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.step_ids import make_step_id
 from flurm.client.steps.streams import start_stdin_forwarding
-from flurm.node.launch.launch_tasks import step_variables
+from flurm.slurm.launch.launch_tasks import step_variables
 from flurm.util.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, OpenMode, StepFlag

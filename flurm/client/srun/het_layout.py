@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 
 from flurm.client.steps.allocation import cpus_per_node
-from flurm.node.launch.environment import compress_counts
+from flurm.slurm.launch.environment import compress_counts
 from protocol import messages as wire
 from protocol.hostlist import expand, fold
 

@@ -15,8 +15,8 @@ from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.job_options import int_option
 from flurm.client.text_files import decode_text_file
 from flurm.config.cpu_bind import with_default_binding
-from flurm.node.launch.launch_tasks import build_launch_tasks
-from flurm.node.launch.multi_prog import multi_prog_command, multi_prog_task_count
+from flurm.slurm.launch.launch_tasks import build_launch_tasks
+from flurm.slurm.launch.multi_prog import multi_prog_command, multi_prog_task_count
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag, MemBind
 from protocol.versions import Version

@@ -20,7 +20,7 @@ from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.step_ids import format_step_id
 from flurm.client.steps.streams import StdioServer
 from flurm.config.cpu_bind import with_default_binding
-from flurm.node.launch.filenames import srun_filename_spec
+from flurm.slurm.launch.filenames import srun_filename_spec
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.credential import get_io_key

@@ -16,9 +16,9 @@ from typing import NamedTuple
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.streams import Endpoint
-from flurm.node.launch import filenames
-from flurm.node.launch.spec import LaunchSpec
 from flurm.portable.files import make_parent_dirs
+from flurm.slurm.launch import filenames
+from flurm.slurm.launch.spec import LaunchSpec
 from protocol.stdio import ALL_TASKS
 
 __all__ = ["Redirection", "TaskRange", "open_redirections", "stdin_sources"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from flurm.bridge.name_service import uid_of
 from flurm.client import cluster_selection, formatting, help_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import split_commas
@@ -15,6 +14,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import JSON_YAML_OPTIONS, UsageError, flag, parse, with_arg
 from flurm.client.users import current_uid
 from flurm.core.records.registry import SHARES_USE_PARENT
+from flurm.slurm.name_service import uid_of
 from protocol.constants import INFINITE64, NO_VAL, MessageType
 from protocol.messages.stats import SharesRequest, SharesResponse
 

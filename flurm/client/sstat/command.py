@@ -9,8 +9,6 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from flurm.bridge.accounting import step_usage
-from flurm.bridge.accounting.tres import format_name
 from flurm.client import federation, help_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import split_commas
@@ -24,6 +22,8 @@ from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.step_ids import format_step_id, make_step_id, parse_selected_step
 from flurm.core.records.registry import STANDARD_TRES
 from flurm.core.records.step_usage import NO_USAGE
+from flurm.slurm import step_usage
+from flurm.slurm.tres import format_name
 from protocol import hostlist
 from protocol import messages as wire
 from protocol.constants import MAX_NORMAL_STEP, NO_VAL, MessageType, ShowFlag

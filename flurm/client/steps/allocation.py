@@ -17,7 +17,7 @@ from flurm.client.steps import x11
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
 from flurm.core.records.name_case import ascii_lower
-from flurm.node.launch.environment import compress_counts, expand_counts
+from flurm.slurm.launch.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from flurm.client import caller
 from flurm.client.errors import CommandError
-from flurm.console.sanitize import sanitize_text
+from flurm.util.terminal_text import sanitize_text
 
 __all__ = ["CommandLog"]
 

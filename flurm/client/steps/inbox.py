@@ -14,13 +14,13 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge.name_service import uid_of
 from flurm.client.connection import ControllerClient
 from flurm.client.credentials import authenticate_sender
 from flurm.client.errors import NotConfiguredError
 from flurm.client.steps.ports import listen
 from flurm.net.rpc import receive
 from flurm.net.splice import splice
+from flurm.slurm.name_service import uid_of
 from protocol.auth.jwt import JwtSigner
 from protocol.auth.munge import CredentialError
 from protocol.codec import decode_body

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from flurm.node.launch import spec
+from flurm.slurm.launch import spec
 from protocol.constants import NO_VAL, SpecialStep
 from protocol.job_ids import JOB_ID_PATTERN, format_het_suffix
 from protocol.messages.common import SelectedStep, StepId

@@ -7,11 +7,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.bridge import name_service
 from flurm.client import cluster_selection, formatting
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import UsageError, flag, optional_arg, parse, with_arg
+from flurm.slurm import name_service
 from protocol.constants import NO_VAL, MessageType
 from protocol.field_constants import TriggerFlag, TriggerResource, TriggerType
 from protocol.hostlist import expand

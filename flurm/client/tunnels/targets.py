@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import re
 
-from flurm.bridge import state_names
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.slurm import state_names
 from protocol.constants import JobState
 from protocol.messages.job_info import JobInfo
 from protocol.tunnels import IDLE_COMMENT

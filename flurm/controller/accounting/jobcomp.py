@@ -25,7 +25,7 @@ from flurm.accounting.jobcomp import JobCompFields
 from flurm.config import Config
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.core.records.cluster import Cluster
-from flurm.node.run_program import run_site_program
+from flurm.slurm.site_programs import run_site_program
 from flurm.util.supervised_threads import ServiceThread
 
 __all__ = ["JobCompWriter"]

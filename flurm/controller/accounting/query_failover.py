@@ -23,10 +23,10 @@ from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.accounting.session import is_session_limit_reached
-from flurm.bridge import name_service
 from flurm.controller.peers import PeerError
 from flurm.controller.peers.frames import FrameError
 from flurm.net.persistent import PersistentRpcError
+from flurm.slurm import name_service
 from flurm.util.threads import run_in_thread
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError

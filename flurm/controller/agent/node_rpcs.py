@@ -14,13 +14,12 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.bridge import config_files, configure, name_service
+from flurm.bridge import config_files, configure
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.jobs import owner
-from flurm.bridge.nodes import control_messages, health_reports, launch, return_codes, signers, step_launch
+from flurm.bridge.nodes import control_messages, health_reports, launch, signers, step_launch
 from flurm.bridge.nodes.identities import missing_groups_error
 from flurm.bridge.nodes.run_options import is_supervised, time_left_s
-from flurm.bridge.sanitize import sanitize_text
 from flurm.config.records import Config
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.controller.agent import output_directory, srun_callbacks
@@ -45,6 +44,9 @@ from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
+from flurm.slurm import name_service
+from flurm.slurm.launch import return_codes
+from flurm.slurm.sanitize import sanitize_text
 from flurm.storage.blobs import BlobMissingError
 from flurm.storage.errors import CorruptBlobError, StorageError
 from flurm.util.threads import create_thread_pool

@@ -12,11 +12,11 @@ import subprocess
 from pathlib import Path
 
 from flurm.bridge.nodes.identities import job_user_identity
-from flurm.bridge.sanitize import restore_text
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.node.launch.filenames import expand_filename
-from flurm.node.launch.spec import NO_VAL, LaunchSpec
+from flurm.slurm.launch.filenames import expand_filename
+from flurm.slurm.launch.spec import NO_VAL, LaunchSpec
+from flurm.slurm.sanitize import restore_text
 from flurm.util.threads import blocking_section
 from protocol.versions import Version
 

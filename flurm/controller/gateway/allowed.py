@@ -6,7 +6,7 @@ administers the cluster.
 
 from __future__ import annotations
 
-from flurm.bridge import run_records
+from flurm.slurm import run_records
 from protocol import gpu_samples, job_files, job_output, notifications, personal_credentials, quotas, retained_jobs
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType

@@ -6,12 +6,12 @@ import base64
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flurm.bridge import name_service
 from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
 from flurm.controller.gateway.messages import Caller, HttpError
 from flurm.core import personal_credentials
 from flurm.core.records.cluster import Cluster
 from flurm.net.gateway_client import cluster_authorization
+from flurm.slurm import name_service
 from protocol.auth import CredentialError, Identity
 from protocol.errors import ProtocolError
 from protocol.frame import decode_frame

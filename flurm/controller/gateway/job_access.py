@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flurm.bridge.sanitize import restore_text
 from flurm.controller.gateway import on_behalf
 from flurm.controller.gateway.messages import Caller, HttpError
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
+from flurm.slurm.sanitize import restore_text
 from flurm.util.user_names import is_same_user
 from protocol import messages as wire
 from protocol import tunnels

@@ -27,7 +27,6 @@ import structlog
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.job_submit_fields import ERROR, JobView, PluginResult
 from flurm.bridge.jobs.privileged_fields import check_before_plugins
-from flurm.bridge.sanitize import sanitize_record
 from flurm.config import Config, ConfigError
 from flurm.controller.job_submit.lua_script import LuaScript
 from flurm.controller.job_submit.plugins import AllPartitions, Logging, RequireTimeLimit, SubmitPlugin, SubmitRequest
@@ -36,6 +35,7 @@ from flurm.controller.job_submit.script import ScriptPlugin
 from flurm.controller.rpc.admission_control import AdmissionControl
 from flurm.core.records.jobs import Job
 from flurm.otp import Overloaded
+from flurm.slurm.sanitize import sanitize_record
 from flurm.util.os_errors import describe_error
 from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import format_thread_name

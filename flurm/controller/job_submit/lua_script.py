@@ -16,16 +16,16 @@ from typing import Any
 import structlog
 
 from flurm.bridge.jobs import lua_records
-from flurm.bridge.jobs.gres_spelling import choose_spelling, respell_fields
-from flurm.bridge.lua import SLURM_TABLE
-from flurm.bridge.sanitize import restore_text
-from flurm.bridge.script_constants import CONSTANTS
 from flurm.config import Config
 from flurm.controller.job_submit.plugins import SubmitRequest
-from flurm.controller.scripts.lua_runtime import VERSIONS, runtime, source
-from flurm.controller.scripts.lua_serializers import add_serializers
-from flurm.controller.scripts.lua_source import run_main_chunk
 from flurm.core.records.jobs import Job
+from flurm.slurm.gres_spelling import choose_spelling, respell_fields
+from flurm.slurm.lua.lua_runtime import VERSIONS, runtime, source
+from flurm.slurm.lua.lua_serializers import add_serializers
+from flurm.slurm.lua.lua_source import run_main_chunk
+from flurm.slurm.lua.script_constants import CONSTANTS
+from flurm.slurm.lua.slurm_table import SLURM_TABLE
+from flurm.slurm.sanitize import restore_text
 from flurm.util.optional_deps import missing_extra_message
 
 __all__ = ["LuaScript"]

@@ -18,9 +18,9 @@ from typing import Any
 
 import structlog
 
-from flurm.bridge.jobs.gres_spelling import choose_spelling, respell_fields
 from flurm.bridge.jobs.job_submit_fields import CONSTANTS, Refused, job_fields, partitions_for
 from flurm.controller.job_submit.plugins import SubmitRequest
+from flurm.slurm.gres_spelling import choose_spelling, respell_fields
 
 __all__ = ["PythonHook", "python_literals"]
 

@@ -9,7 +9,7 @@ from typing import Protocol
 import structlog
 
 from flurm.controller.job_submit.plugins import SubmitRequest
-from flurm.controller.scripts.permissions import check_script_permissions
+from flurm.slurm.script_permissions import check_script_permissions
 
 __all__ = ["LoadedScript", "ScriptPlugin"]
 

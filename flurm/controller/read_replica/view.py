@@ -12,7 +12,6 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Any
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.info.node_encoder import NodeEncoder
 from flurm.bridge.info.nodes import NodeLoad
@@ -22,6 +21,7 @@ from flurm.config.records import Config
 from flurm.controller.job_counts import JobCountCache
 from flurm.core.records.cluster import Cluster
 from flurm.sched.results import PendingReason
+from flurm.slurm import name_service
 
 FORWARDED: dict[str, Callable[[Any], Any]] = {
     "config": attrgetter("config"),

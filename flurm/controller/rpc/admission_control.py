@@ -14,7 +14,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from flurm.controller.rpc.user_pool import UserPool
+from flurm.net.server.user_pool import UserPool
 from flurm.otp import Overloaded
 from flurm.util.threads import hand_off_dispatcher
 

@@ -14,7 +14,6 @@ import structlog
 from flurm.bridge.burst_buffer.script_calls import MAX_ERROR_LENGTH, ScriptCall, ScriptResult, build_job_call
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall, RpcResponse
-from flurm.controller.rpc.user_pool import UserPool
 from flurm.controller.scripts import burst_buffer
 from flurm.controller.scripts.runner import ProgramResult, ScriptdClient, ScriptdExited
 from flurm.core.burst_buffer.stages import get_buffer_settings
@@ -24,6 +23,7 @@ from flurm.core.jobs import access_checks, arrays, validation
 from flurm.core.records.burst_buffer import PLUGIN, BufferFunction
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
+from flurm.net.server.user_pool import UserPool
 from protocol.constants import MessageType
 from protocol.messages import BurstBufferStatusRequest, BurstBufferStatusResponse
 

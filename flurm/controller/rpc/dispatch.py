@@ -29,7 +29,6 @@ from flurm.bridge.jobs.one_node import several_nodes_warnings
 from flurm.bridge.jobs.stepmgr import reroute_to_stepmgr, stepmgr_to_forward_to
 from flurm.bridge.replies import ResponseForm, errno_of_unavailable
 from flurm.bridge.requests import RejectingHandler, RpcSpec, ServedBy, authorize_rpc, lookup_rpc
-from flurm.bridge.sanitize import sanitize_record
 from flurm.config.addresses import routable_client_host
 from flurm.controller import mailbox_depth
 from flurm.controller import messages as m
@@ -69,6 +68,7 @@ from flurm.core.request_dedup import get_cached_reply
 from flurm.net.server.listener import IncomingRequest
 from flurm.otp import Overloaded, SystemPort
 from flurm.raft.effects import Reject, RejectReason
+from flurm.slurm.sanitize import sanitize_record
 from flurm.storage.errors import StorageError, StorageFullError
 from flurm.util.threads import hand_off_dispatcher
 from protocol import leases

@@ -10,11 +10,11 @@ import threading
 from collections import deque
 
 from flurm.controller.rpc.exchange import RpcRequest
-from flurm.controller.rpc.user_pool import UserPool
 from flurm.core.pools import reserve_of
 from flurm.net.server.fd_budget import allowed_connections
 from flurm.net.server.listener import IncomingRequest
 from flurm.net.server.request_memory import SMALL_REQUEST_BYTES
+from flurm.net.server.user_pool import UserPool
 from flurm.otp import Overloaded
 
 __all__ = ["RequestShares"]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from flurm.bridge import name_service
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.core.records.nodes import Node
 from flurm.net.rpc import UnreachableError
+from flurm.slurm import name_service
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import ReturnCode

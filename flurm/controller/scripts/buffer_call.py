@@ -168,7 +168,7 @@ def main() -> None:
     writer = ResultWriter(os.environ.pop("ANSWER"))
     call = json.loads(Path(os.environ.pop("CALL")).read_bytes())
     files = {name: os.environ.pop(name) for name in call["files"]}
-    sys.path += [call["packages"], *call.get("yaml_packages", ()), str(Path(__file__).parent)]
+    sys.path += [call["packages"], *call.get("yaml_packages", ()), str(Path(__file__).parents[2] / "slurm/lua")]
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Programs started by the script expect the default.
     try:
         writer.write(**run_call(call, files, writer))

@@ -13,15 +13,15 @@ from typing import Any
 import structlog
 
 from flurm.bridge.burst_buffer.script_calls import ScriptCall, ScriptResult
-from flurm.bridge.lua import SLURM_TABLE
-from flurm.bridge.script_constants import CONSTANTS
 from flurm.config.burst_buffer import burst_buffer_script_path, burst_buffer_settings
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
-from flurm.controller.scripts.permissions import check_script_permissions
 from flurm.core.records.burst_buffer import PLUGIN
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.wait_status import split_wait_status
+from flurm.slurm.lua.script_constants import CONSTANTS
+from flurm.slurm.lua.slurm_table import SLURM_TABLE
+from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.interpreter import interpreter_environment
 from flurm.util.optional_deps import missing_extra_message
 

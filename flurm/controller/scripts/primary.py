@@ -14,7 +14,7 @@ import structlog
 
 from flurm.config import Config
 from flurm.controller.failure_tracker import FailureTracker
-from flurm.node.run_program import run_site_program
+from flurm.slurm.site_programs import run_site_program
 from flurm.util.threads import background_thread
 
 __all__ = ["PrimaryPrograms"]

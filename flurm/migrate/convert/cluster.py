@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.bridge.sanitize import sanitize_record
 from flurm.core import versions
 from flurm.core.apply import apply
 from flurm.core.burst_buffer import stages
@@ -41,6 +40,7 @@ from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot, format_bac
 from flurm.migrate.convert.steps import convert_steps
 from flurm.migrate.convert.unsupported import unsupported_option_notes
 from flurm.migrate.convert.usage import import_usage
+from flurm.slurm.sanitize import sanitize_record
 from protocol.constants import JobStateFlag
 from protocol.messages import JobInfo
 

@@ -9,7 +9,6 @@ import re
 
 from flurm.bridge.jobs import node_constraints
 from flurm.bridge.jobs.owner import check_job_group, with_unverified_group
-from flurm.bridge.sanitize import restore_text
 from flurm.core.jobs.defaults import with_default_memory
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
@@ -33,6 +32,7 @@ from flurm.migrate.convert.jobs import (
     runs_script,
 )
 from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot
+from flurm.slurm.sanitize import restore_text
 from protocol.constants import INFINITE16, JobReason, JobStateFlag
 from protocol.constants import JobFlag as BitFlag
 from protocol.messages import JobInfo

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from flurm.bridge import name_service
 from flurm.bridge.reservations import LIST_FIELDS, SCALAR_FIELDS, flags_from_wire
 from flurm.core.jobs.targets import parse_array
 from flurm.core.records.bits import as_mask
 from flurm.core.records.reservations import Reservation
 from flurm.core.select.gres_request import parse_gres_counts
 from flurm.sched.local_time import utc_offset_s
+from flurm.slurm import name_service
 from protocol.hostlist import expand
 from protocol.messages import DbReservation, ReservationInfo
 

@@ -10,7 +10,6 @@ from collections import defaultdict
 
 from immutables import Map
 
-from flurm.bridge import step_ids
 from flurm.core.compat import capabilities
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.resources import Resources
@@ -20,6 +19,7 @@ from flurm.migrate.convert import job_state_file
 from flurm.migrate.convert.allocations import cores_by_node, parse_node_list
 from flurm.migrate.convert.jobs import job_id_of
 from flurm.migrate.convert.snapshot import SlurmSnapshot
+from flurm.slurm import step_ids
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, JobFlag, JobStateFlag, StepFlag
 from protocol.messages import JobInfo, StepId, StepInfo
 from protocol.messages.stepmgr_state import LoadStepState

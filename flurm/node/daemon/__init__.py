@@ -4,5 +4,5 @@ Start with `requests`, which routes each RPC to its handler, and `messages`, whi
 and `srun_launch` validate launch requests. `step_launch`, `prolog_epilog` and `step_completion` then take a job through
 its life on the node, with the state in `job_state`. `registration` and `reports` build the messages to the controllers.
 
-This package may import `flurm.controller` and the layers below it, mainly `flurm.node`. It must not import `actors`.
+This package may import the rest of `flurm.node` and the layers below it. It must not import `actors`.
 """

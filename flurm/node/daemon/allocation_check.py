@@ -13,14 +13,14 @@ import time
 import msgspec
 import structlog
 
-from flurm.bridge.nodes.return_codes import LAUNCH_TIMED_OUT
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import describe_controller_error, return_code
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, RpcExchange
 from flurm.net import rpc
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import describe_controller_error, return_code
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, RpcExchange
 from flurm.otp import OtpError
 from flurm.portable.sockets import connection_age_s, has_hung_up
+from flurm.slurm.launch.return_codes import LAUNCH_TIMED_OUT
 from flurm.util.threads import background_thread
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno

@@ -10,7 +10,7 @@ import enum
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from flurm.bridge.sanitize import sanitize_text
+from flurm.slurm.sanitize import sanitize_text
 from flurm.util.user_names import is_same_user
 from protocol.auth.identity import Identity
 from protocol.errno import Errno

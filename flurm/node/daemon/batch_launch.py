@@ -7,18 +7,18 @@ import time
 import msgspec
 import structlog
 
-from flurm.bridge.sanitize import sanitize_text
-from flurm.flurmd import allocation_check, x11
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
-from flurm.flurmd.settings import FlurmdSettings
+from flurm.node.daemon import allocation_check, x11
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.gres.allocated import GresMismatchError, compute_gres_access
 from flurm.node.launch import from_wire
 from flurm.node.launch.extern_plan import ExternSpec, extern_spec
 from flurm.node.launch.plan import try_resolve_user
 from flurm.node.prolog_epilog import PrologJobInfo, prolog_environment
 from flurm.node.spank import launch_options
+from flurm.slurm.sanitize import sanitize_text
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
 from protocol.auth.identity import Identity
 from protocol.credential import verify_launch_credential

@@ -11,15 +11,15 @@ import time
 
 import structlog
 
-from flurm.bridge import name_service
-from flurm.flurmd import allocation_check
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
-from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node.bcast import resolve_bcast_path
-from flurm.node.launch.filenames import MAX_PATH_LENGTH
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import allocation_check
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
+from flurm.node.daemon.user_file_ops import request_file_op
+from flurm.slurm import name_service
+from flurm.slurm.launch.filenames import MAX_PATH_LENGTH
+from flurm.slurm.launch.spec import StepKey
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential
 from protocol.constants import BroadcastFlag, Compression
 from protocol.credential import verify_sbcast_credential
@@ -85,7 +85,7 @@ def _private_dirs_job_id(job_id: int, uid: int, system: NodeSystem) -> int | Non
     """Return the ID of the job whose private directories receive a broadcast file.
 
     For a heterogeneous job, the credential names only the first component. If this node does not know its own component
-    yet, return the result of `flurm.flurmd.allocation_check.query_local_component`.
+    yet, return the result of `flurm.node.daemon.allocation_check.query_local_component`.
     """
     component_id: int = system.call(m.STEPS, m.ResolveComponent(job_id, uid), CALL_TIMEOUT_S)
     if system.call(m.STEPS, m.GetJobOwner(component_id), CALL_TIMEOUT_S) is not None:

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 import structlog
 
 from flurm.config.addresses import is_loopback
-from flurm.flurmd.forward import origin_address
-from flurm.flurmd.rpc_exchange import RpcExchange
 from flurm.net.reachability import find_unreachable
+from flurm.node.daemon.forward import origin_address
+from flurm.node.daemon.rpc_exchange import RpcExchange
 from protocol.wire import Address
 
 QUICK_TIMEOUT_S = 0.02

@@ -12,10 +12,10 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from flurm.flurmd.rpc_exchange import Response
-from flurm.flurmd.slow_requests import SlowRequestPool
 from flurm.net.server.listener import IncomingRequest, Listener
 from flurm.net.server.sockets import send_all
+from flurm.node.daemon.rpc_exchange import Response
+from flurm.node.daemon.slow_requests import SlowRequestPool
 from protocol.auth import Authenticator, Identity
 from protocol.exchange import make_reply
 from protocol.frame import Frame, RetItem

@@ -18,9 +18,9 @@ from collections.abc import Callable, Sequence
 import structlog
 from msgspec.structs import replace
 
-from flurm.bridge.accounting import step_usage
-from flurm.flurmd.settings import PREFERRED_VERSION, VERSIONS
 from flurm.net import rpc
+from flurm.node.daemon.settings import PREFERRED_VERSION, VERSIONS
+from flurm.slurm import step_usage
 from protocol import versions
 from protocol.auth import FrameSigner
 from protocol.constants import NO_VAL, MessageType

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.flurmd.settings import PREFERRED_VERSION
+from flurm.node.daemon.settings import PREFERRED_VERSION
 from protocol.codec import decode_body, pack, unpack_at
 from protocol.constants import MessageType
 from protocol.errors import DecodeError

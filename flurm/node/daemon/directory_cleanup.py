@@ -19,14 +19,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.allocation_check import JobPhase, query_job_phase
-from flurm.flurmd.authorization import recorded_owner
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.job_directories import note_phase
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
-from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import job_directory
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.allocation_check import JobPhase, query_job_phase
+from flurm.node.daemon.authorization import recorded_owner
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.job_directories import note_phase
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
+from flurm.node.daemon.user_file_ops import request_file_op
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, parse_address

@@ -6,13 +6,13 @@ import threading
 from collections.abc import Callable
 from typing import TypeAlias
 
-from flurm.flurmd.controllers import ControllerClient
-from flurm.flurmd.health_and_reboot import NodeMaintenance
-from flurm.flurmd.settings import FlurmdSettings
-from flurm.flurmd.slow_requests import SlowRequestPool
-from flurm.flurmd.step_completion_tree import StepCompletionTree
-from flurm.flurmd.x11 import X11Displays
 from flurm.net.server.listener import Listener
+from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.health_and_reboot import NodeMaintenance
+from flurm.node.daemon.settings import FlurmdSettings
+from flurm.node.daemon.slow_requests import SlowRequestPool
+from flurm.node.daemon.step_completion_tree import StepCompletionTree
+from flurm.node.daemon.x11 import X11Displays
 from flurm.otp import Environment, SystemPort
 from protocol.auth import Authenticator
 from protocol.messages import ConfigResponse

@@ -7,7 +7,7 @@ import os
 import structlog
 
 from flurm.core.records.nodes import HelperSettings
-from flurm.node.run_program import run_site_program
+from flurm.slurm.site_programs import run_site_program
 
 log = structlog.get_logger(__name__)
 

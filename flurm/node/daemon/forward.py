@@ -18,10 +18,10 @@ from functools import partial
 import structlog
 
 from flurm.config.addresses import is_loopback
-from flurm.controller.rpc.user_pool import UserPool
-from flurm.flurmd.settings import FlurmdSettings
 from flurm.net import rpc
 from flurm.net.hosts import local_address_for
+from flurm.net.server.user_pool import UserPool
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.util.threads import background_thread
 from protocol import forward
 from protocol.auth import Authenticator, CredentialError

@@ -12,14 +12,14 @@ from functools import partial
 import structlog
 from msgspec.structs import replace
 
-from flurm.flurmd.controllers import ControllerClient
-from flurm.flurmd.settings import FlurmdSettings
 from flurm.net import rpc
+from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.gres.detect import GpuHost, detect_gpus
 from flurm.node.gres.host import GpuDriverError
 from flurm.node.health_checks import HealthCheckRunner
 from flurm.node.prolog_epilog import health_environment
-from flurm.node.run_program import run_site_program
+from flurm.slurm.site_programs import run_site_program
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError

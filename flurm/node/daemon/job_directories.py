@@ -19,10 +19,10 @@ from typing import Any
 
 import structlog
 
-from flurm.flurmd.allocation_check import JobPhase, query_job_phase
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import job_directory
+from flurm.node.daemon.allocation_check import JobPhase, query_job_phase
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.otp import OtpError
 from flurm.util.threads import background_thread
 

@@ -10,11 +10,11 @@ import errno
 from pathlib import Path
 from typing import Any
 
-from flurm.flurmd.authorization import recorded_owner
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
-from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import job_directory, output_records
+from flurm.node.daemon.authorization import recorded_owner
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
+from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType

@@ -8,11 +8,11 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from flurm.flurmd.authorization import recorded_owner
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import DeferredResponse, Response, rc_response
-from flurm.flurmd.user_file_ops import request_file_op
 from flurm.node import spool, usage_history
+from flurm.node.daemon.authorization import recorded_owner
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, rc_response
+from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.node.output_records import load_paths, opened_file, stale_before_ns
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType

@@ -6,16 +6,16 @@ from collections import OrderedDict
 
 import msgspec
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeEnvironment
-from flurm.flurmd.pending_srun_events import PendingSrunEvents
-from flurm.flurmd.prolog_epilog import PrologEpilogRunner
-from flurm.flurmd.settings import FlurmdSettings
 from flurm.node import prolog_state
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.pending_srun_events import PendingSrunEvents
+from flurm.node.daemon.prolog_epilog import PrologEpilogRunner
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.launcher import Launcher
 from flurm.node.suspend_state import SuspendedJobs
 from flurm.otp import GenServer
+from flurm.slurm.launch.spec import StepKey
 
 StepsActor = GenServer[NodeEnvironment]
 

@@ -8,9 +8,9 @@ import socket
 
 import msgspec
 
-from flurm.node.launch.spec import NO_VAL, LaunchSpec, SignalTarget, StepKey
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.step_events import StepEnded, StepFailedToStart, TaskEvent
+from flurm.slurm.launch.spec import NO_VAL, LaunchSpec, SignalTarget, StepKey
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import re
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from protocol.constants import NO_VAL
 from protocol.errno import Errno
 from protocol.messages.common import StepId

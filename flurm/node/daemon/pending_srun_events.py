@@ -14,12 +14,12 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
-from flurm.flurmd import messages as m
 from flurm.node import spool
+from flurm.node.daemon import messages as m
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
-from flurm.node.launch.spec import StepKey
 from flurm.node.step_events import StepEnded, StepFailedToStart, TaskEvent
 from flurm.otp import Sender
+from flurm.slurm.launch.spec import StepKey
 from protocol.errno import Errno
 
 __all__ = ["PendingSrunEvents"]

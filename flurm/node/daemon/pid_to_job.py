@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.flurmd import messages as m
-from flurm.flurmd import usage
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.net.ports import socket_inode
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon import usage
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.portable.processes import has_socket
+from flurm.slurm.launch.spec import StepKey
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobOfPidResponse, NetworkCallerid, NetworkCalleridResponse, StepId

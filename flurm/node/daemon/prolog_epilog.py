@@ -18,8 +18,8 @@ import structlog
 
 from flurm.node import file_limit, prolog_state
 from flurm.node.prolog_epilog import SPANK_MARKER, ProgramSettings
-from flurm.node.run_program import run_site_programs
 from flurm.node.spank.daemon_side import PluginCrashError, run_hook
+from flurm.slurm.site_programs import run_site_programs
 from flurm.util.threads import background_thread
 from protocol.spank import strip_spank_options
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flurm.config.debug_levels import to_slurm_level
-from flurm.flurmd.settings import FlurmdSettings, release_text
 from flurm.node import inventory
-from flurm.node.gres.device import build_gres_report
+from flurm.node.daemon.settings import FlurmdSettings, release_text
 from flurm.node.images.detection import find_runtime
 from flurm.node.inventory import Hardware, HostStatus
-from flurm.node.launch.spec import StepKey
+from flurm.slurm.gres_device import build_gres_report
+from flurm.slurm.launch.spec import StepKey
 from flurm.util.log_levels import LEVELS
 from protocol.codec import pack
 from protocol.constants import NO_VAL, DynamicNode

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.usage import to_jobacct
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.usage import to_jobacct
 from flurm.node.step_events import StepEnded
+from flurm.slurm.launch.spec import StepKey
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType, NodeStateFlag
 from protocol.errno import Errno
 from protocol.flurm_extensions import BatchCompletionInfo, encode_run_marker

@@ -16,10 +16,11 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from flurm.bridge.accounting.step_usage import tres_record
 from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDARD_TRES, Tres
-from flurm.flurmd import (
+from flurm.net import rpc
+from flurm.node import inventory
+from flurm.node.daemon import (
     batch_launch,
     bcast,
     directory_cleanup,
@@ -36,15 +37,14 @@ from flurm.flurmd import (
     tunnels,
     usage,
 )
-from flurm.flurmd import messages as m
-from flurm.flurmd.authorization import RpcAccess, authorization_error
-from flurm.flurmd.controllers import NO_STEPMGR_MESSAGE, return_code
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
-from flurm.flurmd.settings import VERSIONS
-from flurm.net import rpc
-from flurm.node import inventory
-from flurm.node.launch.spec import EXTERN_STEP
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.authorization import RpcAccess, authorization_error
+from flurm.node.daemon.controllers import NO_STEPMGR_MESSAGE, return_code
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
+from flurm.node.daemon.settings import VERSIONS
+from flurm.slurm.launch.spec import EXTERN_STEP
+from flurm.slurm.step_usage import tres_record
 from flurm.util.log_levels import LEVELS
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType

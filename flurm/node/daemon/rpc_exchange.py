@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from flurm.flurmd.forward import FanOut
+from flurm.node.daemon.forward import FanOut
 from protocol.auth import Identity
 from protocol.constants import MessageType
 from protocol.frame import Frame

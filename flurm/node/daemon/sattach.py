@@ -10,17 +10,17 @@ from pathlib import Path
 
 import structlog
 
-from flurm.flurmd import callback_check
-from flurm.flurmd import messages as m
-from flurm.flurmd.authorization import recorded_owner
-from flurm.flurmd.callback_check import srun_host
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
 from flurm.node import spool
+from flurm.node.daemon import callback_check
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.authorization import recorded_owner
+from flurm.node.daemon.callback_check import srun_host
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
 from flurm.node.launch.plan_types import ClientAddress
-from flurm.node.launch.spec import StepKey
 from flurm.node.launch.srun_plan import sattach_io_init
 from flurm.node.stepd.streams import MAX_ATTACHED
+from flurm.slurm.launch.spec import StepKey
 from protocol.constants import MessageType
 from protocol.credential import get_io_key
 from protocol.errno import Errno

@@ -20,9 +20,9 @@ from flurm.config.slurmconf.companions import CGROUP_CONF, MPI_CONF
 from flurm.config.topology import node_topology_env
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import HelperSettings
-from flurm.flurmd.job_container import private_dir_bases
-from flurm.flurmd.memory_limits import memory_limit_settings
 from flurm.node import cgroups, inventory, spool, systemd_scope
+from flurm.node.daemon.job_container import private_dir_bases
+from flurm.node.daemon.memory_limits import memory_limit_settings
 from flurm.node.gres.allocated import NO_NODE_GRES, NodeGres
 from flurm.node.gres.conf import load_gres_devices
 from flurm.node.gres.detect import GpuHost

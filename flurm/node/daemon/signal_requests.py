@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgspec
 import structlog
 
-from flurm.flurmd import messages as m
-from flurm.flurmd import reports
-from flurm.flurmd.batch_launch import job_info_for_request, verify_job_credential
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
-from flurm.flurmd.settings import FlurmdSettings
+from flurm.node.daemon import messages as m
+from flurm.node.daemon import reports
+from flurm.node.daemon.batch_launch import job_info_for_request, verify_job_credential
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.launch.from_wire import job_info_from_kill_request
-from flurm.node.launch.spec import SignalTarget
 from flurm.node.prolog_epilog import PrologJobInfo, epilog_environment
+from flurm.slurm.launch.spec import SignalTarget
 from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType, Signal
 from protocol.errno import Errno
 from protocol.messages import UpdateJobMem

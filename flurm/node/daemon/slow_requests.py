@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 
-from flurm.controller.rpc.user_pool import UserPool
+from flurm.net.server.user_pool import UserPool
 from flurm.util.threads import background_thread
 
 __all__ = [

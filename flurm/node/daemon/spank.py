@@ -7,11 +7,11 @@ import structlog
 
 from flurm.config import Config
 from flurm.config.plugstack import PluginLine, read_plugstack
-from flurm.flurmd.settings import FlurmdSettings
-from flurm.node.launch.sections import SpankStackSettings
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.prolog_epilog import SPANK_MARKER
 from flurm.node.spank.daemon_side import SlurmdPlugins, check_plugins_load
-from flurm.node.spank.library import DEBUG, INFO
+from flurm.slurm.launch.sections import SpankStackSettings
+from flurm.slurm.spank.library import DEBUG, INFO
 
 __all__ = ["check_plugins", "load_plugins"]
 

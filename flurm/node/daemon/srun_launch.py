@@ -14,13 +14,13 @@ from collections.abc import Iterator
 import msgspec
 import structlog
 
-from flurm.flurmd import allocation_check, callback_check, x11
-from flurm.flurmd import messages as m
-from flurm.flurmd.batch_launch import add_job_nodes, check_job_user
-from flurm.flurmd.callback_check import srun_host
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
 from flurm.node.cpu_bind import CpuBindError
+from flurm.node.daemon import allocation_check, callback_check, x11
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.batch_launch import add_job_nodes, check_job_user
+from flurm.node.daemon.callback_check import srun_host
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
 from flurm.node.gres.allocated import GresMismatchError
 from flurm.node.launch import from_wire, srun_from_wire
 from flurm.node.launch.plan import try_resolve_user

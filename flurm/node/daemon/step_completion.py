@@ -16,15 +16,15 @@ from pathlib import Path
 import structlog
 from msgspec import structs
 
-from flurm.bridge.nodes.return_codes import PROLOG_ERROR
-from flurm.flurmd import messages as m
-from flurm.flurmd import reports
-from flurm.flurmd.job_state import NodeJob, State, StepsActor, current_settings, job_owner_uid
-from flurm.flurmd.prolog_epilog import EpilogFinished, put_bounded
 from flurm.node import private_dirs, spool
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon import reports
+from flurm.node.daemon.job_state import NodeJob, State, StepsActor, current_settings, job_owner_uid
+from flurm.node.daemon.prolog_epilog import EpilogFinished, put_bounded
 from flurm.node.login_env import LOGIN_STAGE
 from flurm.node.step_events import PROLOG_STAGE, StepEnded, StepFailedToStart
+from flurm.slurm.launch.return_codes import PROLOG_ERROR
+from flurm.slurm.launch.spec import StepKey
 from protocol.errno import Errno
 from protocol.run_messages import RunTimedOut
 

@@ -15,9 +15,9 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.core.steps.completion_tree import WIDTH, subtrees_containing
-from flurm.flurmd.controllers import Address, ControllerClient, return_code
-from flurm.flurmd.settings import FlurmdSettings
 from flurm.net import rpc
+from flurm.node.daemon.controllers import Address, ControllerClient, return_code
+from flurm.node.daemon.settings import FlurmdSettings
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError

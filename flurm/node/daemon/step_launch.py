@@ -10,18 +10,18 @@ from pathlib import Path
 import structlog
 from msgspec import Struct, structs
 
-from flurm.bridge.nodes.return_codes import NODE_FAULT_REASONS
-from flurm.flurmd import allocation_check, reports, step_completion
-from flurm.flurmd import messages as m
-from flurm.flurmd.job_state import NodeJob, State, StepsActor, current_settings
-from flurm.flurmd.prolog_epilog import PrologFinished
-from flurm.flurmd.settings import FlurmdSettings
 from flurm.node import spool
+from flurm.node.daemon import allocation_check, reports, step_completion
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.job_state import NodeJob, State, StepsActor, current_settings
+from flurm.node.daemon.prolog_epilog import PrologFinished
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.launch.plan import LaunchRefusedError, StepdSettings
-from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP, StepKey
 from flurm.node.lease_files import LeaseFile
 from flurm.node.private_dirs import PrivateDirsError
 from flurm.node.step_events import PROLOG_STAGE
+from flurm.slurm.launch.return_codes import NODE_FAULT_REASONS
+from flurm.slurm.launch.spec import BATCH_STEP, EXTERN_STEP, StepKey
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import background_thread
 from protocol.errno import Errno

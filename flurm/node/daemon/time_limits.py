@@ -6,15 +6,15 @@ import errno
 
 import structlog
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import ControllerClient
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.net import rpc
 from flurm.node import spool
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.node.launcher import Launcher
 from flurm.node.step_events import StepOverdue
+from flurm.slurm.launch.spec import StepKey
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errno import Errno

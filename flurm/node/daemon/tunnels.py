@@ -9,14 +9,14 @@ import re
 import socket
 from pathlib import Path
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.authorization import recorded_owner
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.node import spool
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.authorization import recorded_owner
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
 from flurm.node.tunnels.launch import SOCKET
 from flurm.portable.sockets import NO_SIGNAL, connect_unix
+from flurm.slurm.launch.spec import StepKey
 from protocol import tunnels
 from protocol.errno import Errno
 

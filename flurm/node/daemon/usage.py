@@ -10,14 +10,14 @@ import contextlib
 from pathlib import Path
 from typing import Any
 
-from flurm.bridge.accounting.step_usage import pad_tres_arrays, to_wire
 from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, PAGES, VIRTUAL_MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import step_socket
 from flurm.node import processes, spool
-from flurm.node.launch.spec import EXTERN_STEP, StepKey
 from flurm.node.step_events import MeasuredUsage
 from flurm.node.stepd.jobacct_gather import UsageSample, sample_task_usage
+from flurm.slurm.launch.spec import EXTERN_STEP, StepKey
+from flurm.slurm.step_usage import pad_tres_arrays, to_wire
 from protocol.messages import JobAccounting
 
 __all__ = ["current_usage", "step_pids", "to_jobacct"]

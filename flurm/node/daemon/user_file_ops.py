@@ -6,9 +6,9 @@ import errno
 import json
 import socket
 
-from flurm.flurmd import messages as m
-from flurm.flurmd.environment import NodeSystem
-from flurm.flurmd.rpc_exchange import CALL_TIMEOUT_S
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
 from flurm.node.user_file_ops import TIMEOUT_S
 from flurm.portable.files import open_anonymous_file
 

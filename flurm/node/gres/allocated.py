@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES
 from flurm.node.gres import binding
-from flurm.node.gres.device import ENV_VAR_BY_FLAG, GresDevice, present_devices
-from flurm.node.launch.spec import GresAccess
+from flurm.slurm.gres_device import ENV_VAR_BY_FLAG, GresDevice, present_devices
+from flurm.slurm.launch.spec import GresAccess
 from protocol.messages.gres import plugin_id
 
 __all__ = ["NO_NODE_GRES", "GresMismatchError", "NodeGres", "compute_gres_access", "prolog_gres_variables"]

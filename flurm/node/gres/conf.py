@@ -21,9 +21,9 @@ from flurm.config.slurmconf.parser import ParsedFile, Setting
 from flurm.core.jobs.targets import format_tasks, parse_tasks
 from flurm.core.records.gres import GPU, SHARED_GRES, Device, Devices, gres_totals, parse_gres_count, parse_node_gres
 from flurm.node.gres.detect import DETECTORS, GpuHost, detect_gpus
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.flags import INHERITED_FLAGS, ineffective_flags, inherit_env_flags, merge_flags, parse_flags
 from flurm.node.gres.host import GpuDriverError
+from flurm.slurm.gres_device import GresDevice
 from protocol.hostlist import HostlistError, expand
 
 __all__ = [

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.drm import detect_amd, detect_intel
 from flurm.node.gres.host import GpuHost, model_to_type, read_text
 from flurm.node.gres.nvml import detect_with_nvml, detect_without_nvml
+from flurm.slurm.gres_device import GresDevice
 
 __all__ = ["DETECTORS", "GpuHost", "detect_gpus"]
 

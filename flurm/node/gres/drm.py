@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.host import GpuHost, model_to_type, read_text
+from flurm.slurm.gres_device import GresDevice
 
 __all__ = ["detect_amd", "detect_intel"]
 

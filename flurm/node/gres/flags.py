@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from flurm.config.slurmconf.parser import Setting
 from flurm.core.records.gres import GPU, SHARED_GRES
-from flurm.node.gres.device import ENV_FLAGS, GresDevice
+from flurm.slurm.gres_device import ENV_FLAGS, GresDevice
 
 INHERITED_FLAGS = ENV_FLAGS | {"env_uuid"}
 """The flags that pass to later lines, and from a GPU to its shards and MPS."""

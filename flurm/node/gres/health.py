@@ -8,10 +8,10 @@ from pathlib import Path
 
 from flurm.core.records.gres import GPU
 from flurm.node.gres.detect import GpuHost, detect_gpus
-from flurm.node.gres.device import GresDevice, present_devices
 from flurm.node.gres.host import GpuDriverError, read_text
 from flurm.node.gres.xid import FATAL_XIDS, XidLog
 from flurm.node.nvml import client
+from flurm.slurm.gres_device import GresDevice, present_devices
 from protocol.node_health import HealthChecks
 
 

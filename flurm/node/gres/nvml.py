@@ -10,9 +10,9 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.host import GpuDriverError, GpuHost, model_to_type, read_text
 from flurm.node.nvml import client
+from flurm.slurm.gres_device import GresDevice
 
 __all__ = ["detect_with_nvml", "detect_without_nvml"]
 

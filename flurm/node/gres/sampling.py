@@ -15,10 +15,10 @@ from typing import Any
 from flurm.core.records.gres import GPU
 from flurm.node import processes
 from flurm.node.gres.detect import GpuHost, detect_gpus
-from flurm.node.gres.device import GresDevice, present_devices
 from flurm.node.gres.host import read_text
 from flurm.node.nvml import client
 from flurm.portable import processes as process_table
+from flurm.slurm.gres_device import GresDevice, present_devices
 from protocol.gpu_samples import MAX_NAME_CHARS, MAX_PROCESSES, GpuSample, OutsideProcess
 
 TIMEOUT_S = 30.0

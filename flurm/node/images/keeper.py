@@ -33,9 +33,8 @@ from flurm.node.images.host_commands import HostCommands
 from flurm.node.images.mounts import plan_mounts, resolve_path
 from flurm.node.images.podman import Podman
 from flurm.node.stepd.helper_processes import fork_as_user
-from flurm.portable import kernel
+from flurm.portable import kernel, trusted_paths
 from flurm.portable.sockets import NO_SIGNAL, get_peer_ids
-from flurm.storage import trusted_paths
 from flurm.util.user_names import is_same_user
 from protocol.container_images import PULL_NOTICE, full_reference, is_file
 

@@ -5,6 +5,6 @@
     srun      srun_from_wire    srun_spec      srun_plan
     extern    extern_plan       extern_plan    extern_plan
 
-`environment` and `filenames` compute a step's variables and output paths. This package may import the rest of
-`flurm.node` and the layers below it. `multi_prog` also runs in a stepd, so it must not import third-party packages.
+`flurm.slurm.launch` has `spec`, and computes a step's variables and output paths. This package may import the rest of
+`flurm.node` and the layers below it.
 """

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from flurm.node import scratch
 from flurm.node.gres.allocated import NodeGres, compute_gres_access
 from flurm.node.launch import from_wire
-from flurm.node.launch.environment import expand_counts
 from flurm.node.launch.plan import StepdSettings, make_plan
 from flurm.node.launch.plan_types import ExternPlan
-from flurm.node.launch.run_options import load_run_options
-from flurm.node.launch.spec import EXTERN_STEP, LaunchSpec
 from flurm.node.launch.srun_spec import Display
+from flurm.slurm.launch.environment import expand_counts
+from flurm.slurm.launch.run_options import load_run_options
+from flurm.slurm.launch.spec import EXTERN_STEP, LaunchSpec
 from protocol.messages.credentials import CredentialBody
 
 __all__ = ["ExternSpec", "extern_spec", "make_extern_plan"]

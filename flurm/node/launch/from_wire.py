@@ -12,11 +12,11 @@ from collections.abc import Sequence
 import msgspec
 
 from flurm.node.gres.allocated import prolog_gres_variables
-from flurm.node.gres.device import GresDevice
-from flurm.node.launch.environment import expand_counts, parse_submitted_environment
-from flurm.node.launch.run_options import load_run_options
-from flurm.node.launch.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMode
 from flurm.node.prolog_epilog import PrologJobInfo
+from flurm.slurm.gres_device import GresDevice
+from flurm.slurm.launch.environment import expand_counts, parse_submitted_environment
+from flurm.slurm.launch.run_options import load_run_options
+from flurm.slurm.launch.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMode
 from protocol.constants import CORE_SPEC_THREAD, NO_VAL16, JobShared
 from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody

@@ -6,12 +6,12 @@ import re
 from pathlib import Path
 
 from flurm.node import scratch
-from flurm.node.gres.device import GresDevice
 from flurm.node.images import detection
 from flurm.node.images.detection import RuntimeSettings
 from flurm.node.launch.plan_types import CommonPlan, ImageSection
-from flurm.node.launch.spec import EXTERN_STEP, LaunchSpec
 from flurm.node.launch.srun_spec import SrunSpec
+from flurm.slurm.gres_device import GresDevice
+from flurm.slurm.launch.spec import EXTERN_STEP, LaunchSpec
 from protocol.container_images import NO_IMAGE
 from protocol.fault_tolerance import DIRECTIVE, IMAGE_OPTIONS, OptionValues, merge_values, parse_arguments
 from protocol.spank import option_env_name

@@ -18,12 +18,13 @@ from flurm.config.oci import load_oci_settings
 from flurm.node import scratch
 from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
 from flurm.node.images.detection import RuntimeSettings
-from flurm.node.launch import environment, filenames, image_plan
+from flurm.node.launch import image_plan
 from flurm.node.launch.plan_types import BatchPlan, CommonPlan, SiteSection
-from flurm.node.launch.spec import LaunchSpec, OpenMode
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.login_env import LOGIN_TIMEOUT_S, extend_path
 from flurm.node.stepd.stall import HEARTBEAT_VARIABLE
+from flurm.slurm.launch import environment, filenames
+from flurm.slurm.launch.spec import LaunchSpec, OpenMode
 
 DEFAULT_UMASK = 0o022
 

@@ -11,7 +11,7 @@ Modules that run in a stepd import this one only under `TYPE_CHECKING`, to keep 
 
 from typing import Any, NotRequired, TypedDict, final
 
-from flurm.node.launch.sections import RunOptions, SpankSection
+from flurm.slurm.launch.sections import RunOptions, SpankSection
 
 
 class SiteSection(TypedDict, total=False):

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from flurm.node.launch.environment import SubmittedEnvironment, parse_submitted_environment
 from flurm.node.launch.plan_types import StepPlan
+from flurm.slurm.launch.environment import SubmittedEnvironment, parse_submitted_environment
 
 _NICE = re.compile(r"-?[0-9]{1,2}")
 

@@ -15,12 +15,12 @@ from flurm.node.cpu_bind import CpuLayout, compute_cpu_binding
 from flurm.node.gres.allocated import NO_NODE_GRES, NodeGres, compute_gres_access
 from flurm.node.gres.binding import with_accel_bind
 from flurm.node.inventory import group_by_socket_and_numa
-from flurm.node.launch.environment import expand_counts, parse_submitted_environment
-from flurm.node.launch.filenames import MAX_PATH_LENGTH
 from flurm.node.launch.from_wire import allocated_cores, allocated_cpus, credential_owner, drop_none
-from flurm.node.launch.run_options import load_run_options
-from flurm.node.launch.spec import OpenMode
 from flurm.node.launch.srun_spec import MemBindRequest, PmiAddress, PmixLayout, SrunAddress, SrunSpec, Terminal
+from flurm.slurm.launch.environment import expand_counts, parse_submitted_environment
+from flurm.slurm.launch.filenames import MAX_PATH_LENGTH
+from flurm.slurm.launch.run_options import load_run_options
+from flurm.slurm.launch.spec import OpenMode
 from protocol.constants import NO_VAL, CpuBindType, LaunchFlag, MemBind, SpecialStep
 from protocol.credential import get_io_key
 from protocol.errors import DecodeError

@@ -10,12 +10,12 @@ import base64
 import msgspec
 
 from flurm.node import scratch
-from flurm.node.launch import environment, filenames
 from flurm.node.launch.plan import StepdSettings, common_plan, resolve_user
 from flurm.node.launch.plan_types import PmiSection, SrunPlan, SrunSection, TaskPlan
-from flurm.node.launch.spec import LaunchSpec
 from flurm.node.launch.srun_spec import PmiAddress, SrunSpec
 from flurm.node.login_env import extend_path
+from flurm.slurm.launch import environment, filenames
+from flurm.slurm.launch.spec import LaunchSpec
 from protocol.stdio import decode_init, encode_init
 
 __all__ = ["make_srun_plan", "sattach_io_init"]

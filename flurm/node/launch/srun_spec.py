@@ -6,8 +6,8 @@ import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
 from flurm.node.launch.plan_types import DisplaySection, MemBindSection, PmixSection, TerminalSection
-from flurm.node.launch.sections import RunOptions, SpankSection
-from flurm.node.launch.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
+from flurm.slurm.launch.sections import RunOptions, SpankSection
+from flurm.slurm.launch.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
 
 __all__ = ["Display", "MemBindRequest", "PmiAddress", "PmixLayout", "SrunAddress", "SrunSpec", "Terminal"]
 

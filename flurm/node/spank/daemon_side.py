@@ -21,8 +21,8 @@ from pathlib import Path
 import structlog
 
 from flurm.config import ConfigError
-from flurm.node.launch.sections import SpankStackSettings
-from flurm.node.run_program import retry_on_shortage
+from flurm.slurm.launch.sections import SpankStackSettings
+from flurm.slurm.site_programs import retry_on_shortage
 from flurm.util.interpreter import package_environment
 
 __all__ = ["PluginCrashError", "SlurmdPlugins", "check_plugins_load", "run_hook"]

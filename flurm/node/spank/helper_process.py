@@ -15,9 +15,9 @@ import json
 import os
 from typing import Any
 
-from flurm.node.spank.callbacks import HOOKS
-from flurm.node.spank.library import SpankContext
-from flurm.node.spank.stack import LogTarget, PluginStack
+from flurm.slurm.spank.callbacks import HOOKS
+from flurm.slurm.spank.library import SpankContext
+from flurm.slurm.spank.stack import LogTarget, PluginStack
 from protocol.spank import CONTROL_PREFIX, NO_ARGUMENT
 
 

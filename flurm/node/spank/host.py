@@ -35,18 +35,18 @@ from flurm.node import private_dirs, process_setup
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED, SLURM_PLUGIN_NAME_INVALID
 from flurm.node.pam import PamError, PamSession
-from flurm.node.spank.library import ERROR, SpankContext
-from flurm.node.spank.stack import LogTarget, PluginStack
 from flurm.node.stepd import task
 from flurm.node.stepd.jobacct_gather import UsageMeter
 from flurm.node.stepd.task_files import enter_directory, write_task_error
 from flurm.portable import kernel
 from flurm.portable.sockets import receive_message, send_message
+from flurm.slurm.spank.library import ERROR, SpankContext
+from flurm.slurm.spank.stack import LogTarget, PluginStack
 from protocol.spank import OPTION_PREFIX, strip_spank_options
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
-    from flurm.node.launch.sections import SpankSection
+    from flurm.slurm.launch.sections import SpankSection
 
 __all__ = ["PluginHost"]
 

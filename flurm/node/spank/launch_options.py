@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from itertools import groupby
 
-from flurm.node.launch.environment import expand_counts, parse_submitted_environment
 from flurm.node.launch.from_wire import allocated_cores
-from flurm.node.launch.sections import SpankSection, SpankStackSettings
-from flurm.node.launch.spec import NO_VAL, LaunchSpec
 from flurm.node.launch.srun_spec import SrunSpec
+from flurm.slurm.launch.environment import expand_counts, parse_submitted_environment
+from flurm.slurm.launch.sections import SpankSection, SpankStackSettings
+from flurm.slurm.launch.spec import NO_VAL, LaunchSpec
 from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import LaunchTasks

@@ -230,7 +230,7 @@ class SrunStepd(Stepd):
         """Queue a task's exit for srun, and abort the step on a bad exit or a missing MPI_Finalize.
 
         No exit is reported before the launch or after a failed launch. The last exits are reported when the step ends
-        (see `flurm.flurmd.pending_srun_events`).
+        (see `flurm.node.daemon.pending_srun_events`).
         """
         if not self.is_launched:
             return

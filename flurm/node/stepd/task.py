@@ -32,10 +32,8 @@ from flurm.node.bcast import resolve_bcast_path
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
 from flurm.node.images import entry
-from flurm.node.launch.multi_prog import multi_prog_command
 from flurm.node.login_env import LOGIN_STAGE, LOGIN_TIMEOUT_S, LoginEnvironmentError, login_environment
 from flurm.node.mem_bind import bind_memory
-from flurm.node.output_file import describe_file
 from flurm.node.process_setup import (
     become_user,
     close_fds_except,
@@ -50,7 +48,9 @@ from flurm.node.stepd.task_files import SetupError, make_tmpdir, open_files, wri
 from flurm.node.stepd.terminal import set_controlling_terminal
 from flurm.node.tunnels import terminals
 from flurm.portable.kernel import bind_cpus
+from flurm.portable.output_file import describe_file
 from flurm.portable.sockets import message_pair, receive_message, send_message
+from flurm.slurm.launch.multi_prog import multi_prog_command
 from protocol.container_images import READY_NOTICE, START_FAILED, START_FAILED_TEXT
 from protocol.job_directory import UNPACK_FAILED
 

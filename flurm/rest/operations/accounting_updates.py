@@ -11,7 +11,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.bridge.accounting import tres
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentRpcError
 from flurm.rest.calls import ApiCall, Operation, Result, with_defaults
@@ -33,6 +32,7 @@ from flurm.rest.responses import round_trip_codec
 from flurm.rest.tables.common import parse_job_selector
 from flurm.rest.tables.history import ACCOUNTING_JOB_UPDATE
 from flurm.rest.tables.registry import BULK_ADD
+from flurm.slurm import tres
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd

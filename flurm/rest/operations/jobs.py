@@ -6,9 +6,6 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.array_tasks import parse_array_throttle, parse_task_ids
-from flurm.bridge.sanitize import sanitize_record
-from flurm.bridge.step_ids import format_selected_job
 from flurm.core.records.bits import bit_indexes
 from flurm.net.persistent import PersistentRpcError
 from flurm.rest.calls import ApiCall, Operation, Result, with_defaults
@@ -27,6 +24,9 @@ from flurm.rest.tables.job_requests import (
 )
 from flurm.rest.tables.job_resources import NODE_LAYOUT
 from flurm.rest.tables.jobs import JOB, get_job_id
+from flurm.slurm.array_tasks import parse_array_throttle, parse_task_ids
+from flurm.slurm.sanitize import sanitize_record
+from flurm.slurm.step_ids import format_selected_job
 from protocol import messages as wire
 from protocol.constants import (
     BATCH_STEP,

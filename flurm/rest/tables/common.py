@@ -7,12 +7,12 @@ from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-from flurm.bridge.accounting import tres
-from flurm.bridge.array_tasks import format_task_expression
 from flurm.core.records.name_case import ascii_lower
 from flurm.rest.codecs import LIMIT16, LIMIT32, LIMIT64, TEXT, U32, U64, Codec, Schemas, read_csv, read_int
 from flurm.rest.record_codec import Flag, FlagSet, ListOf, RecordCodec, Row, whole_record
 from flurm.rest.request_context import RequestContext
+from flurm.slurm import tres
+from flurm.slurm.array_tasks import format_task_expression
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, JobReason
 from protocol.field_constants import Signal, SpecialStep

@@ -8,10 +8,10 @@ from enum import Enum
 from operator import itemgetter
 from typing import Any
 
-from flurm.bridge.times import format_full_duration
 from flurm.rest.codecs import BOOL, CSV, LIMIT16, LIMIT32, LIMIT64, TEXT, TEXTS, U32, U64, UNIX_TIME, Codec, ValueCodec
 from flurm.rest.record_codec import Flag, FlagSet, ListOf, RecordCodec, Row, enum_flags
 from flurm.rest.tables.enums import SELECT
+from flurm.slurm.times import format_full_duration
 from protocol import constants as c
 from protocol import dbd_constants as dbd
 from protocol import field_constants as f

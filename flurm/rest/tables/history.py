@@ -8,8 +8,6 @@ from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
 
-from flurm.bridge import name_service
-from flurm.bridge.accounting import tres
 from flurm.rest.codecs import BOOL, GROUP, HOSTS, LIMIT32, LIMIT64, TEXT, TIMESTAMP, U16, U32, U64, UNIX_TIME, USER
 from flurm.rest.record_codec import ListOf, RecordCodec, Row
 from flurm.rest.request_context import RequestContext
@@ -29,6 +27,7 @@ from flurm.rest.tables.common import (
     parse_tres_records,
 )  # fmt: skip
 from flurm.rest.tables.registry import ASSOC_SHORT
+from flurm.slurm import name_service, tres
 from protocol import hostlist
 from protocol.constants import NO_VAL, TaskDistribution
 from protocol.credential import format_sluid

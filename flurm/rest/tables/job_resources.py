@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.bridge.info.cores import JobNodeResources, iter_job_nodes
 from flurm.core.jobs.targets import format_tasks
 from flurm.rest.codecs import BOOL, EMPTY_LIST, LIMIT16, LIMIT32, TEXT, U32, U64
 from flurm.rest.record_codec import ListOf, RecordCodec, Row
 from flurm.rest.request_context import RequestContext
 from flurm.rest.tables import enums
+from flurm.slurm.cores import JobNodeResources, iter_job_nodes
 from protocol.constants import SelectFlag
 from protocol.messages import JobResources
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge import name_service
 from flurm.core.records.bits import bit_indexes
-from flurm.node.launch.filenames import default_output_pattern
 from flurm.rest.codecs import BOOL, EMPTY_LIST, GROUP, LIMIT16, LIMIT32, RATIO, TEXT, TEXTS, TIMESTAMP, U16, U32, USER
 from flurm.rest.record_codec import ListOf, RecordCodec, Row, whole_record
 from flurm.rest.request_context import RequestContext
@@ -22,6 +20,8 @@ from flurm.rest.tables.common import (
     format_array_tasks,
 )
 from flurm.rest.tables.job_resources import JOB_RESOURCES, JOB_RESOURCES_V40
+from flurm.slurm import name_service
+from flurm.slurm.launch.filenames import default_output_pattern
 from protocol.constants import CORE_SPEC_THREAD, NICE_OFFSET, NO_VAL, JobShared
 from protocol.messages import JobInfo
 

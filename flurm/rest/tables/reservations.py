@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from flurm.bridge.accounting import tres
 from flurm.rest.codecs import BOOL, CSV, EMPTY_OBJECT, HOSTS, LIMIT32, TEXT, TIMESTAMP, U32, UNIX_TIME
 from flurm.rest.record_codec import ListOf, RecordCodec, Row, whole_record
 from flurm.rest.tables import enums
 from flurm.rest.tables.common import TRES_COUNT
+from flurm.slurm import tres
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbTresNoalloc, LicenseInfo, ReservationUpdate
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from flurm.bridge import name_service, state_names
-from flurm.bridge.info.cores import iter_job_nodes
 from flurm.rest import versions
 from flurm.rest.codecs import BOOL, TEXT, TEXTS, ValueCodec
 from flurm.rest.record_codec import RecordCodec, Row, enum_flags
 from flurm.rest.tables import jobs, nodes
 from flurm.rest.tables.common import REASON
+from flurm.slurm import name_service, state_names
+from flurm.slurm.cores import iter_job_nodes
 from protocol.constants import (
     INFINITE,
     INFINITE16,

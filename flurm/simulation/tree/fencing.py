@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 
 from flurm.core.fencing.grants import MAX_CLOCK_DRIFT
-from flurm.node.launch.run_options import load_run_options
 from flurm.node.lease_state import REVOKED, LeaseState, Verdict
 from flurm.simulation.tree.clients import SimClient
 from flurm.simulation.tree.cluster import NODE_CPUS, ClusterWorld
@@ -25,6 +24,7 @@ from flurm.simulation.tree.nodes import (
     SimNode,
 )
 from flurm.simulation.tree.plan import NODES, Plan
+from flurm.slurm.launch.run_options import load_run_options
 from protocol.constants import MessageType, NodeState, NodeStateFlag
 from protocol.leases import LeaseReply, LeaseRequest, to_message
 from protocol.messages import ForwardData, NodeRegistration, NodeUpdate

@@ -14,8 +14,8 @@ from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
 
-from flurm.bridge import name_service
 from flurm.simulation.tree.clients import USER_UID
+from flurm.slurm import name_service
 
 UIDS = {"ada": USER_UID, "bob": USER_UID + 1}
 """The basic clients run as the first user. The second one uses a site's scheduling features."""
@@ -26,7 +26,7 @@ _GROUPS = [grp.struct_group((name, "x", gid, [])) for name, gid in _IDS.items()]
 
 @contextmanager
 def simulated_name_service() -> Iterator[None]:
-    """Answer all lookups of `flurm.bridge.name_service` in this process from the simulated database."""
+    """Answer all lookups of `flurm.slurm.name_service` in this process from the simulated database."""
     counterparts = {
         "pwd": SimpleNamespace(getpwuid=_index(_USERS, "pw_uid"), getpwnam=_index(_USERS, "pw_name")),
         "grp": SimpleNamespace(getgrgid=_index(_GROUPS, "gr_gid"), getgrnam=_index(_GROUPS, "gr_name")),

@@ -8,9 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from flurm.accounting.registry.fetch import fetch_registry_rows
-from flurm.bridge.accounting.tres import parse_amounts
 from flurm.bridge.configure import with_system_cores
-from flurm.bridge.name_service import uid_of
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.connection import ControllerClient
 from flurm.client.formatting import user_name
@@ -32,6 +30,8 @@ from flurm.core.records.registry import (
 )
 from flurm.simulation.workload.site import Site, build_cluster
 from flurm.simulation.workload.traces import TraceJob
+from flurm.slurm.name_service import uid_of
+from flurm.slurm.tres import parse_amounts
 from protocol import messages as wire
 from protocol.constants import NO_VAL, DbdMessageType, JobState, MessageType, NodeStateFlag, ShowFlag
 from protocol.dbd_constants import JobCondFlag

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 
-from flurm.bridge.name_service import groups_of
 from flurm.core.records.enums import JobState
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
@@ -16,6 +15,7 @@ from flurm.simulation.workload.metrics import CompletedJob, ReplayResult
 from flurm.simulation.workload.requests import build_submissions
 from flurm.simulation.workload.site import Site, build_cluster, with_trace_users
 from flurm.simulation.workload.traces import TraceJob
+from flurm.slurm.name_service import groups_of
 
 EARLIEST_START_S = 1_000_000_000
 """A trace with earlier times, which count from its own beginning, is moved here."""

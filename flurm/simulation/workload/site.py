@@ -8,7 +8,6 @@ from typing import NamedTuple
 from immutables import Map
 
 from flurm.bridge import configure
-from flurm.bridge.name_service import uid_of
 from flurm.config.records import Config
 from flurm.core import versions
 from flurm.core.apply import apply
@@ -21,6 +20,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.nodes import Node
 from flurm.core.records.registry import INITIAL_REGISTRY, ROOT, Account, Association, Registry, Row, User
 from flurm.simulation.workload.traces import TraceJob
+from flurm.slurm.name_service import uid_of
 
 FIRST_UID = 0x7F000000
 """The first uid of the users that only the trace knows."""

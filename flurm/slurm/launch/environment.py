@@ -18,7 +18,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from flurm.node.launch.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
+from flurm.slurm.launch.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
 from protocol.hostlist import HostlistError, expand
 
 _RLIMIT_PREFIXES = ("SLURM_RLIMIT_",)

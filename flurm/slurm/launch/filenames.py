@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 
-from flurm.node.launch.spec import BATCH_STEP, NO_VAL, LaunchSpec
+from flurm.slurm.launch.spec import BATCH_STEP, NO_VAL, LaunchSpec
 
 _PATTERN = re.compile(r"%([0-9]*)((?<=%)%|[A-Za-z]?)")
 _MAX_WIDTH = 10

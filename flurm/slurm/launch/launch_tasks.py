@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.node.launch.environment import compress_counts
+from flurm.slurm.launch.environment import compress_counts
 from protocol import messages as wire
 from protocol.constants import INFINITE16, NO_VAL, TaskDistribution
 

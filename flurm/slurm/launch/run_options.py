@@ -7,7 +7,7 @@ sets it only for nodes with `NodeFacts.supervises_runs`. A stepd finds the optio
 
 import json
 
-from flurm.node.launch.sections import RunOptions
+from flurm.slurm.launch.sections import RunOptions
 from protocol.messages.credentials import CredentialBody
 
 _PREFIX = "flurm-run "

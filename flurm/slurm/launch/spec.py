@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from flurm.node.gres.device import GresDevice
-from flurm.node.launch.sections import RunOptions, SpankSection
+from flurm.slurm.gres_device import GresDevice
+from flurm.slurm.launch.sections import RunOptions, SpankSection
 
 BATCH_STEP = 0xFFFFFFFB
 """The step ID of a batch script on the wire."""

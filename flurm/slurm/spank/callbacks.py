@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from ctypes import c_char_p, c_int, c_uint16, c_uint32, c_uint64, c_void_p
 from typing import Any
 
-from flurm.node.spank.library import OptionStruct, Plugin, SpankContext
+from flurm.slurm.spank.library import OptionStruct, Plugin, SpankContext
 from protocol.errno import errno_text
 from protocol.spank import option_env_name
 

@@ -8,8 +8,8 @@ import os
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flurm.node.spank.callbacks import SpankCallbacks, SpankState
-from flurm.node.spank.library import ERROR, OptionStruct, Plugin, PluginLoadError, SpankContext, SpankInterface
+from flurm.slurm.spank.callbacks import SpankCallbacks, SpankState
+from flurm.slurm.spank.library import ERROR, OptionStruct, Plugin, PluginLoadError, SpankContext, SpankInterface
 from protocol.spank import option_env_name
 
 if TYPE_CHECKING:

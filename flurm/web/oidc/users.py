@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
-from flurm.bridge import name_service
 from flurm.config import Config
+from flurm.slurm import name_service
 from flurm.web.auth import is_system_uid
 from protocol.auth import Authenticator, Identity
 

@@ -16,11 +16,11 @@ import anyio.to_thread
 
 from actors.sched_plugin import create_policies
 from flurm.bridge.info.jobs import time_limit_min
-from flurm.bridge.name_service import groups_of
 from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched.diagnostics.what_if import WhatIfSimulation
+from flurm.slurm.name_service import groups_of
 from flurm.util.work_time import work_time_s
 
 __all__ = ["Forecast", "ForecastCache"]

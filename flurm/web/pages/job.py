@@ -12,7 +12,6 @@ from starlette.responses import Response, StreamingResponse
 from flurm.bridge.authorization import nodes_hidden_from_caller
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.will_run import explain_for_caller
-from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.arrays import cancelled_placeholder, format_job_id, sorted_records
 from flurm.core.jobs.lifecycle import OUT_OF_MEMORY
@@ -24,6 +23,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.wait_status import describe_signal
 from flurm.core.select.node_names import compress
 from flurm.rest.tables.common import format_step_id
+from flurm.slurm.step_ids import to_wire
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import purged_jobs, rows, runs
 from flurm.web.pages.charts import build_charts

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from flurm.bridge.info.nodes import derived_node_flags, wire_node_state
-from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node
+from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from flurm.web.pages.request import PageRequest
 
 __all__ = ["NodeView", "Utilization", "view"]

@@ -26,7 +26,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
-from flurm.node.output_file import FOREIGN_LINK
+from flurm.portable.output_file import FOREIGN_LINK
 from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from flurm.bridge.accounting.tres import parse_amounts
-from flurm.bridge.array_tasks import format_id_ranges, parse_task_ids
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
@@ -20,6 +18,8 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU, MEMORY, NODE
 from flurm.net.persistent import connect_to_accounting
 from flurm.net.rpc import UnreachableError
+from flurm.slurm.array_tasks import format_id_ranges, parse_task_ids
+from flurm.slurm.tres import parse_amounts
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.request import PageError
 from protocol.constants import JOB_STATE_BASE, NO_VAL, DbdMessageType

@@ -13,11 +13,11 @@ from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
 
 from flurm.bridge.context import Context
-from flurm.bridge.state_names import format_job_state_compact, parse_job_state
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
+from flurm.slurm.state_names import format_job_state_compact, parse_job_state
 from flurm.web.pages import rows
 from flurm.web.pages.array_folding import ArrayFolder
 from flurm.web.pages.job_groups import JobGroup, squeue_key

@@ -14,8 +14,8 @@ from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, Response
 
 from flurm import web
-from flurm.console.sanitize import sanitize_text
 from flurm.core.outcome import is_administrator, is_operator
+from flurm.util.terminal_text import sanitize_text
 from flurm.web.pages import filters
 from flurm.web.pages.request import PageError, PageRequest
 

@@ -7,8 +7,6 @@ from functools import cached_property
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_run_time_s, time_limit_min, wire_job_state
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
-from flurm.bridge.name_service import uid_of, user_name
-from flurm.bridge.state_names import format_job_state
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.records.enums import JobState, Reason
@@ -18,6 +16,8 @@ from flurm.core.select.gres_request import valid_gres_requests_of
 from flurm.core.select.memory import has_proportional_memory
 from flurm.core.select.node_names import compress
 from flurm.sched.diagnostics.reason_codes import describe_reason
+from flurm.slurm.name_service import uid_of, user_name
+from flurm.slurm.state_names import format_job_state
 
 __all__ = [
     "JobRow",

@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 import anyio.from_thread
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client.history.query import job_history
 from flurm.client.history.report import JobHistory, RunInfo, describe_usage
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
+from flurm.slurm.run_records import JobRuns
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import purged_jobs
 from flurm.web.pages.probes import NodeProbes, NodeQueryError

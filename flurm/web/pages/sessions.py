@@ -19,10 +19,10 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from starlette.requests import Request
 from starlette.responses import Response
 
-from flurm.bridge.name_service import uid_and_gid
 from flurm.config.addresses import is_loopback
 from flurm.controller.environment import ControllerSystem
 from flurm.net.ports import local_peer_uid_by_address
+from flurm.slurm.name_service import uid_and_gid
 from flurm.web.auth import HttpUser, is_system_uid
 from protocol.auth import Identity
 

@@ -15,7 +15,6 @@ import anyio
 from starlette.responses import RedirectResponse, Response
 
 from flurm.bridge.jobs.fault_tolerance import NEEDS_UPGRADE
-from flurm.bridge.name_service import identity_of
 from flurm.client import fault_tolerance
 from flurm.client.batch_submit import PATH_OPTIONS, dedent_script
 from flurm.client.errors import CommandError
@@ -25,6 +24,7 @@ from flurm.client.sbatch.environment import exported_env, option_env
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_flurm_options
 from flurm.client.sbatch.request import Script, build_base_description
 from flurm.core.compat import capabilities
+from flurm.slurm.name_service import identity_of
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import render
 from flurm.web.pages.handlers import Form

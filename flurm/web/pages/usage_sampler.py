@@ -15,13 +15,13 @@ from typing import NamedTuple
 
 import anyio.to_thread
 
-from flurm.bridge import step_ids
-from flurm.bridge.accounting.step_usage import from_wire
 from flurm.controller.environment import ControllerEnvironment
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.node.usage_history import GPU_PREFIX
+from flurm.slurm import step_ids
+from flurm.slurm.step_usage import from_wire
 from flurm.web.pages.probes import MAX_WAIT_S, NodeProbes, NodeQueryError, RefreshingCache
 from protocol.constants import BATCH_STEP, MessageType
 from protocol.messages import StepStat

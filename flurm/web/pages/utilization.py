@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from flurm.accounting.periods import HOUR_S, hour_start
 from flurm.config.accounting import accounting_backend
+from flurm.slurm.periods import HOUR_S, hour_start
 from flurm.web.pages import filters, purged_jobs
 from flurm.web.pages.charts import Chart, build_chart, format_decimal
 from flurm.web.pages.nodes import Utilization

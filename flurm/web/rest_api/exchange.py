@@ -12,13 +12,13 @@ from urllib.parse import parse_qs, unquote_plus
 import msgspec
 from starlette.requests import Request
 
-from flurm.rest.packed import PackedReply, Rpc
 from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.rest_api.packed import PackedReply, Rpc
 from protocol.errno import Errno
 
 if TYPE_CHECKING:
     from flurm.rest.calls import ApiCall
-    from flurm.rest.execution import ApiRequest, ApiResponse
+    from flurm.web.rest_api.execution import ApiRequest, ApiResponse
 
 __all__ = ["RestExchange"]
 
@@ -59,7 +59,7 @@ class RestExchange:
 
     def execute(self, *, may_hand_over: bool) -> ApiResponse | None:
         """Execute the request, or return None if the REST worker should. Raises `PersistentRpcError`."""
-        from flurm.rest.execution import ApiRequest, ApiResponse, check_route
+        from flurm.web.rest_api.execution import ApiRequest, ApiResponse, check_route
 
         user, method, path = self.user, self._request.method, self._request.scope["path"]
         if upgrader := user.system.env.upgrader:
@@ -95,7 +95,7 @@ class RestExchange:
     def _create_call(self, version: int) -> ApiCall:
         """Return the state for one run of the operation."""
         from flurm.rest.calls import ApiCall
-        from flurm.rest.execution import PackedCall
+        from flurm.web.rest_api.execution import PackedCall
 
         user, config = self.user, self.user.system.env.config
         self._call = self._call or ApiCall(version, config, partial(user.ask, lazily=True), user.signer)

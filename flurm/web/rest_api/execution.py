@@ -10,8 +10,8 @@ from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from flurm.rest import operations, responses
 from flurm.rest.calls import ApiCall
-from flurm.rest.packed import PackedReply, Rpc, decode_accounting_reply, decode_controller_reply
 from flurm.rest.request_context import ApiError
+from flurm.web.rest_api.packed import PackedReply, Rpc, decode_accounting_reply, decode_controller_reply
 from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record

@@ -7,7 +7,7 @@ A request holds one of its user's slots until the response is sent, but holds a 
 RPC. A stalled client is disconnected after `CLIENT_TIMEOUT_S`. Each API area has its own threads, separate from the web
 UI and metrics, so a hung accounting database blocks nothing else. Work that waits for the name service, a job_submit
 script or the disk does not use the few threads that build listings. Large listings are converted and sent by a
-separate process (`flurm.rest.worker`).
+separate process (`flurm.web.rest_api.worker`).
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
 from flurm.net.rpc import UnreachableError
 from flurm.net.server.http_servers import TRANSPORT
-from flurm.rest.packed import Rpc
-from flurm.rest.worker import messages
 from flurm.web.auth import HttpUser, PersistentRpcError
-from flurm.web.rest_exchange import JSON, RestExchange
-from flurm.web.rest_worker import WorkerChannel, WorkerError, WorkerManager
+from flurm.web.rest_api.exchange import JSON, RestExchange
+from flurm.web.rest_api.packed import Rpc
+from flurm.web.rest_api.worker import messages
+from flurm.web.rest_api.worker_client import WorkerChannel, WorkerError, WorkerManager
 from protocol.auth import CredentialError
 from protocol.errno import Errno, errno_text
 
 if TYPE_CHECKING:
-    from flurm.rest.execution import ApiResponse
+    from flurm.web.rest_api.execution import ApiResponse
 
 __all__ = ["routes"]
 

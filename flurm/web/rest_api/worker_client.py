@@ -1,4 +1,4 @@
-"""The controller's side of the REST worker (`flurm.rest.worker`): the life of the process, and channels to it.
+"""The controller's side of the REST worker (`flurm.web.rest_api.worker`): the life of the process, and channels to it.
 
 An HTTP server starts a worker on demand and stops it when it is idle. After a hot upgrade or a reconfiguration, new
 requests get a new worker, with the new code and no cached user names, while the old one finishes its responses.
@@ -20,13 +20,13 @@ import structlog
 from flurm.controller.environment import ControllerEnvironment
 from flurm.net.persistent import PersistentRpcError
 from flurm.otp.code.children import describe_code, start_python
-from flurm.rest.worker import messages
 from flurm.util.threads import background_thread
+from flurm.web.rest_api.worker import messages
 from protocol.chunked_body import Body, iter_blocks
 
 __all__ = ["WorkerChannel", "WorkerError", "WorkerManager"]
 
-ENTRY_POINT = "flurm.rest.worker.server:serve"
+ENTRY_POINT = "flurm.web.rest_api.worker.server:serve"
 IDLE_TIMEOUT_S = 120.0
 SILENCE_TIMEOUT_S = 300.0
 """A worker that makes no progress on a request for this long is killed."""

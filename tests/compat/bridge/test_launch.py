@@ -4,12 +4,10 @@ import itertools
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.info.steps import step_layout
 from flurm.bridge.jobs import steps
-from flurm.bridge.nodes import control_messages, launch, return_codes
-from flurm.bridge.sanitize import sanitize_record
+from flurm.bridge.nodes import control_messages, launch
 from flurm.config.records import Config
 from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
@@ -17,6 +15,9 @@ from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeSha
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.resources import Resources
 from flurm.node.launch.from_wire import launch_spec
+from flurm.slurm import name_service
+from flurm.slurm.launch import return_codes
+from flurm.slurm.sanitize import sanitize_record
 from protocol.codec import decode_body, encode_body
 from protocol.constants import EXTERN_STEP, NO_VAL, MessageType
 from protocol.errno import Errno

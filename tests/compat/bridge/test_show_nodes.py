@@ -15,12 +15,12 @@ from flurm.bridge.info.nodes import (
 )
 from flurm.bridge.info.partitions import in_configured_order, partition_info, partitions_response
 from flurm.bridge.info.resources import format_tres_amounts, format_tres_memory
-from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import Resources
+from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from protocol.codec import encode_body
 from protocol.constants import MEM_PER_CPU, MessageType, ShowFlag
 from protocol.versions import Version

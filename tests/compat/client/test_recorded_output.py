@@ -12,9 +12,9 @@ from importlib import import_module
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.client import formatting
 from flurm.client.steps.node_client import NodeClient
+from flurm.slurm import name_service
 from tests.support.client.recordings import USERS, Recording, ReplayController, load_recordings
 
 

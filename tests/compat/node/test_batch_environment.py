@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from flurm.node.launch import environment
 from flurm.node.launch.from_wire import launch_spec
-from flurm.node.launch.spec import LaunchSpec
+from flurm.slurm.launch import environment
+from flurm.slurm.launch.spec import LaunchSpec
 from protocol.versions import Version
 from tests.support.node.recorded_launches import RECORDED_LAUNCHES, decode_launch
 

@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from flurm.node.launch.filenames import expand_filename, stdout_pattern
-from flurm.node.launch.spec import LaunchSpec
+from flurm.slurm.launch.filenames import expand_filename, stdout_pattern
+from flurm.slurm.launch.spec import LaunchSpec
 
 PLAIN_JOB = LaunchSpec(job_id=19, uid=1001, gid=1001, script=b"", user_name="alice", job_name="nm")
 ARRAY_TASK = msgspec.structs.replace(PLAIN_JOB, job_id=46, array_job_id=20, array_task_id=7, job_name="wrap")

@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from flurm.accounting.daemon.backend import DbdBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history import rollup
 from flurm.accounting.history.database import Database
 from flurm.config import Config
 from flurm.core.records.registry import CPU, Account
-from flurm.dbd.backend import DbdBackend
 from flurm.net.persistent import PersistentRpcError
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.config import Config
 from flurm.controller.accounting import jobcomp
 from flurm.controller.failure_tracker import FailureTracker
+from flurm.slurm import name_service
 from tests.support.waiting import wait_until
 
 

@@ -152,7 +152,7 @@ def test_wheel_includes_native_core_and_controller_uses_it(distributions, instal
     assert "manylinux" in distributions["wheel"].name
     assert os.access(installed.packages / "flurm/node/_starter", os.X_OK)
     assert os.access(installed.packages / "flurm/client/_launcher", os.X_OK)
-    assert (installed.packages / "flurm/node/spank/libspank.so").exists()
+    assert (installed.packages / "flurm/slurm/spank/libspank.so").exists()
     assert "\nnative core in use\n" in installed.run_script(f"{START_CLUSTER}; flurm status", tmp_path / "work")
 
 

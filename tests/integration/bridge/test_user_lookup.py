@@ -8,12 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge import authorization, name_service
+from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.identities import identity_for_nodes
 from flurm.client.accounting import connection
 from flurm.config import Config
 from flurm.sched.partition_access import has_reservation_group_access
+from flurm.slurm import name_service
 from protocol.versions import NEWEST
 from tests.support.controller.in_process import running_controller
 from tests.support.core.world import World

@@ -409,7 +409,7 @@ for command in sys.argv[1:]:
     dispatch(command.split())
 print(*(name for name, size in measure().items() if size != before.get(name, size)))
 """
-PURE_CACHES = ("protocol.", "flurm.bridge.sanitize.", "flurm.config.machine._topology_of")
+PURE_CACHES = ("protocol.", "flurm.slurm.sanitize.", "flurm.config.machine._topology_of")
 """These depend only on their keys."""
 
 

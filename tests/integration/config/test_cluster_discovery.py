@@ -11,10 +11,11 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import backup, flurmd, slurmd
+from flurm.cli import flurmd, slurmd
+from flurm.cli.admin import backup
+from flurm.cli.cluster.doctor.check_context import DoctorContext
 from flurm.cli.common import control_request, read_config
 from flurm.cli.daemons import node
-from flurm.cli.doctor.check_context import DoctorContext
 from flurm.config import ConfigError, discovery, load
 from flurm.config.discovery import CONTROL_SOCKET, discover_config, load_controller_config
 from flurm.config.drop_in import load_drop_in

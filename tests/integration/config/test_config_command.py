@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from flurm.app import client_conf
 from flurm.bridge.cluster_config import MANAGED_HOST_FLAG
-from flurm.cli.config import command
+from flurm.cli.admin.config import command
 from flurm.config import create_signer, load
 from flurm.config.managed.editing import set_key
 from protocol.constants import MessageType

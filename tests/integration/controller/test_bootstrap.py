@@ -6,8 +6,8 @@ import time
 import pytest
 
 from flurm import tls
-from flurm.cli import start
-from flurm.cli.startup_advice import describe_wait
+from flurm.cli.cluster import start
+from flurm.cli.cluster.startup_advice import describe_wait
 from flurm.config import load
 from flurm.controller.ha import bootstrap
 from flurm.controller.ha.membership import Membership, MembershipChangeError

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from flurm.app import application
-from flurm.cli.doctor import clocks as doctor
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.status import list_problems
+from flurm.cli.cluster.doctor import clocks as doctor
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.status import list_problems
 from flurm.config import load
 from flurm.console.calls import build_namespace
 from flurm.console.clock_skew import ClockSkewMonitor, assess_clock_skew

@@ -128,7 +128,7 @@ sys.addaudithook(halt)
 """
 START_SCRIPT = """
 import sys
-from flurm.cli import start
+from flurm.cli.cluster import start
 from flurm.cli.main import main
 
 begin = start._spawn_controller

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from flurm.app.application import Application
-from flurm.cli.doctor import cluster as doctor
-from flurm.cli.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor import cluster as doctor
+from flurm.cli.cluster.doctor.check_context import DoctorContext
 from flurm.client.connection import ControllerClient
 from flurm.config import Config, load
 from flurm.console.calls import build_namespace

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import actors
 import flurm
-from flurm.cli.status import list_problems
+from flurm.cli.cluster.status import list_problems
 from flurm.util import health_keys
 from tests.support.controller.in_process import running_controller
 

@@ -17,7 +17,8 @@ import pytest
 from starlette.routing import Route
 
 from actors import prometheus_exporter
-from flurm.web import app, rest, routes
+from flurm.web import app, routes
+from flurm.web.rest_api import routes as rest
 from tests.support.controller.in_process import running_controller
 from tests.support.faults.daemons import Daemons
 from tests.thorough import thorough_only

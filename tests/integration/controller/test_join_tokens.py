@@ -21,8 +21,8 @@ import pytest
 from flurm import tls
 from flurm.app import startup
 from flurm.app.application import Application, StartupError
+from flurm.cli.cluster.hosts.token_input import ensure_key
 from flurm.cli.flurmd import _make_config_loader
-from flurm.cli.hosts.token_input import ensure_key
 from flurm.config import load, munge_key_path
 from flurm.console.join_tokens import JoinTokens
 from flurm.console.refused import CallRefusedError

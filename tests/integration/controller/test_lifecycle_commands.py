@@ -16,9 +16,9 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.app.startup import StartupError, make_directories
+from flurm.cli.cluster.start import _child_environment
+from flurm.cli.cluster.start import command as start_command
 from flurm.cli.common import NotRunningError, control_request
-from flurm.cli.start import _child_environment
-from flurm.cli.start import command as start_command
 from flurm.config import Config, load
 from flurm.config.discovery import CONTROL_SOCKET
 from tests.support.controller.command_line import TIMEOUT_S, flurm

@@ -7,8 +7,8 @@ import shutil
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli.startup_advice import describe_wait
-from flurm.cli.storage import command
+from flurm.cli.admin.storage import command
+from flurm.cli.cluster.startup_advice import describe_wait
 from flurm.controller.ha.membership import Membership
 from flurm.storage import read_only
 from flurm.storage.accept_loss import SKIPPED_JOB_IDS, open_after_power_failure

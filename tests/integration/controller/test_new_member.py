@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm import tls
-from flurm.cli import start
+from flurm.cli.cluster import start
 from flurm.console import backups
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.raft.events import ChangeMembership

@@ -14,7 +14,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.config import Config
 from flurm.controller.agent import node_rpcs
 from flurm.controller.agent.pool import AgentPool
@@ -22,6 +21,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node
 from flurm.core.records.tables import put_job
 from flurm.net import fanout, rpc
+from flurm.slurm import name_service
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
 from tests.support.controller.actor_io import hosted_in_actor

@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from actors.read_replica.feeder import ReplicaFeeder
-from flurm.cli import tree
+from flurm.cli.debug import tree
 from flurm.client.connection import client_from_config
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr import command as sacctmgr

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.controller.job_submit.chain import MAX_QUEUED
 from flurm.net import rpc
+from flurm.slurm import name_service
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno

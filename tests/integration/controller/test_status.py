@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from flurm import __version__
-from flurm.cli import status
+from flurm.cli.cluster import status
 from flurm.cli.main import main
 from flurm.console import releases
 from flurm.otp.upgrade import Generation

@@ -13,8 +13,8 @@ import structlog
 
 from flurm.cli.daemons import logs
 from flurm.console.formatting import format_value
-from flurm.console.sanitize import sanitize_text
 from flurm.observer.application import _text_cell
+from flurm.util.terminal_text import sanitize_text
 from tests.support.faults.daemons import Daemons
 
 NAME = "a\x1b[2J\nb\u202ec"

@@ -103,4 +103,6 @@ def test_daemons_start_no_unnamed_threads():
             calls = [node.func for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)]
             if any(ast.unparse(callee) in THREAD_CONSTRUCTORS for callee in calls):
                 paths.add(str(path.relative_to(SOURCE)))
-    assert {path for path in paths if not path.startswith("flurm/cli/doctor/")} <= allowed  # That is not a daemon.
+    assert {
+        path for path in paths if not path.startswith("flurm/cli/cluster/doctor/")
+    } <= allowed  # That is not a daemon.

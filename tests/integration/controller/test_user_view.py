@@ -8,7 +8,8 @@ import time
 import click
 import pytest
 
-from flurm.cli import job_hints, user_view
+from flurm.cli import user_view
+from flurm.cli.jobs import job_hints
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from protocol.auth import Signer

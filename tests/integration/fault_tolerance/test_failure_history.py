@@ -7,7 +7,7 @@ import re
 import msgspec
 import pytest
 
-from flurm.bridge.run_records import format_address
+from flurm.slurm.run_records import format_address
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import ForwardData

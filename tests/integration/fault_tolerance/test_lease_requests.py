@@ -6,9 +6,9 @@ import os
 import pytest
 
 from flurm.net import rpc
-from flurm.node.launch.run_options import store_run_options
 from flurm.node.lease_files import LeaseFile, lease_clock_s
 from flurm.node.lease_state import LeaseState
+from flurm.slurm.launch.run_options import store_run_options
 from protocol.auth import Signer
 from protocol.constants import JobState, MessageType
 from protocol.credential import make_unsigned_credential

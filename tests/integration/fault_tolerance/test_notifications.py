@@ -91,7 +91,7 @@ def test_crash_report_of_a_request_has_no_secret(controller, service, monkeypatc
 
 @thorough_only
 def test_neither_the_controller_nor_a_command_imports_apprise():
-    code = "import sys, flurm.app.application, flurm.cli.notify, flurm.api; sys.exit('apprise' in sys.modules)"
+    code = "import sys, flurm.app.application, flurm.cli.jobs.notify, flurm.api; sys.exit('apprise' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from flurm.bridge.requests import TABLE
-from flurm.bridge.sanitize import restore_text
 from flurm.net import rpc
+from flurm.slurm.sanitize import restore_text
 from protocol.auth import Signer
 from protocol.codec import body_class
 from protocol.constants import MESSAGE_BOUNDS, MessageType

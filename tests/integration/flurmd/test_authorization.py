@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from flurm.flurmd.authorization import RpcAccess, authorization_error
-from flurm.flurmd.requests import CREDENTIAL_UID_GETTERS, ROUTES
 from flurm.net import rpc
+from flurm.node.daemon.authorization import RpcAccess, authorization_error
+from flurm.node.daemon.requests import CREDENTIAL_UID_GETTERS, ROUTES
 from flurm.portable import IS_LINUX
 from protocol.auth import MungeKey, Signer
 from protocol.codec import body_class

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from flurm.flurmd.signal_requests import MAX_NOTICE_LENGTH
+from flurm.node.daemon.signal_requests import MAX_NOTICE_LENGTH
 from protocol.constants import JobState, KillFlag, MessageType
 from protocol.errno import Errno
 from protocol.messages.job_control import JobNotify

@@ -5,12 +5,12 @@ import time
 import pytest
 
 from actors.flurmd.reporter import deliver
-from flurm.flurmd.controllers import ControllerClient, describe_controller_error
-from flurm.flurmd.messages import StepResult
-from flurm.flurmd.reports import batch_complete
 from flurm.net import rpc
-from flurm.node.launch.spec import BATCH_STEP, StepKey
+from flurm.node.daemon.controllers import ControllerClient, describe_controller_error
+from flurm.node.daemon.messages import StepResult
+from flurm.node.daemon.reports import batch_complete
 from flurm.node.step_events import MeasuredUsage, StepEnded
+from flurm.slurm.launch.spec import BATCH_STEP, StepKey
 from protocol.auth import MungeKey, Signer
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno

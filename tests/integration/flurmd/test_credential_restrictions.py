@@ -12,8 +12,8 @@ from flurm.controller.agent import node_rpcs
 from flurm.core.effects import SrunEvent
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.steps import Srun
-from flurm.flurmd.requests import ROUTES
 from flurm.net import rpc
+from flurm.node.daemon.requests import ROUTES
 from protocol.auth import ANY, Identity, RestrictedCredential, body_digest, sack, seal
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12, MessageType
 from protocol.errno import Errno

@@ -9,11 +9,11 @@ import pytest
 
 from flurm.app import flurmd
 from flurm.bridge.nodes import reports
-from flurm.bridge.nodes.return_codes import parse_launch_response
-from flurm.flurmd import messages as m
-from flurm.flurmd.slow_requests import MAX_REQUESTS_PER_USER, SlowRequestPool
 from flurm.node import inventory, spool
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.slow_requests import MAX_REQUESTS_PER_USER, SlowRequestPool
 from flurm.node.zygote_process import ZygoteProcess
+from flurm.slurm.launch.return_codes import parse_launch_response
 from flurm.util.os_errors import NO_THREAD_MESSAGE
 from protocol.constants import MessageType
 from protocol.errno import Errno

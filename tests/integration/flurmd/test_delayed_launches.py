@@ -8,8 +8,8 @@ import time
 
 import pytest
 
-from flurm.flurmd.allocation_check import MAX_LAUNCH_AGE_S
 from flurm.net import rpc
+from flurm.node.daemon.allocation_check import MAX_LAUNCH_AGE_S
 from protocol.constants import LaunchFlag, MessageType
 from protocol.errno import Errno
 from protocol.exchange import make_request

@@ -5,11 +5,11 @@ import time
 
 import pytest
 
-from flurm.controller.rpc.user_pool import UserPool
-from flurm.flurmd.forward import FanOut
-from flurm.flurmd.settings import FlurmdSettings
-from flurm.flurmd.slow_requests import MAX_USER_CONNECTIONS, SlowRequestPool
 from flurm.net import rpc
+from flurm.net.server.user_pool import UserPool
+from flurm.node.daemon.forward import FanOut
+from flurm.node.daemon.settings import FlurmdSettings
+from flurm.node.daemon.slow_requests import MAX_USER_CONNECTIONS, SlowRequestPool
 from protocol.auth import Signer
 from protocol.constants import HeaderFlag, MessageType
 from protocol.credential import sign_net_credential

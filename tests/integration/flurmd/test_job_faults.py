@@ -2,7 +2,7 @@
 
 import os
 
-from flurm.node.run_program import run_site_program
+from flurm.slurm.site_programs import run_site_program
 from protocol.constants import JobStateFlag, MessageType
 from tests.support.flurmd.cluster import USER
 from tests.support.flurmd.fake_controller import launch_request

@@ -5,8 +5,8 @@ import os
 import pytest
 
 from flurm.config import Config
-from flurm.flurmd import job_container
 from flurm.node import private_dirs
+from flurm.node.daemon import job_container
 from protocol.constants import MessageType
 from protocol.messages.replies import ReturnCode
 from tests.support.flurmd.cluster import USER

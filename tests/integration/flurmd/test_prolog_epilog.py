@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
-from flurm.flurmd import health_and_reboot
 from flurm.net import rpc
+from flurm.node.daemon import health_and_reboot
 from flurm.node.stepd.termination import SUSPEND_GRACE_S
 from protocol.auth import Signer
 from protocol.constants import JobStateFlag, KillFlag, MessageType

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from flurm.node.launch.spec import OpenMode
 from flurm.node.step_events import StepOpenedOutput
+from flurm.slurm.launch.spec import OpenMode
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno

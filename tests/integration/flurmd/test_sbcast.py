@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.flurmd import bcast
-from flurm.flurmd import messages as m
-from flurm.flurmd.rpc_exchange import rc_response
 from flurm.net import rpc
+from flurm.node.daemon import bcast
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.rpc_exchange import rc_response
 from protocol.auth import Signer
 from protocol.codec import decode_body, encode_body
 from protocol.constants import BroadcastFlag, MessageType

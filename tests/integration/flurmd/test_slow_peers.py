@@ -7,17 +7,17 @@ import time
 
 import pytest
 
-from flurm.flurmd.client_connection import ClientConnection
-from flurm.flurmd.rpc_exchange import Response
-from flurm.flurmd.slow_requests import (
+from flurm.net.server.listener import INLINE_READ_TIMEOUT_S, IncomingRequest, Listener
+from flurm.net.server.request_memory import MemoryAccount
+from flurm.node.daemon.client_connection import ClientConnection
+from flurm.node.daemon.rpc_exchange import Response
+from flurm.node.daemon.slow_requests import (
     MAX_CONTROLLER_REQUESTS,
     MAX_REQUESTS_PER_USER,
     MAX_USER_REQUESTS,
     SlowRequestPool,
     has_capacity,
 )
-from flurm.net.server.listener import INLINE_READ_TIMEOUT_S, IncomingRequest, Listener
-from flurm.net.server.request_memory import MemoryAccount
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.codec import decode_body
 from protocol.constants import MessageType

@@ -9,7 +9,7 @@ import pytest
 
 from flurm.node import spool
 from flurm.node.launch.plan import resolve_user
-from flurm.node.launch.spec import LaunchSpec
+from flurm.slurm.launch.spec import LaunchSpec
 from protocol.constants import MessageType
 from tests.support.flurmd.fake_controller import kill_request
 from tests.support.flurmd.in_process import InProcessCluster

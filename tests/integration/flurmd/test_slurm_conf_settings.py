@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from flurm.flurmd.prolog_epilog import PrologEpilogRunner
 from flurm.net import rpc
+from flurm.node.daemon.prolog_epilog import PrologEpilogRunner
 from flurm.node.inventory import core_cpus
 from flurm.node.prolog_epilog import ProgramSettings
 from protocol.constants import JobStateFlag, MessageType

@@ -11,9 +11,9 @@ from structlog.testing import capture_logs
 from flurm.app.flurmd import NodeDaemon
 from flurm.cli.daemons import serving
 from flurm.config import load
-from flurm.flurmd import messages as m
-from flurm.flurmd.controllers import retry_delay_s
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.controllers import retry_delay_s
+from flurm.slurm.launch.spec import StepKey
 from protocol.messages.nodes import PingResponse
 from tests.support.flurmd.fake_controller import TIMEOUT_S
 from tests.support.flurmd.in_process import InProcessCluster

@@ -7,7 +7,7 @@ import pytest
 from flurm.config import show
 from flurm.config.load import load
 from flurm.config.machine import Machine
-from flurm.flurmd.settings import build_flurmd_settings
+from flurm.node.daemon.settings import build_flurmd_settings
 from flurm.node.inventory import detect_hardware
 from tests.support.slurm.flurm_cluster import FlurmCluster
 from tests.support.slurm.prerequisites import skip_reason

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.node.launch.spec import BATCH_STEP
+from flurm.slurm.launch.spec import BATCH_STEP
 from protocol.constants import KillFlag, MessageType
 from protocol.messages.launch import SignalTasks
 from tests.support.flurmd.fake_controller import make_step_id

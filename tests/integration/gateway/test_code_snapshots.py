@@ -97,7 +97,7 @@ def test_node_that_cannot_unpack_says_so_and_the_retry_moves(lab, project):
 def test_node_removes_the_directory_when_it_has_expired(lab, project):
     node = lab.nodes[1]
     directory = project.check("flurm run --sync -w node2 pwd").strip()
-    clock = "import flurm.flurmd.job_directories as d, itertools, types; days = itertools.count()"
+    clock = "import flurm.node.daemon.job_directories as d, itertools, types; days = itertools.count()"
     clock += "; d.time = types.SimpleNamespace(time=lambda: print('day', day := next(days), flush=True) or day * 86400)"
     patch = f"{clock}; import actors.flurmd.steps as s; s.SWEEP_INTERVAL_S = 0.1"
     mounted = project.check("flurm run --sync -w node2 'mkdir data; pwd'").strip()

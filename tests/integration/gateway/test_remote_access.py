@@ -8,8 +8,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from flurm.bridge import name_service
-from flurm.cli.login import command as login_command
+from flurm.cli.jobs.login import command as login_command
 from flurm.client import connection, main, users
 from flurm.client.connection import client_for_login
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
@@ -18,6 +17,7 @@ from flurm.client.tunnels import websocket
 from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
 from flurm.net import rpc
 from flurm.net.gateway_client import GatewayClient, GatewayError, trust_only
+from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.codec import encode_body
 from protocol.constants import NO_VAL, DbdMessageType, MessageType

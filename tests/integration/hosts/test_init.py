@@ -132,7 +132,7 @@ def test_interrupted_conversion_keeps_the_running_job():
         kill = "import os, flurm.app.managed_host as m; m.write_atomically = lambda *_: os.kill(os.getpid(), 9)"
         assert first.run(patched("flurm init", kill)).exit != 0
         interrupt = (
-            "import signal, flurm.cli.hosts.requests as r; find = r.find_controller_obstacle\n"
+            "import signal, flurm.cli.cluster.hosts.requests as r; find = r.find_controller_obstacle\n"
             "r.find_controller_obstacle = lambda *args, **kwargs: find(*args, **kwargs) or signal.raise_signal(15)"
         )
         assert "already been converted" in first.run(patched("flurm init", interrupt)).stderr

@@ -120,14 +120,14 @@ def test_unusable_munge_socket_is_named_before_the_token_is_used_and_when_joinin
 
 
 def test_controller_that_is_interrupted_after_its_admission_is_removed(site, host):
-    patch = "import signal, flurm.cli.hosts.requests as r; r.find_obstacle = lambda _: signal.raise_signal(15)"
+    patch = "import signal, flurm.cli.cluster.hosts.requests as r; r.find_obstacle = lambda _: signal.raise_signal(15)"
     assert host.run(patched(site.commands.controller, patch)).exit == 130
     site.assert_not_joined(host)
     site.node.check("srun true", "alice")
 
 
 def test_killed_join_is_completed_by_running_it_again_and_the_new_leader_enrols_and_leaves(site, host):
-    patch = "import os, flurm.cli.hosts.service as s; s.Service.start = lambda _: os._exit(9)"
+    patch = "import os, flurm.cli.cluster.hosts.service as s; s.Service.start = lambda _: os._exit(9)"
     assert host.run(patched(site.commands.controller, patch)).exit == 9
     host.check(site.commands.controller)
     host.check(f"flurm cluster transfer-leadership {host.name}")

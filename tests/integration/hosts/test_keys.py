@@ -78,7 +78,9 @@ def test_ca_is_replaced_and_a_host_without_a_credential_enrols():
         second.check(commands.controller)
         # This is how a node joins a cluster that runs 0.2.0.
         node.check(
-            patched(commands.node, "import flurm.cli.hosts.joining as j; j.Join._offer_credential = lambda *_: None")
+            patched(
+                commands.node, "import flurm.cli.cluster.hosts.joining as j; j.Join._offer_credential = lambda *_: None"
+            )
         )
         assert "will be cut off: node1" in first.run("echo n | flurm cluster rotate-keys").stdout
         assert "new credential" in node.check(commands.node)

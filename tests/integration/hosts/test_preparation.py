@@ -104,7 +104,7 @@ def test_failed_join_leaves_the_host_as_it_was():
         ctl, node = network.add("ctl"), network.add("node1")
         before = describe_files(node)
         fail_once_named = (
-            "import signal, flurm.cli.hosts.requests as r\n"
+            "import signal, flurm.cli.cluster.hosts.requests as r\n"
             "r.find_obstacle = lambda _: signal.raise_signal(15) if 'flurm' in open('/etc/hosts').read() else 'waiting'"
         )
         assert node.run(patched(ctl.init().node, fail_once_named)).exit != 0

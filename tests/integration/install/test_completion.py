@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from flurm.cli.command_catalog import describe_command
-from flurm.cli.completion import cluster_names
 from flurm.cli.main import main
+from flurm.cli.setup.completion import cluster_names
 from tests.support.controller.terminal import Terminal
 from tests.thorough import thorough_only
 

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from flurm.cli.doctor import check_context, clocks, cluster, host_names, machine
-from flurm.cli.status import describe_web_ui
+from flurm.cli.cluster.doctor import check_context, clocks, cluster, host_names, machine
+from flurm.cli.cluster.status import describe_web_ui
 from flurm.config import Machine, load
 from protocol.constants import AUTH_PLUGIN_MUNGE, MessageType, NodeState, NodeStateFlag
 from protocol.frame import AuthSection, Frame, encode_frame

@@ -119,7 +119,7 @@ def test_status_reports_native_core(flurm, controller_config):
 
 def test_internal_error_prints_one_line_and_writes_private_report(flurm, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr("flurm.cli.status.control_request", lambda *_: {})
+    monkeypatch.setattr("flurm.cli.cluster.status.control_request", lambda *_: {})
     result = flurm("status")
     (file,) = tmp_path.glob("flurm-fault-*")
     assert result == (1, "", f"Error: internal error in FLURM ('status'). Please report this bug and attach {file}\n")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from flurm.cli.simulate import command as simulate
+from flurm.cli.debug.simulate import command as simulate
 from flurm.util import optional_deps
 
 ROOT = Path(__file__).parents[3]

@@ -11,9 +11,10 @@ from pathlib import Path
 import click
 import pytest
 
-from flurm.cli import job_hints, main
+from flurm.cli import main
 from flurm.cli.group import COMMAND_GROUPS
-from flurm.cli.value_formats import slurm_duration
+from flurm.cli.jobs import job_hints
+from flurm.client.value_formats import slurm_duration
 from protocol.messages import NodeInfo
 from tests.support.install.controller_process import controller_process
 from tests.support.install.fixtures import NODES

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import check_config, program_checks
+from flurm.cli.setup import check_config, program_checks
 from flurm.config.slurmconf import CLUSTER_KEYS
 from flurm.config.slurmconf.value_types import PROGRAM, PROGRAMS
 from tests.support.core.configured_site import load_config

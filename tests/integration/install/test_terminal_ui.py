@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from flurm.cli.tree_screen import render_screen
+from flurm.cli.debug.tree_screen import render_screen
 from tests.support.controller.command_line import flurm
 from tests.support.controller.in_process import write_config
 from tests.support.controller.terminal import Terminal

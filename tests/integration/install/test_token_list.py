@@ -3,7 +3,8 @@
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import common, join_tokens
+from flurm.cli import common
+from flurm.cli.cluster import join_tokens
 
 
 @pytest.mark.parametrize(("args", "expected"), [([], "There are no valid join tokens"), (["--json"], "[]")])

@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
-from flurm.flurmd.memory_limits import parse_percent
 from flurm.node import cgroups
+from flurm.node.daemon.memory_limits import parse_percent
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 
 from flurm.node import processes
 from flurm.node.launch.plan import LaunchRefusedError, StepdSettings
-from flurm.node.launch.spec import OpenMode, SignalTarget
 from flurm.node.step_events import StepEnded, StepFailedToStart, StepStarted
+from flurm.slurm.launch.spec import OpenMode, SignalTarget
 from tests.support.node.harness import USER, batch_spec, wait_until
 
 requires_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")

@@ -7,11 +7,11 @@ import time
 import pytest
 
 from flurm.node import cgroups, processes, spool
-from flurm.node.launch.spec import StepKey
 from flurm.node.lease_files import LeaseFile, lease_clock_s
 from flurm.node.lease_state import REVOKED, LeaseState, Verdict
 from flurm.node.step_events import StepEnded, StepFailedToStart, StepStarted
 from flurm.portable.processes import get_process_info
+from flurm.slurm.launch.spec import StepKey
 from tests.support.node.cgroup_tree import CAN_CREATE_CGROUPS, create_cgroup
 from tests.support.node.harness import TIMEOUT_S, batch_spec
 from tests.thorough import thorough_only

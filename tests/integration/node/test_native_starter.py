@@ -16,11 +16,11 @@ import pytest
 
 from flurm.node import cgroups, spool, starter
 from flurm.node.launch.plan import StepdSettings, make_plan
-from flurm.node.launch.spec import OpenMode, StepKey
 from flurm.node.step_events import StepEnded, StepFailedToStart
 from flurm.node.stepd import task
 from flurm.node.stepd.manager import Stepd
 from flurm.node.stepd.task_process import TaskProcess
+from flurm.slurm.launch.spec import OpenMode, StepKey
 from protocol.native import build
 from tests.support.node.harness import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory
 from tests.thorough import thorough_only

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.config import Config
-from flurm.node.launch.environment import parse_submitted_environment
 from flurm.node.prolog_epilog import (
     PrologJobInfo,
     epilog_environment,
@@ -19,7 +18,8 @@ from flurm.node.prolog_epilog import (
     program_settings,
     prolog_environment,
 )
-from flurm.node.run_program import ProgramNotFoundError, expand_program_patterns, run_site_program, run_site_programs
+from flurm.slurm.launch.environment import parse_submitted_environment
+from flurm.slurm.site_programs import ProgramNotFoundError, expand_program_patterns, run_site_program, run_site_programs
 from tests.support.hanging_file import hanging_program
 
 RECORDED = json.loads((Path(__file__).parents[2] / "data/node/program_environments.json").read_text())
@@ -117,7 +117,7 @@ def test_timeout_covers_hanging_exec(tmp_path):
 
 def test_timeout_covers_hanging_glob(monkeypatch):
     released = threading.Event()
-    monkeypatch.setattr("flurm.node.run_program.expand_program_patterns", lambda patterns: released.wait(5) and [])
+    monkeypatch.setattr("flurm.slurm.site_programs.expand_program_patterns", lambda patterns: released.wait(5) and [])
     assert (
         run_site_programs(("/site/*",), {}, 0.05)
         == "looking up /site/* timed out after 0.05 s: its file system is not responding"

@@ -16,9 +16,9 @@ from flurm.node import processes, spool, step_results
 from flurm.node.daemon_startup import SpoolLock
 from flurm.node.event_loop import wait_readable
 from flurm.node.launch.plan import make_plan
-from flurm.node.launch.spec import StepKey
 from flurm.node.step_events import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepStarted, WaitingStep
 from flurm.portable.machine import boot_id
+from flurm.slurm.launch.spec import StepKey
 from tests.support.deletion import delete_while_in_use
 from tests.support.node.harness import (
     TIMEOUT_S,

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from flurm.flurmd.usage import step_pids
 from flurm.node import spool
+from flurm.node.daemon.usage import step_pids
 from flurm.node.idle_stepds import IdleStepdPool
-from flurm.node.launch.spec import StepKey
 from flurm.node.step_events import StepEnded, StepStarted
 from flurm.node.stepd import main
+from flurm.slurm.launch.spec import StepKey
 from tests.support.node.harness import batch_spec, wait_for_exit, wait_until
 from tests.thorough import thorough_only
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from flurm.node.launch.plan import StepdSettings
-from flurm.node.launch.spec import SignalTarget
 from flurm.node.prolog_epilog import program_settings
 from flurm.node.step_events import StepEnded, StepStarted
 from flurm.node.stepd.manager import Stepd
 from flurm.node.stepd.task_prolog import parse_task_prolog_output
+from flurm.slurm.launch.spec import SignalTarget
 from tests.support.core.configured_site import load_config
 from tests.support.node.harness import USER, LauncherHarness, batch_spec, wait_until
 from tests.thorough import thorough_only

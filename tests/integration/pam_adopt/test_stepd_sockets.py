@@ -14,7 +14,6 @@ from flurm.net import step_socket
 from flurm.net.ports import socket_inode
 from flurm.node.cgroups import Cgroup
 from flurm.node.launch.extern_plan import ExternSpec
-from flurm.node.launch.spec import BATCH_STEP, EXTERN_STEP
 from flurm.node.lease_files import LeaseFile, lease_clock_s
 from flurm.node.lease_state import REVOKED, LeaseState
 from flurm.node.step_events import StepEnded, StepStarted
@@ -22,6 +21,7 @@ from flurm.node.stepd.adopted_logins import AdoptedLogins
 from flurm.node.stepd.step_socket import MAX_CLIENTS
 from flurm.portable import IS_LINUX
 from flurm.portable.processes import get_process_info, has_socket
+from flurm.slurm.launch.spec import BATCH_STEP, EXTERN_STEP
 from protocol.step_socket import FAILED, StepSocketRequest, TaskInfo, format_socket_name, pack_uint32s
 from tests.support.node.harness import TIMEOUT_S, USER, LauncherHarness, batch_spec, make_node_directory, wait_until
 

@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from flurm.bridge.sanitize import sanitize_record
+from flurm.slurm.sanitize import sanitize_record
 from protocol.auth import CredentialError, MungeKey, k12, munge
 from protocol.codec import decode_body, decode_body_at, encode_body, pack, unpack
 from protocol.constants import MessageType

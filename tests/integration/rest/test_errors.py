@@ -13,7 +13,8 @@ import pytest
 import yaml
 
 from flurm.rest import operations, responses, versions
-from flurm.web import auth, rest
+from flurm.web import auth
+from flurm.web.rest_api import routes as rest
 from tests.support.fd_polling import wait_readable
 from tests.support.rest.http_client import RestClient
 from tests.support.rest.server import OTHER, SLURM, SLURMDB, USER, submit_body

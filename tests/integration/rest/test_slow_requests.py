@@ -7,10 +7,10 @@ from unittest.mock import Mock
 
 import anyio
 
-from flurm.bridge import name_service
+from flurm.slurm import name_service
 from flurm.web import limits
 from flurm.web.auth import MAX_CONCURRENT_PER_USER, HttpUser
-from flurm.web.rest import THREADS
+from flurm.web.rest_api.routes import THREADS
 from protocol.constants import MessageType
 from tests.support.rest.server import OTHER, SLURM, USER
 from tests.support.waiting import wait_until

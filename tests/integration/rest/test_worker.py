@@ -20,10 +20,12 @@ from flurm.client.connection import client_from_config
 from flurm.config.discovery import REST_SOCKET
 from flurm.otp.code import boot
 from flurm.rest import operations, responses, tables
-from flurm.rest.worker import messages
-from flurm.rest.worker.server import NICE_INCREMENT
-from flurm.web import rest, rest_exchange, rest_worker
 from flurm.web.auth import HttpUser
+from flurm.web.rest_api import exchange as rest_exchange
+from flurm.web.rest_api import routes as rest
+from flurm.web.rest_api import worker_client as rest_worker
+from flurm.web.rest_api.worker import messages
+from flurm.web.rest_api.worker.server import NICE_INCREMENT
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import JobInfoRequest

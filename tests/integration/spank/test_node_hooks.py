@@ -12,11 +12,11 @@ from flurm.node import spool
 from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED
 from flurm.node.event_loop import wait_readable
 from flurm.node.launch.plan import StepdSettings
-from flurm.node.launch.spec import StepKey
-from flurm.node.spank import library
 from flurm.node.spank.daemon_side import PluginCrashError, SlurmdPlugins, run_hook
-from flurm.node.spank.stack import LogTarget, PluginStack
 from flurm.node.step_events import StepEnded, StepFailedToStart
+from flurm.slurm.launch.spec import StepKey
+from flurm.slurm.spank import library
+from flurm.slurm.spank.stack import LogTarget, PluginStack
 from tests.support.node.harness import USER, LauncherHarness, batch_spec, make_node_directory, wait_until
 from tests.support.spank.spank_cluster import build_plugin
 from tests.thorough import thorough_only

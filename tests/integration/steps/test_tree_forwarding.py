@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.flurmd.srun_launch import srun_host
+from flurm.node.daemon.srun_launch import srun_host
 from protocol.wire import Address
 from tests.thorough import thorough_only
 

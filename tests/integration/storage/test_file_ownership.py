@@ -8,7 +8,7 @@ import pytest
 
 from flurm.cli.daemons.daemon import DaemonError, PidFile
 from flurm.cli.main import main as flurm
-from flurm.cli.upgrade import resolve_release
+from flurm.cli.upgrades.upgrade import resolve_release
 from flurm.client.scontrol.jobs import _write_file
 from flurm.config import load
 from flurm.config.directories import SYSTEM_DIRECTORIES

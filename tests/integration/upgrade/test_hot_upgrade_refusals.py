@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from flurm import nesting
-from flurm.cli import upgrade
-from flurm.cli.rolling_upgrade import MemberError, OutcomeUnknownError
+from flurm.cli.upgrades import upgrade
+from flurm.cli.upgrades.rolling_upgrade import MemberError, OutcomeUnknownError
 from flurm.config import load
 from flurm.otp.release import PACKAGES, build_release
 from protocol.constants import JobState

@@ -5,8 +5,8 @@ import subprocess
 import sys
 
 from flurm.bridge.jobs.run_history import accounting_comment
-from flurm.bridge.run_records import decode_reply, format_address
 from flurm.core.records.fault_tolerance import FaultTolerance, JobRun
+from flurm.slurm.run_records import decode_reply, format_address
 from tests.support.resources.gpu_world import TIMEOUT_S, GpuWorld, sample
 from tests.support.upgrade.releases import RELEASE_0_2_0, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.node.upgrade_requests import PREFIX, serve_requests
 from flurm.otp.release import build_release
 from flurm.otp.upgrade import UpgradeError
 from flurm.upgrade.catalog import Catalog
 from flurm.upgrade.handover import ReleaseLocation
-from flurm.upgrade.node_requests import PREFIX, serve_requests
 
 OTHER_ID = 54321
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="creating another user's file needs root")

@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import expect
 
-from flurm.accounting.periods import HOUR_S, hour_start
 from flurm.config.accounting import accounting_addresses
 from flurm.net.persistent import connect_to_accounting
+from flurm.slurm.periods import HOUR_S, hour_start
 from flurm.web.pages import purged_jobs, utilization
 from protocol.constants import DbdMessageType
 from protocol.gpu_samples import GpuReport, GpuSample

@@ -14,12 +14,14 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from flurm import tls
-from flurm.cli.doctor.web_access import check_web_access
+from flurm.cli.cluster.doctor.web_access import check_web_access
 from flurm.config import Config, ConfigError, load
 from flurm.net.server import https
 from flurm.net.server.web_certificate import WebCertificate
-from flurm.web import rest, rest_exchange, rest_worker
 from flurm.web.oidc.setup import ProviderError, read_client_secret
+from flurm.web.rest_api import exchange as rest_exchange
+from flurm.web.rest_api import routes as rest
+from flurm.web.rest_api import worker_client as rest_worker
 from tests.support.controller.in_process import running_controller, write_config
 from tests.support.rest.server import SLURM
 from tests.support.waiting import wait_until

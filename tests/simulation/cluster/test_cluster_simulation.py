@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from flurm.bridge import name_service
-from flurm.cli import simulate
+from flurm.cli.debug import simulate
 from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
+from flurm.slurm import name_service
 from tests.thorough import thorough_only
 
 SEEDS = 2

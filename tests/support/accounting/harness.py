@@ -64,7 +64,7 @@ class AccountingHarness(World, AccountingBackend):
         def request(msg_type=Dbd.DBD_FINI, record=None):
             """Send one request (by default a commit) and return the reply. Raise an exception on an error reply."""
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("flurm.bridge.name_service.uid_of", UIDS.get)
+                patch.setattr("flurm.slurm.name_service.uid_of", UIDS.get)
                 reply_type, body = handle_request(
                     msg_type, w.DbdFini(commit=1) if msg_type == Dbd.DBD_FINI else record, session
                 )

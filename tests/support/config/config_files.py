@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli.check_config import command
+from flurm.cli.setup.check_config import command
 from flurm.config import Config, ConfigError, Machine, load
 
 HOST = Machine(

@@ -13,14 +13,14 @@ import pytest
 from actors.gateway import keeper
 from flurm.app.application import Application
 from flurm.app.managed_host import seed_cluster
-from flurm.bridge import name_service
-from flurm.cli.hosts import files, keys
+from flurm.cli.cluster.hosts import files, keys
 from flurm.client.connection import ControllerClient
 from flurm.client.remote import codes, log_in
 from flurm.client.remote.store import StoredLogin
 from flurm.config import load
 from flurm.config.munge_key import create_key
 from flurm.net.gateway_client import GatewayClient, cluster_gateway
+from flurm.slurm import name_service
 from protocol.auth import Signer
 from tests.support.ports import free_ports
 from tests.support.waiting import wait_until

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from flurm.node.event_loop import wait_readable
-from flurm.node.launch.spec import LaunchSpec
 from flurm.node.launcher import Launcher
 from flurm.node.step_events import StepEnded, StepEvent
+from flurm.slurm.launch.spec import LaunchSpec
 
 TIMEOUT_S = 20.0
 USER = pwd.getpwnam("daemon") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())

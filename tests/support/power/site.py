@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from flurm.bridge import configure
 from flurm.bridge.info.nodes import wire_node_state
-from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core import commands as c
 from flurm.core.effects import Reply
 from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.nodes import Node, NodeFacts
+from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from tests.support.core.configured_site import ConfiguredSite, load_config
 from tests.support.core.world import EMPTY_CLUSTER, ROOT
 

@@ -19,7 +19,7 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from flurm.bridge import name_service
+from flurm.slurm import name_service
 from tests.support.controller.in_process import is_connection_refused, running_controller
 from tests.support.waiting import wait_until
 from tests.support.web.harness import TIMEOUT_S

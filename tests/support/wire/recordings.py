@@ -8,7 +8,7 @@ from typing import Any
 
 from click.testing import CliRunner, Result
 
-from flurm.cli.wire import command
+from flurm.cli.debug.wire import command
 from flurm.client.wire.recordings import COLUMNS
 
 

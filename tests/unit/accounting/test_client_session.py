@@ -235,7 +235,7 @@ def test_account_cannot_move_below_its_descendant(harness):
 
 def test_uid_is_resolved_when_user_later_appears_on_host(harness, monkeypatch):
     harness.add("physics", "carl", admin_level=2)
-    monkeypatch.setattr("flurm.bridge.name_service.uid_of", {"root": 0, "carl": 71003}.get)
+    monkeypatch.setattr("flurm.slurm.name_service.uid_of", {"root": 0, "carl": 71003}.get)
     harness._uid_resolver._due_s[uids.FULL_SCAN_INTERVAL_S] = 0
     wait_until(lambda: (harness.run_maintenance(), harness.registry().user_by_uid(71003))[1])
     assert harness.registry().user_by_uid(71003).admin_level == 2

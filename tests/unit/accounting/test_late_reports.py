@@ -10,10 +10,10 @@ from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.registry import CPU
 from flurm.core.records.steps import StepSpec
-from flurm.flurmd import reports
-from flurm.flurmd.messages import StepResult
-from flurm.node.launch.spec import BATCH_STEP, StepKey
+from flurm.node.daemon import reports
+from flurm.node.daemon.messages import StepResult
 from flurm.node.step_events import MeasuredUsage, StepEnded
+from flurm.slurm.launch.spec import BATCH_STEP, StepKey
 from protocol.flurm_extensions import with_report_delay
 from tests.support.accounting.lab import AccountingLab
 from tests.support.core.world import ALICE, ROOT

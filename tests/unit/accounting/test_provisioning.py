@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.accounting.periods import day_start
-from flurm.bridge.accounting import tres
 from flurm.client.sacctmgr import fields
 from flurm.client.sacctmgr.changes import request_change
 from flurm.client.sreport.query import ReportQuery
 from flurm.net.persistent import PersistentRpcError
+from flurm.slurm import tres
+from flurm.slurm.periods import day_start
 from protocol import messages as wire
 from protocol.constants import INFINITE64
 from protocol.constants import DbdMessageType as Dbd

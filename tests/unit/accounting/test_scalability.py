@@ -15,7 +15,7 @@ from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.shares import share_info
-from flurm.cli.backup import CREATE_TIMEOUT_S
+from flurm.cli.admin.backup import CREATE_TIMEOUT_S
 from flurm.client.sreport.query import ReportQuery
 from flurm.client.sreport.usage import UsageReports
 from flurm.console import evaluate

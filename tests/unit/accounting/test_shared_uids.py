@@ -6,8 +6,8 @@ The UID maps to the user whose name the host returns for it.
 import pytest
 
 from flurm.accounting import uids
-from flurm.bridge import name_service
 from flurm.core.records.registry import Registry, User
+from flurm.slurm import name_service
 
 JOE, ALIAS = User("joe", 2003, admin_level=2), User("joe@dom", 2003)
 

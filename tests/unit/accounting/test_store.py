@@ -15,11 +15,11 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.events import full_state_events
 from flurm.accounting.history import database, pages, purge, rollup, schema
 from flurm.accounting.history.log_ingest import resync_history
-from flurm.accounting.periods import DAY, HOUR, MONTH
 from flurm.accounting.store import AccountingStore
 from flurm.config.purge_ages import parse_purge_ages
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
+from flurm.slurm.periods import DAY, HOUR, MONTH
 from flurm.storage.install_state import RESTORED_HISTORY
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd

@@ -10,7 +10,6 @@ import pytest
 from flurm.accounting import backend, uids
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.events.reservations import _reservation_record
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.info.stats import Counters
 from flurm.bridge.shares import share_info
@@ -19,6 +18,7 @@ from flurm.controller.accounting import registry_sync
 from flurm.controller.accounting.dbd_agent import DbdAgent
 from flurm.core.records.registry import Association, Registry, User
 from flurm.core.records.reservations import Reservation
+from flurm.slurm import name_service
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
+from flurm.accounting.daemon import update_sender
 from flurm.core.records.registry import INITIAL_REGISTRY, with_cluster
-from flurm.dbd import update_sender
 from flurm.net import rpc
 from protocol.messages import ReturnCode
 

@@ -6,14 +6,15 @@ import click
 import pytest
 
 from flurm.api.options import build_job_description
-from flurm.cli import job_commands, submit
-from flurm.cli.value_formats import to_slurm_value
+from flurm.cli import job_commands
+from flurm.cli.jobs import submit
 from flurm.client import credentials
 from flurm.client.connection import ControllerClient
 from flurm.client.format_strings import render
 from flurm.client.history import all_runs
 from flurm.client.job_fields.schema import FormatContext
 from flurm.client.squeue import command as squeue
+from flurm.client.value_formats import to_slurm_value
 from flurm.config import Config
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL

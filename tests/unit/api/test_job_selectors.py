@@ -8,7 +8,8 @@ from click.testing import CliRunner
 
 import flurm
 from flurm.api.options import build_job_description
-from flurm.cli import job_commands, logs, run, show, wait, why
+from flurm.cli import job_commands
+from flurm.cli.jobs import logs, run, show, wait, why
 from flurm.client import job_monitor, job_output, purged_jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError

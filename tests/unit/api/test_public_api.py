@@ -21,11 +21,11 @@ import flurm
 from flurm.api.handle import submit_description
 from flurm.api.options import _build_script, build_job_description, to_sbatch_options
 from flurm.api.records import job_infos, node_info
-from flurm.bridge.times import parse_timestamp
 from flurm.calls.channel import ChannelError, WorkerChannel
 from flurm.client.connection import ControllerClient
 from flurm.client.job_output import OutputReader
 from flurm.client.steps.node_client import NodeClient
+from flurm.slurm.times import parse_timestamp
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState

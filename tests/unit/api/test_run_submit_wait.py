@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import job_commands, job_hints, main, run, stats, submit
+from flurm.cli import job_commands, main
+from flurm.cli.jobs import job_hints, run, stats, submit
 from flurm.client import batch_submit, job_monitor
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError

@@ -2,9 +2,9 @@
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.core.effects import Done, Rejected
 from flurm.sched.partition_access import has_allowed_group
+from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NodeStateFlag
 from protocol.constants import MessageType as M

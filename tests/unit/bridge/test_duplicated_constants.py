@@ -9,8 +9,8 @@ from flurm.core.records import enums, record, steps, triggers
 from flurm.core.select import request
 from flurm.core.steps import completion
 from flurm.node import error_numbers
-from flurm.node.launch import spec
 from flurm.node.stepd import manager
+from flurm.slurm.launch import spec
 from protocol import constants, field_constants
 from protocol.dbd_constants import QosFlag
 from protocol.errno import Errno

@@ -14,8 +14,8 @@ from flurm.bridge.replies import rc_response
 from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.versions import NEWEST_VERSION
-from flurm.flurmd import requests as node_requests
-from flurm.flurmd.authorization import RpcAccess
+from flurm.node.daemon import requests as node_requests
+from flurm.node.daemon.authorization import RpcAccess
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
 from protocol.directory_cleanup import CLEAN_PREFIX

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from flurm.bridge import step_ids
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs import srun_messages, steps
 from flurm.bridge.nodes import control_messages
@@ -14,7 +13,8 @@ from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.effects import NotifySruns, Rejected, SignalJob
 from flurm.core.records.enums import Refusal
-from flurm.node.launch.spec import StepKey
+from flurm.slurm import step_ids
+from flurm.slurm.launch.spec import StepKey
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, MessageType, StepFlag

@@ -5,10 +5,10 @@ The expected values are those of slurmctld 22.05 with slurmdbd.
 
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.nodes import node_info, wire_node_state
-from flurm.bridge.state_names import format_node_state, with_cpu_usage
 from flurm.core.commands import SuspendJob
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.enums import NodeFlag
+from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 from tests.support.resources.gpu_site import GpuSite

@@ -11,7 +11,6 @@ from dataclasses import replace
 import pytest
 from immutables import Map
 
-from flurm.bridge import name_service
 from flurm.bridge.context import Context
 from flurm.bridge.info import job_export, job_templates
 from flurm.bridge.info import response_cache as kept_forms
@@ -19,7 +18,6 @@ from flurm.bridge.info.command_lines import without_command_line
 from flurm.bridge.info.job_filter import in_listing_order, is_hidden
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.info.response_cache import ListingFilter, ResponseCache
-from flurm.bridge.sanitize import sanitize_record
 from flurm.config.records import Config
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.cluster import Cluster
@@ -44,6 +42,8 @@ from flurm.core.records.tables import put_new_jobs
 from flurm.rest import versions
 from flurm.rest.request_context import RequestContext
 from flurm.rest.tables.jobs import JOB
+from flurm.slurm import name_service
+from flurm.slurm.sanitize import sanitize_record
 from protocol.auth.k12 import body_digest
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType, ShowFlag

@@ -7,7 +7,6 @@ import pwd
 import msgspec
 import pytest
 
-from flurm.bridge import name_service
 from flurm.bridge.jobs import owner
 from flurm.bridge.jobs.job_submit_fields import JobView
 from flurm.core.apply import apply
@@ -17,6 +16,7 @@ from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Allocation, JobSpec, NodeShare
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import Resources
+from flurm.slurm import name_service
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import JobDescription
 from tests.support.bridge.request_helpers import (

@@ -10,12 +10,12 @@ from flurm.config import Config, SlurmdConfig
 from flurm.core.nodes import gres_validation
 from flurm.core.records.gres import parse_node_gres
 from flurm.core.records.nodes import Node
-from flurm.flurmd import registration
-from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node import inventory
+from flurm.node.daemon import registration
+from flurm.node.daemon.settings import build_flurmd_settings
 from flurm.node.gres.conf import load_gres_devices
 from flurm.node.gres.detect import GpuHost
-from flurm.node.gres.device import build_gres_report
+from flurm.slurm.gres_device import build_gres_report
 from protocol.codec import pack
 from protocol.versions import Version
 

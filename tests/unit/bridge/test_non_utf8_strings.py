@@ -15,7 +15,6 @@ from flurm.bridge.federation.descriptions import build_job_description, build_pa
 from flurm.bridge.jobs.script_environment import build_script_request
 from flurm.bridge.nodes import control_messages, launch, step_launch
 from flurm.bridge.nodes.credentials import job_credential
-from flurm.bridge.sanitize import sanitize_record
 from flurm.client import purged_jobs
 from flurm.core import snapshot
 from flurm.core.records.burst_buffer import BufferFunction
@@ -25,6 +24,7 @@ from flurm.core.records.registry import Registry
 from flurm.core.scripts.prolog_epilog import MAIL, TRIGGER
 from flurm.migrate.convert import job_state_file
 from flurm.migrate.convert.cluster import login_environment
+from flurm.slurm.sanitize import sanitize_record
 from protocol import messages as wire
 from protocol.codec import unpack
 from protocol.constants import DbdMessageType, MessageType

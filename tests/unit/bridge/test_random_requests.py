@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from flurm.bridge.handler_results import ManagerCall
-from flurm.bridge.sanitize import sanitize_record
 from flurm.core.apply import apply
 from flurm.core.commands import CreatePartition, SubmitJob, UpdatePartition, decode, encode
 from flurm.core.effects import RuleFailed
@@ -18,6 +17,7 @@ from flurm.core.nodes.partitions import resolve_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
+from flurm.slurm.sanitize import sanitize_record
 from protocol import messages as wire
 from protocol.codec import encode_body
 from protocol.constants import MessageType as M

@@ -4,9 +4,9 @@ import pytest
 
 from flurm.bridge import replies
 from flurm.bridge.requests import lookup_rpc
-from flurm.bridge.step_ids import format_selected_job
 from flurm.core.effects import Done, Rejected, Results, Submitted, TargetResult
 from flurm.core.records.enums import Refusal
+from flurm.slurm.step_ids import format_selected_job
 from protocol.codec import encode_body
 from protocol.constants import BATCH_STEP, MessageType
 from tests.support.bridge.request_helpers import RELEASES, VERSIONS, make_request_context, recorded_message

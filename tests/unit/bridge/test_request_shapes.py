@@ -12,7 +12,6 @@ import pytest
 from immutables import Map
 from msgspec.structs import asdict, replace
 
-from flurm.bridge import name_service
 from flurm.bridge.jobs import job_desc, submission
 from flurm.bridge.jobs.fields import fields_from_desc, script_from_desc, split_fields
 from flurm.bridge.jobs.request_shapes import MAX_SHAPE_CHARS, PER_JOB_FIELDS
@@ -27,6 +26,7 @@ from flurm.core.records.enums import PartitionState
 from flurm.core.records.jobs import Script
 from flurm.core.records.nodes import Node, NodeFacts
 from flurm.core.records.registry import ClusterRecord, Qos
+from flurm.slurm import name_service
 from protocol.auth.identity import TokenIdentity
 from protocol.constants import NICE_OFFSET
 from protocol.messages import JobDescription

@@ -5,7 +5,7 @@ import pwd
 import msgspec
 import pytest
 
-from flurm.bridge import name_service, notifications
+from flurm.bridge import notifications
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import crontabs, owner, queries
 from flurm.config.records import Config
@@ -19,7 +19,8 @@ from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.notifications import Destination, Secret
 from flurm.core.records.steps import StepSpec
 from flurm.core.records.tables import put_new_jobs
-from flurm.flurmd.authorization import recorded_owner
+from flurm.node.daemon.authorization import recorded_owner
+from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.auth.identity import Identity
 from protocol.codec import decode_body

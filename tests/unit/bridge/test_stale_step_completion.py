@@ -5,10 +5,10 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.steps import StepSpec
-from flurm.flurmd import messages as m
-from flurm.flurmd import reports
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon import reports
 from flurm.node.step_events import MeasuredUsage, StepEnded
+from flurm.slurm.launch.spec import StepKey
 from protocol.codec import pack, unpack
 from protocol.constants import MessageType
 from protocol.messages import StepComplete

@@ -5,13 +5,13 @@ The controller must relay completions to waiting slurmd parents and count all us
 
 import pytest
 
-from flurm.bridge.accounting.step_usage import to_wire
 from flurm.bridge.nodes import control_messages
 from flurm.core.effects import ForwardStepCompletion
 from flurm.core.records.step_usage import StepUsage
 from flurm.core.records.tables import put_job, put_node
 from flurm.core.steps.completion import EXTERN_STEP
 from flurm.core.steps.completion_tree import subtrees_containing
+from flurm.slurm.step_usage import to_wire
 from protocol.constants import MessageType
 from protocol.flurm_extensions import encode_run_marker
 from protocol.messages import JobAccounting, StepComplete, StepId

@@ -1,7 +1,7 @@
 """Tests of a job's reported state between SIGSTOP and SIGCONT."""
 
 from flurm.bridge.info.jobs import job_info
-from flurm.bridge.state_names import format_job_state_compact
+from flurm.slurm.state_names import format_job_state_compact
 from protocol.versions import NEWEST
 from tests.support.core.world import World
 

@@ -8,8 +8,6 @@ import pytest
 
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs.fields import fields_from_desc
-from flurm.bridge.name_service import resolve_host_name
-from flurm.bridge.sanitize import sanitize_record
 from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob, decode, encode
 from flurm.core.effects import Rejected, Submitted
@@ -18,6 +16,8 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select.gres_request import TRES_FIELDS, GresRequest, gres_requests_of
+from flurm.slurm.name_service import resolve_host_name
+from flurm.slurm.sanitize import sanitize_record
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL64, MessageType
 from protocol.versions import Version
 from tests.support.bridge.request_helpers import (

@@ -17,7 +17,7 @@ from flurm.client.steps.job_options import build_interactive_job, int_option
 from flurm.client.steps.step_ids import make_step_id
 from flurm.core.records.steps import StepSpec
 from flurm.core.steps import distribution
-from flurm.node.launch.launch_tasks import build_launch_tasks
+from flurm.slurm.launch.launch_tasks import build_launch_tasks
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.stdio import ALL_TASKS

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from flurm.api import options
-from flurm.cli import configless
+from flurm.cli.daemons import configless
 from flurm.client.job_fields import execution
 from flurm.client.legacy_json import jobs_document, print_document
 from flurm.client.scontrol import show

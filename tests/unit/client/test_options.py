@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from flurm.bridge.times import parse_minutes, parse_timestamp
 from flurm.client import main as client
 from flurm.client.accounting.connection import parse_past_time
 from flurm.client.accounting.table import match_keyword
@@ -28,6 +27,7 @@ from flurm.client.squeue import command as squeue
 from flurm.client.squeue.command import OPTIONS as SQUEUE
 from flurm.client.srun.options import effective_options
 from flurm.rest.codecs import PAST_TIME
+from flurm.slurm.times import parse_minutes, parse_timestamp
 from protocol.auth import MungeKey, Signer
 from protocol.constants import INFINITE, MessageType, NodeState, NodeStateFlag
 from protocol.messages import JobDescription, NodeInfo

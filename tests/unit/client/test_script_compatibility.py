@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from flurm.cli import install_links
+from flurm.cli.setup import install_links
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.jobs import node_count
 from flurm.client.sacct.fields import format_job_id
@@ -20,7 +20,7 @@ from flurm.client.srun import het_components, launch, step
 from flurm.client.srun.monitor import ComponentTasks, StepMonitor, TerminationPolicy
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.job_options import build_interactive_job
-from flurm.node.launch.filenames import expand_filename, srun_filename_spec
+from flurm.slurm.launch.filenames import expand_filename, srun_filename_spec
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, ShowFlag, StepFlag
 from protocol.errno import Errno

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.bridge import configure
-from flurm.cli.check_config import command
+from flurm.cli.setup.check_config import command
 from flurm.config import Config, ConfigError
 from tests.support.config.config_files import run_check
 
@@ -174,7 +174,7 @@ def test_conflict_resolved_by_flurm_toml_is_not_an_error(tmp_path, monkeypatch):
 
 
 def test_missing_lua_extra_is_reported_and_scripts_are_not_run(tmp_path, monkeypatch):
-    monkeypatch.setattr("flurm.cli.plugin_script_checks.find_spec", lambda name: None)
+    monkeypatch.setattr("flurm.cli.setup.plugin_script_checks.find_spec", lambda name: None)
     (tmp_path / "job_submit.lua").write_text("")
     (tmp_path / "job_submit.py").write_text("raise SystemExit")
     (warning,) = run_check(tmp_path, "slurm.conf", "JobSubmitPlugins=lua,python")["warnings"]

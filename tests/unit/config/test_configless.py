@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.cli import configless
+from flurm.cli.daemons import configless
 from flurm.cli.daemons.daemon import DaemonError
 from flurm.config import load, load_configless_files
 from protocol.messages.config import ConfigFile, ConfigResponse

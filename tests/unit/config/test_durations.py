@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
-from flurm.bridge.times import parse_seconds
 from flurm.client.formatting import format_duration
 from flurm.config import values
+from flurm.slurm.times import parse_seconds
 from flurm.util.durations import format_full_duration
 from protocol.fault_tolerance import parse_minutes_s
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from flurm.cli.check_config import command
+from flurm.cli.setup.check_config import command
 from flurm.config import ConfigError, Machine
 from flurm.config.from_slurm import build_site_config
 from flurm.config.slurmconf import FileReader, parse_slurm_conf, read_slurm_conf

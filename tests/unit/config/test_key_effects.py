@@ -17,8 +17,8 @@ from flurm.config import Machine, load
 from flurm.config.auth import create_signer
 from flurm.config.munge_key import munge_socket_path
 from flurm.controller.agent.node_rpcs import _candidate_daemon_uids
-from flurm.flurmd.settings import FlurmdSettings, build_flurmd_settings
 from flurm.node import inventory
+from flurm.node.daemon.settings import FlurmdSettings, build_flurmd_settings
 from flurm.sched.policies import BUILT_IN
 from protocol.auth.munge import inspect_credential
 from tests.support.core.configured_site import ConfiguredSite, load_config

@@ -13,7 +13,7 @@ from flurm.config import ConfigError, load
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.managed.editing import set_key, unset_key
 from flurm.core.records.cluster import Cluster, ConfigRevision
-from flurm.flurmd.memory_limits import memory_limit_settings
+from flurm.node.daemon.memory_limits import memory_limit_settings
 from flurm.raft.records import Configuration
 from protocol.auth import MungeKey, Signer
 

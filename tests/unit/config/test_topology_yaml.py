@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.cli.configless import ConfiglessCache
+from flurm.cli.daemons.configless import ConfiglessCache
 from flurm.config import ConfigError, load_configless_files, topology_yaml
 from flurm.config.topology import node_topology_env
 from protocol.messages.config import ConfigFile, ConfigResponse

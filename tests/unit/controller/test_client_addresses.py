@@ -12,13 +12,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.config import Config
 from flurm.config.records import ControllerAddress
 from flurm.controller.rpc.dispatch import RpcService
 from flurm.controller.rpc.forwarding import ForwardedRequest
 from flurm.core.effects import Rejected
 from flurm.net import rpc
+from flurm.slurm import name_service
 from protocol.auth import Authenticator, MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.versions import NEWEST

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.cli import upgrade
 from flurm.cli.common import NoResponseError
-from flurm.cli.rolling_upgrade import MemberError, RollingUpgrade, RollingUpgradeError
+from flurm.cli.upgrades import upgrade
+from flurm.cli.upgrades.rolling_upgrade import MemberError, RollingUpgrade, RollingUpgradeError
 from flurm.upgrade.requests import NODE_RETRY
 
 

@@ -12,12 +12,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from flurm.bridge import name_service
 from flurm.client.errors import NotConfiguredError
 from flurm.client.sack_socket import SackSigner
 from flurm.config import Config
 from flurm.controller import sack_socket
 from flurm.net.munge_client import exchange
+from flurm.slurm import name_service
 from protocol.auth import Authenticator, CredentialError, TokenKey, TokenSigner, sack
 from protocol.constants import MessageType
 from protocol.frame import Frame

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.cli.upgrade import resolve_release
+from flurm.cli.upgrades.upgrade import resolve_release
 
 
 @pytest.fixture

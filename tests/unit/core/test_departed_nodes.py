@@ -13,11 +13,11 @@ from flurm.core import commands as c
 from flurm.core.nodes.heartbeats.daemon_identity import needs_verification
 from flurm.core.records.enums import JobState, NodeFlag, Refusal
 from flurm.core.records.nodes import Node, NodeFacts
-from flurm.flurmd import messages as flurmd_messages
-from flurm.flurmd.settings import FlurmdSettings
 from flurm.net import rpc
+from flurm.node.daemon import messages as flurmd_messages
+from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.inventory import detect_hardware
-from flurm.node.launch.spec import StepKey
+from flurm.slurm.launch.spec import StepKey
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, MessageType
 from protocol.errno import Errno

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from flurm.api.options import to_sbatch_options
 from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.replies import rc_response
-from flurm.cli import quota as quota_command
+from flurm.cli.jobs import quota as quota_command
 from flurm.core import commands as c
 from flurm.core.effects import Done, SignalJob
 from flurm.core.records.enums import JobState, Refusal

@@ -2,7 +2,6 @@
 
 import pytest
 
-from flurm.bridge.info.cores import iter_job_nodes
 from flurm.bridge.info.nodes import node_info
 from flurm.bridge.info.resources import job_resources
 from flurm.bridge.nodes import control_messages
@@ -10,6 +9,7 @@ from flurm.core import commands as c
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.resources import NO_RESOURCES
 from flurm.core.records.steps import StepSpec
+from flurm.slurm.cores import iter_job_nodes
 from protocol.codec import decode_body, encode_body
 from protocol.versions import NEWEST, Version
 from tests.support.core.world import ALICE

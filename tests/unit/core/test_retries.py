@@ -4,7 +4,6 @@ import pytest
 
 from flurm.accounting.events.jobs import job_events
 from flurm.bridge.info.jobs import job_info
-from flurm.bridge.state_names import format_job_state
 from flurm.core import commands as c
 from flurm.core.change_set import apply_tracked
 from flurm.core.effects import Done, JobEnded, ProbeJobNodes
@@ -17,6 +16,7 @@ from flurm.core.records.fault_tolerance import FaultTolerance, RunCause
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding_effects
 from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.slurm.state_names import format_job_state
 from protocol.versions import Version
 from tests.support.core.world import ALICE, ROOT, World, rejection_code, spec_and_script
 

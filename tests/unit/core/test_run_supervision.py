@@ -18,7 +18,7 @@ from flurm.core.records.registry import MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.core.records.steps import StepSpec
 from flurm.core.select.placement import NEEDS_SUPERVISION
-from flurm.node.launch.run_options import load_run_options
+from flurm.slurm.launch.run_options import load_run_options
 from protocol.constants import OpenMode
 from protocol.messages.launch import ForwardData
 from protocol.run_messages import RUN_ADDRESS, OutputOpened, RunTimedOut, TimeLeftQuery, decode_run_message

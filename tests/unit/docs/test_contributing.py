@@ -65,7 +65,7 @@ def test_the_diagram_shows_the_declared_children_of_each_supervisor() -> None:
 
 
 def test_every_subpackage_belongs_to_an_import_layer():
-    (contract,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    contract, *_ = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     layered = set(re.findall(r"flurm\.(\w+)", " ".join(contract["layers"])))
     assert {module.name for module in pkgutil.iter_modules([str(ROOT / "flurm")])} == layered
 

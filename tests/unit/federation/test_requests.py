@@ -10,8 +10,8 @@ from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.jobs import queries
 from flurm.core import commands as c
-from flurm.rest.packed import PackedReply
 from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.rest_api.packed import PackedReply
 from protocol import messages as wire
 from protocol.auth import Identity
 from protocol.codec import decode_body, encode_body, pack

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 from actors.flurmd.registrar import HEARTBEAT, Registrar
 from flurm.controller.base_environment import BaseEnvironment
-from flurm.flurmd.controllers import ControllerClient
-from flurm.flurmd.settings import FlurmdSettings
+from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.settings import FlurmdSettings
 
 
 def test_node_detects_silent_controller_after_clock_is_set_back(monkeypatch):

@@ -7,8 +7,8 @@ import pytest
 from flurm.config.errors import ConfigError
 from flurm.config.load import load
 from flurm.config.machine import Machine
-from flurm.flurmd.settings import build_flurmd_settings
 from flurm.node.cgroups import memory_limit_mib
+from flurm.node.daemon.settings import build_flurmd_settings
 
 NODE = "NodeName=n1 RealMemory=1000"
 CGROUP = f"{NODE}\nTaskPlugin=task/affinity,task/cgroup"

@@ -1,7 +1,7 @@
 """Tests that flurmd checks its membership of the partitions that its own flurm.toml names."""
 
-from flurm.flurmd.registration import find_missing_partitions
-from flurm.flurmd.settings import FlurmdSettings
+from flurm.node.daemon.registration import find_missing_partitions
+from flurm.node.daemon.settings import FlurmdSettings
 from protocol.messages import PartitionInfo
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.flurmd.decode import decode_request
+from flurm.node.daemon.decode import decode_request
 from protocol.codec import pack
 from protocol.constants import MessageType
 from protocol.errors import DecodeError

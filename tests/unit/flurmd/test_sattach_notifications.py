@@ -7,11 +7,11 @@ import pytest
 from actors.flurmd import srun_notifier
 from actors.flurmd.srun_notifier import SendOutcome
 from flurm.client.sattach.command import _Attachment
-from flurm.flurmd import messages as m
-from flurm.flurmd.sattach import ATTACHED
 from flurm.node import spool
-from flurm.node.launch.spec import StepKey
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.sattach import ATTACHED
 from flurm.node.step_events import TaskEvent
+from flurm.slurm.launch.spec import StepKey
 from protocol.messages.launch import TaskExit
 
 KEY, SRUN, SATTACH = StepKey(7), 1, 2

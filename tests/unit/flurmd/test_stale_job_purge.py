@@ -7,12 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from flurm.flurmd import step_completion
-from flurm.flurmd.job_state import NodeJob, State
-from flurm.flurmd.prolog_epilog import PrologEpilogRunner
 from flurm.node import private_dirs
-from flurm.node.launch.spec import BATCH_STEP, StepKey
+from flurm.node.daemon import step_completion
+from flurm.node.daemon.job_state import NodeJob, State
+from flurm.node.daemon.prolog_epilog import PrologEpilogRunner
 from flurm.node.launcher import Launcher
+from flurm.slurm.launch.spec import BATCH_STEP, StepKey
 
 
 def jobs_after_sweep(spool, reported_s_ago):

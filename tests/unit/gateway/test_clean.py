@@ -12,14 +12,14 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import clean
+from flurm.cli.jobs import clean
 from flurm.client.cp.job_directories import NodeEnd, NodeOffError, NoDirectoryError
 from flurm.config.records import Config
-from flurm.flurmd import directory_cleanup
-from flurm.flurmd.allocation_check import JobPhase
-from flurm.flurmd.directory_cleanup import Cleaner
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
+from flurm.node.daemon import directory_cleanup
+from flurm.node.daemon.allocation_check import JobPhase
+from flurm.node.daemon.directory_cleanup import Cleaner
 from flurm.portable.files import open_anonymous_file
 from protocol.auth.identity import Identity
 from protocol.directory_cleanup import Request, format_address, parse_address

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge.run_records import JobRuns
 from flurm.client.history.advice import advise_on_runs
 from flurm.client.history.output import RunOutput
 from flurm.client.history.query import _to_run_info
@@ -13,12 +12,13 @@ from flurm.core import commands as c
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import CodeSnapshot
-from flurm.flurmd.allocation_check import JobPhase, query_job_phase
-from flurm.flurmd.job_directories import sweep
 from flurm.node import job_directory
+from flurm.node.daemon.allocation_check import JobPhase, query_job_phase
+from flurm.node.daemon.job_directories import sweep
 from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.incremental.planner import IncrementalPlanner
 from flurm.sched.queue import queue_order
+from flurm.slurm.run_records import JobRuns
 from protocol.errno import Errno
 from protocol.job_directory import UNPACK_FAILED, find_job_directory
 from protocol.messages import ReturnCode

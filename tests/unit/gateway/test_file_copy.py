@@ -11,8 +11,8 @@ import pytest
 from flurm.client.cp import job_directories
 from flurm.client.cp.transfer import Copier, Source
 from flurm.client.errors import CommandError, RpcError
-from flurm.flurmd import job_files
 from flurm.node import job_directory, output_records
+from flurm.node.daemon import job_files
 from flurm.portable.files import open_anonymous_file
 from flurm.util.file_copy import operations, pages
 from flurm.util.file_copy.pages import DIRECTORY, FILE, LINK, Entry

@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from flurm.bridge import extensions, name_service
+from flurm.bridge import extensions
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall
 from flurm.config.records import Config
@@ -15,6 +15,7 @@ from flurm.core.commands import RedeemLoginCode, RotateKeys
 from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import KeyRotation
 from flurm.core.restore import prepare_restored_state
+from flurm.slurm import name_service
 from protocol.auth import Authenticator
 from protocol.auth.authenticator import NoneSigner
 from protocol.messages import ForwardData

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 from structlog.testing import capture_logs
 
-from flurm.bridge import name_service
 from flurm.otp import Child, Dispatcher, GenServer, NoReply, Ok, Supervisor, System
+from flurm.slurm import name_service
 from flurm.watchdog import monitor
 from flurm.watchdog.monitor import Watchdog
 from flurm.watchdog.policy import Action, StallRule

@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from flurm.cli.hosts.service import render_unit
+from flurm.cli.cluster.hosts.service import render_unit
 from flurm.otp.upgrade import UpgradeError
 from flurm.upgrade.trust import check_code, resolve_trusted
 

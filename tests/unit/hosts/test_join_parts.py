@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from flurm.cli.hosts.joining import check_clock
-from flurm.cli.hosts.service import render_unit
-from flurm.cli.hosts.token_input import load_token
+from flurm.cli.cluster.hosts.joining import check_clock
+from flurm.cli.cluster.hosts.service import render_unit
+from flurm.cli.cluster.hosts.token_input import load_token
 from flurm.controller.join import tokens
 from flurm.controller.join.client import JoinError
 from tests.support.transcripts import ROOT

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from flurm.node.gres.device import GresDevice
 from flurm.node.images import apptainer, detection
 from flurm.node.images.entry import ContainerError
 from flurm.node.launch.image_plan import add_image
-from flurm.node.launch.spec import GresAccess, LaunchSpec
+from flurm.slurm.gres_device import GresDevice
+from flurm.slurm.launch.spec import GresAccess, LaunchSpec
 
 GPUS = (
     (1, GresDevice(files=("/dev/nvidia3",), vendor_uuid="GPU-listed")),

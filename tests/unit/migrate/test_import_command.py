@@ -11,8 +11,8 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from flurm.cli import import_
 from flurm.cli.main import main as flurm
+from flurm.cli.setup import import_
 from flurm.config.machine import detect_machine
 from flurm.core.records.cluster import Cluster
 from flurm.migrate.convert.snapshot import SlurmSnapshot

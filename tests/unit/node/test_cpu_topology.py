@@ -4,7 +4,7 @@ import pytest
 
 from flurm.config import Config
 from flurm.config.machine import detect_machine
-from flurm.flurmd.settings import build_flurmd_settings
+from flurm.node.daemon.settings import build_flurmd_settings
 from flurm.node.inventory import detect_hardware
 from flurm.portable import machine
 

@@ -1,6 +1,6 @@
 """Tests of energy accounting, on files that imitate the kernel's powercap tree."""
 
-from flurm.flurmd.usage import to_jobacct
+from flurm.node.daemon.usage import to_jobacct
 from flurm.node.energy import EnergyMeter
 from flurm.node.step_events import MeasuredUsage
 from flurm.node.stepd.jobacct_gather import UsageMeter

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from flurm.node.launch.from_wire import allocated_cpus, contradicts_credential, job_info_from_credential, launch_spec
-from flurm.node.launch.spec import MEM_PER_CPU, OpenMode
 from flurm.node.prolog_epilog import prolog_environment
+from flurm.slurm.launch.spec import MEM_PER_CPU, OpenMode
 from protocol.messages.common import UserIdentity
 from protocol.messages.credentials import CredentialBody, LaunchCredential
 from protocol.messages.launch import BatchLaunch

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.node.launch.multi_prog import multi_prog_command
+from flurm.slurm.launch.multi_prog import multi_prog_command
 
 MULTI_PROG_CONF = """\
 # the first has a program of its own

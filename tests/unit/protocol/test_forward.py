@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from flurm.flurmd.forward import origin_address
+from flurm.node.daemon.forward import origin_address
 from protocol.constants import MessageType
 from protocol.forward import (
     MAX_FAILED_HEADS,

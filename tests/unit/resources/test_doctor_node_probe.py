@@ -3,7 +3,7 @@
 import socket
 import threading
 
-from flurm.cli.doctor import node_probe
+from flurm.cli.cluster.doctor import node_probe
 
 
 def test_only_the_peer_with_the_token_gets_an_answer():

@@ -7,16 +7,16 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.bridge.nodes.gres import parse_registered_devices
-from flurm.cli import check_config
-from flurm.cli.nodes import command
+from flurm.cli.cluster.nodes import command
+from flurm.cli.setup import check_config
 from flurm.config import ConfigError
 from flurm.node.gres import nvml
 from flurm.node.gres.allocated import GresMismatchError, NodeGres, compute_gres_access
 from flurm.node.gres.binding import bind_devices
 from flurm.node.gres.conf import format_node_gres, gres_conf_lines, load_gres_devices
 from flurm.node.gres.detect import GpuHost
-from flurm.node.gres.device import GresDevice, build_gres_report
 from flurm.node.nvml import client
+from flurm.slurm.gres_device import GresDevice, build_gres_report
 from protocol.codec import pack
 from protocol.messages.gres import GresJobState, plugin_id
 from protocol.versions import NEWEST

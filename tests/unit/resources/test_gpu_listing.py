@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from flurm.bridge.authorization import ANONYMOUS_UID
-from flurm.cli.gpus import format_gpus
+from flurm.cli.jobs.gpus import format_gpus
 from flurm.client.squeue.gpu_column import count_job_gpus
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.records.enums import Refusal

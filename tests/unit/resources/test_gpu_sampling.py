@@ -9,9 +9,9 @@ import pynvml
 import pytest
 
 from flurm.node.gres.detect import GpuHost, detect_gpus
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.sampling import GpuSampler
 from flurm.portable import IS_LINUX
+from flurm.slurm.gres_device import GresDevice
 from protocol.gpu_samples import GpuSample, OutsideProcess
 from tests.support.resources.mock_nvidia import MockNvidia
 

@@ -7,9 +7,9 @@ import pynvml
 import pytest
 
 from flurm.node.gres.detect import GpuHost, detect_gpus
-from flurm.node.gres.device import GresDevice
 from flurm.node.gres.health import GpuChecker
 from flurm.node.health_checks import HealthCheckRunner
+from flurm.slurm.gres_device import GresDevice
 from protocol.node_health import HealthChecks
 from tests.support.resources.mock_nvidia import CRASHES, MockNvidia
 

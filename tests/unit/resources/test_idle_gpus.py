@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from flurm.bridge.gpus.samples import sample_interval_s
 from flurm.bridge.jobs.run_history import accounting_comment
-from flurm.bridge.run_records import decode_comment
 from flurm.config import Config, values
 from flurm.core import commands as c
 from flurm.core.effects import NotifyJob, NotifySruns
@@ -14,6 +13,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import FaultTolerance, IdleGpus, RunCause
 from flurm.core.records.tables import put_job
 from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.slurm.run_records import decode_comment
 from protocol.gpu_samples import GpuSample
 from tests.support.resources.gpu_world import INTERVAL_S, TIMEOUT_S, GpuWorld, sample
 

@@ -5,7 +5,7 @@ import gzip
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli.simulate import command as simulate
+from flurm.cli.debug.simulate import command as simulate
 from flurm.console.forecast import forecast_schedule
 from flurm.core import commands as c
 from flurm.core.effects import Rejected

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from flurm.bridge import configure, name_service
+from flurm.bridge import configure
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
@@ -14,6 +14,7 @@ from flurm.core.records.reservations import ReservationRequest
 from flurm.migrate.convert.reservations import convert_reservation
 from flurm.sched.diagnostics.will_run import will_run
 from flurm.sched.plan import plan
+from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.support.bridge.request_helpers import make_job_description

@@ -6,8 +6,8 @@ import random
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli.simulate import command as simulate
-from flurm.cli.workload import progress_bar
+from flurm.cli.debug.simulate import command as simulate
+from flurm.cli.debug.workload import progress_bar
 from flurm.config import load
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.nodes import Node

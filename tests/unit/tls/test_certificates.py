@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from cryptography import x509
 
 from flurm import tls
-from flurm.cli.cert import command
+from flurm.cli.admin.cert import command
 from flurm.tls import CertificateError, controller_uri, parse_uri
 from flurm.tls.files import read_certificate
 from flurm.tls.issuing import DAY_S, CertificateInfo

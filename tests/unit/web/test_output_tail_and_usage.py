@@ -9,12 +9,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.bridge.accounting.step_usage import to_wire
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
 from flurm.net import rpc
 from flurm.node import usage_history
+from flurm.slurm.step_usage import to_wire
 from flurm.web.pages import probes, usage_sampler
 from flurm.web.pages.probes import TAIL_BYTES, NodeProbes, to_display_lines
 from flurm.web.pages.usage_sampler import UsageSample, merge_shortest_pair, parse_usage_history

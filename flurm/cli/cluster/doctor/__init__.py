@@ -16,9 +16,7 @@ from pathlib import Path
 
 import click
 
-from flurm.bridge.name_service import uid_of
-from flurm.cli.common import SECONDS, format_config_error
-from flurm.cli.doctor import (
+from flurm.cli.cluster.doctor import (
     accounting,
     cgroups,
     clients,
@@ -32,11 +30,12 @@ from flurm.cli.doctor import (
     ports,
     role,
 )
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, Level, failure, ok, warning
+from flurm.cli.common import SECONDS, format_config_error
 from flurm.cli.group import config_option
-from flurm.cli.plugin_script_checks import find_script_problems
-from flurm.cli.program_checks import find_unrunnable_programs
+from flurm.cli.setup.plugin_script_checks import find_script_problems
+from flurm.cli.setup.program_checks import find_unrunnable_programs
 from flurm.config import ConfigError
 from flurm.config.discovery import identifies_cluster, is_started, other_cluster_slurm_conf
 from flurm.config.drop_in import is_controller_host
@@ -44,6 +43,7 @@ from flurm.config.hostnames import find_local_nodes
 from flurm.config.local_host import HostRole, Setup
 from flurm.config.show_cgroup import cgroup_conf_errors
 from flurm.config.slurmdbd import read_dbd_hosts
+from flurm.slurm.name_service import uid_of
 from flurm.util.os_errors import format_os_error
 from protocol.hostlist import HostlistError, expand
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import psutil
 
+from flurm.cli.cluster.doctor import keys, ports
+from flurm.cli.cluster.doctor.findings import Finding, Level, failure, note, ok, warning
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser
-from flurm.cli.doctor import keys, ports
-from flurm.cli.doctor.findings import Finding, Level, failure, note, ok, warning
 from flurm.config import Config, ConfigError
 from flurm.config.slurmdbd import includes_this_host, load_slurmdbd_conf, read_dbd_hosts, slurmdbd_conf_path
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flurm.cli.controller_problems import CGROUP_FALLBACKS
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, note, ok
+from flurm.cli.cluster.controller_problems import CGROUP_FALLBACKS
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, note, ok
 from flurm.node import cgroups
 from flurm.portable import IS_LINUX
 

@@ -9,8 +9,8 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, note, warning
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, note, warning
 from protocol import versions
 
 TIMEOUT_S = 10.0

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, failure, ok, warning
 from flurm.portable.kernel import is_clock_synchronized
 
 MAX_SKEW_S = 5

@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
+from flurm.cli.cluster.controller_problems import list_problems
+from flurm.cli.cluster.doctor.check_context import DoctorContext, PingResult
+from flurm.cli.cluster.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
+from flurm.cli.cluster.startup_advice import describe_wait
 from flurm.cli.common import remote_controller_host
-from flurm.cli.controller_problems import list_problems
-from flurm.cli.doctor.check_context import DoctorContext, PingResult
-from flurm.cli.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
-from flurm.cli.startup_advice import describe_wait
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
@@ -17,7 +17,7 @@ from flurm.config.discovery import controller_start_command, is_started
 from flurm.config.load import SYSTEM_STATE_DIR
 from flurm.config.local_host import Setup
 from flurm.config.records import bracket_ipv6
-from flurm.console.sanitize import sanitize_text
+from flurm.util.terminal_text import sanitize_text
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.errno import Errno
 

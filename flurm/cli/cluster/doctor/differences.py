@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from flurm.cli.doctor.clocks import MAX_SKEW_S, NTP_ADVICE
-from flurm.cli.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
-from flurm.cli.doctor.survey import Report, Survey
-from flurm.console.sanitize import sanitize_text
+from flurm.cli.cluster.doctor.clocks import MAX_SKEW_S, NTP_ADVICE
+from flurm.cli.cluster.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
+from flurm.cli.cluster.doctor.survey import Report, Survey
 from flurm.node.tunnels import sshd
+from flurm.util.terminal_text import sanitize_text
 from protocol.hostlist import fold_sorted
 
 Reports = Mapping[str, Report]

@@ -12,12 +12,12 @@ from functools import partial
 
 import msgspec
 
-from flurm.cli.doctor.differences import group_nodes
-from flurm.cli.doctor.findings import Finding, Level, failure, note, ok, warning
-from flurm.cli.doctor.job_runner import JobRunner, NotRunError
-from flurm.console.sanitize import sanitize_text
+from flurm.cli.cluster.doctor.differences import group_nodes
+from flurm.cli.cluster.doctor.findings import Finding, Level, failure, note, ok, warning
+from flurm.cli.cluster.doctor.job_runner import JobRunner, NotRunError
 from flurm.core.jobs.targets import format_tasks
 from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
+from flurm.util.terminal_text import sanitize_text
 from protocol import messages as wire
 
 JOB_MEMORY_MIB = 512

@@ -7,8 +7,8 @@ import socket
 import time
 from collections.abc import Iterator, Sequence
 
-from flurm.cli.doctor.check_context import TIMEOUT_S, DoctorContext
-from flurm.cli.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
+from flurm.cli.cluster.doctor.check_context import TIMEOUT_S, DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
 from flurm.config.addresses import is_loopback
 from flurm.util.threads import background_thread
 

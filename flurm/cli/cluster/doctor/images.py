@@ -8,8 +8,8 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, abbreviate_names, note, ok, warning
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, abbreviate_names, note, ok, warning
 from flurm.config.hostnames import find_local_nodes
 from flurm.config.plugstack import read_plugstack
 from flurm.node.images import detection
@@ -20,7 +20,7 @@ _REGISTER = "then restart flurmd"
 
 def check(context: DoctorContext) -> Iterator[Finding]:
     """Yield the runtime that jobs with --container-image would use here, or what it lacks."""
-    from flurm.flurmd.settings import runtime_settings  # Slow to import.
+    from flurm.node.daemon.settings import runtime_settings  # Slow to import.
 
     config = context.config
     if not (context.is_node_only or config.embedded_node or find_local_nodes(config.nodes, config.slurmd.node_name)):

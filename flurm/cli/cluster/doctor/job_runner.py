@@ -24,15 +24,15 @@ from typing import TypeVar
 
 import msgspec
 
-from flurm.cli.doctor import node_probe
-from flurm.cli.doctor.findings import Finding, warning
-from flurm.cli.doctor.survey import STEP_DAEMON_PROGRAM
+from flurm.cli.cluster.doctor import node_probe
+from flurm.cli.cluster.doctor.findings import Finding, warning
+from flurm.cli.cluster.doctor.survey import STEP_DAEMON_PROGRAM
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.job_monitor import fetch_all_jobs, kill_job
 from flurm.client.jobs import base_state
-from flurm.console.sanitize import sanitize_text
 from flurm.util.deferred_signals import defer_signals
+from flurm.util.terminal_text import sanitize_text
 from protocol.constants import JobState, JobStateFlag
 from protocol.errno import Errno
 

@@ -7,10 +7,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
-from flurm.cli.doctor.web_access import check_web_access
-from flurm.cli.startup_advice import AUTOMATIC_RENEWAL_ADVICE
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, failure, note, ok, warning
+from flurm.cli.cluster.doctor.web_access import check_web_access
+from flurm.cli.cluster.startup_advice import AUTOMATIC_RENEWAL_ADVICE
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
 from flurm.config.auth import load_provider_keys
 from flurm.config.jwks import JWKS_SUFFIX, KeySet

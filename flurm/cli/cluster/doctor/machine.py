@@ -14,8 +14,8 @@ from pathlib import Path
 import psutil
 
 from flurm import __version__
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, failure, note, ok, warning
 from flurm.config import Config, ConfigError, Machine, detect_machine
 from flurm.config.discovery import CONTROL_SOCKET
 from flurm.node.daemon_startup import check_spool_allows_exec

@@ -10,16 +10,16 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.cli.doctor import gpu_jobs, two_node_steps
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.differences import compare, group_nodes
-from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
-from flurm.cli.doctor.job_runner import JobRunner, NotRunError
-from flurm.cli.doctor.survey import Report, Survey, parse_values, plan_survey
+from flurm.cli.cluster.doctor import gpu_jobs, two_node_steps
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.differences import compare, group_nodes
+from flurm.cli.cluster.doctor.findings import Finding, failure, note, ok, warning
+from flurm.cli.cluster.doctor.job_runner import JobRunner, NotRunError
+from flurm.cli.cluster.doctor.survey import Report, Survey, parse_values, plan_survey
 from flurm.client.connection import client_from_config
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.nodes import load_nodes
-from flurm.console.sanitize import sanitize_text
+from flurm.util.terminal_text import sanitize_text
 from protocol import messages as wire
 from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, PartitionFlag, PartitionState, ShowFlag
 from protocol.constants import NodeStateFlag as Flag

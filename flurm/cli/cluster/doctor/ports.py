@@ -8,14 +8,14 @@ from collections.abc import Iterator
 
 import psutil
 
-from flurm.cli.controller_problems import web_ui_advice
-from flurm.cli.doctor.check_context import DoctorContext
-from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.cluster.controller_problems import web_ui_advice
+from flurm.cli.cluster.doctor.check_context import DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, failure, ok, warning
 from flurm.config import Config
 from flurm.config.addresses import flurmd_port
-from flurm.console.sanitize import sanitize_text
 from flurm.net.ports import listen_on
 from flurm.node import daemon_startup
+from flurm.util.terminal_text import sanitize_text
 
 _LOOPBACK = "127.0.0.1"
 _DBD_PORT = "DbdPort"

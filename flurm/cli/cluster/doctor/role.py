@@ -10,18 +10,18 @@ from pathlib import Path
 
 from flurm.app import host_changes
 from flurm.bridge.cluster_config import MANAGED_HOST_FLAG, decode_update
-from flurm.cli.doctor.check_context import TIMEOUT_S, DoctorContext
-from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
-from flurm.cli.hosts import installation, token_node
-from flurm.cli.hosts.service import UNIT_DIRECTORY, Service
+from flurm.cli.cluster.doctor.check_context import TIMEOUT_S, DoctorContext
+from flurm.cli.cluster.doctor.findings import Finding, failure, note, ok, warning
+from flurm.cli.cluster.hosts import installation, token_node
+from flurm.cli.cluster.hosts.service import UNIT_DIRECTORY, Service
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.nodes import fetch_node
 from flurm.config import ConfigError, builtin_munge_socket_path, create_signer
 from flurm.config.discovery import controller_start_command
 from flurm.config.local_host import HostRole, LocalHost, Setup
 from flurm.config.managed.cache import read_cache
-from flurm.console.sanitize import sanitize_text
 from flurm.node.daemon_startup import is_flurmd_running
+from flurm.util.terminal_text import sanitize_text
 from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.messages import ConfigRequest, ConfigResponse

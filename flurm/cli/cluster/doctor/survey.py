@@ -15,8 +15,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.console.sanitize import sanitize_text
 from flurm.node.tunnels import sshd
+from flurm.util.terminal_text import sanitize_text
 
 MAX_USERS, MAX_HOMES, MAX_VALUE_CHARS = 100, 5, 4096
 _FIRST_ORDINARY_ID, _NOBODY = 1000, 65534

@@ -8,9 +8,9 @@ from functools import partial
 
 import msgspec
 
-from flurm.cli.doctor.findings import Finding, failure, note, ok
-from flurm.cli.doctor.job_runner import JobRunner, NotRunError
-from flurm.console.sanitize import sanitize_text
+from flurm.cli.cluster.doctor.findings import Finding, failure, note, ok
+from flurm.cli.cluster.doctor.job_runner import JobRunner, NotRunError
+from flurm.util.terminal_text import sanitize_text
 from protocol.hostlist import fold_sorted
 
 FIRST_PORT, PORT_COUNT = 29000, 1000

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.cluster.doctor.findings import Finding, failure, ok, warning
 from flurm.config import Config
 from flurm.net.server.web_certificate import load_context
 from flurm.tls.files import CertificateError, describe

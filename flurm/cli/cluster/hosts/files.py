@@ -32,8 +32,8 @@ from flurm.controller.join.client import JoinError
 from flurm.controller.join.credential import CREDENTIAL_FILE
 from flurm.controller.join.tokens import STANDALONE_TLS_DIRECTORY, InvalidJoinTokenError
 from flurm.net.gateway_client import AUTHORITIES_FILE
-from flurm.portable import IS_LINUX
-from flurm.storage import owner_lock, trusted_paths
+from flurm.portable import IS_LINUX, trusted_paths
+from flurm.storage import owner_lock
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, CertificateError

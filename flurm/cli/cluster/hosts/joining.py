@@ -21,8 +21,8 @@ from flurm import tls
 from flurm.app import client_conf
 from flurm.app.host_sync import fetch_update
 from flurm.app.managed_host import install_host
-from flurm.cli.hosts import credential, files, network, preparation, requests
-from flurm.cli.hosts.service import Service
+from flurm.cli.cluster.hosts import credential, files, network, preparation, requests
+from flurm.cli.cluster.hosts.service import Service
 from flurm.client.errors import RpcError
 from flurm.config import Config, builtin_munge_socket_path, load
 from flurm.config.auth import JWT_KEY_FILE

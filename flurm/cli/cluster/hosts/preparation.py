@@ -20,7 +20,7 @@ from flurm.app.host_changes import HostChanges
 from flurm.app.host_names import HOSTS_FILE, remove_names, write_names
 from flurm.app.host_sync import POLL_JITTER, fetch_update
 from flurm.app.launchers import COMMAND_DIRECTORY
-from flurm.cli.hosts import installation
+from flurm.cli.cluster.hosts import installation
 from flurm.config import Config
 from flurm.net.rpc import UnreachableError
 from flurm.util import atomic_write

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from flurm import tls
 from flurm.app import client_conf
-from flurm.cli.hosts import files, network, requests
-from flurm.cli.hosts.service import Service
+from flurm.cli.cluster.hosts import files, network, requests
+from flurm.cli.cluster.hosts.service import Service
 from flurm.config import Config, load
 from flurm.config.managed.cache import read_cache
 from flurm.config.managed.editing import set_key

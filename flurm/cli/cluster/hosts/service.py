@@ -17,11 +17,11 @@ from typing import NoReturn
 
 import click
 
+from flurm.cli.cluster.hosts import installation
 from flurm.cli.common import CONTROLLER_LOG, write_public_file
-from flurm.cli.hosts import installation
 from flurm.config import Config
 from flurm.node.daemon_startup import LOG_FILE, SpoolLock, local_spool_dir
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.storage.lock import local_holder_pid
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")

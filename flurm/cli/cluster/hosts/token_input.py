@@ -11,7 +11,7 @@ from pathlib import Path
 
 from flurm.controller.join.client import JoinCancelledError, JoinError, fetch_key
 from flurm.controller.join.tokens import InvalidJoinTokenError, JoinClaims, decode_unverified
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.util.atomic_write import temp_path_for
 from flurm.util.deferred_signals import defer_signals
 from protocol.auth.tokens import MAX_TOKEN_LENGTH

@@ -13,7 +13,7 @@ from flurm.config.discovery import CLIENT_CONF
 from flurm.config.local_host import TOKEN_NODE_FILE, has_run_controller
 from flurm.config.roles import ConfigRole
 from flurm.controller.join.tokens import JoinClaims
-from flurm.storage import trusted_paths
+from flurm.portable import trusted_paths
 from flurm.storage.files import write_atomically
 
 LIMITATION = (

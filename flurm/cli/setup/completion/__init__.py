@@ -84,7 +84,7 @@ def command(shell: str, install: bool, line: str | None) -> int:
 
 def _print_completions(shell: str, line: str) -> int:
     """Print the completions of the last word. Return 1 if there are none, so the shell offers files."""
-    from flurm.cli.completion.candidates import complete_line
+    from flurm.cli.setup.completion.candidates import complete_line
 
     completions = complete_line(line)
     for word, description in completions.items():

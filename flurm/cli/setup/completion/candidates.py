@@ -6,7 +6,7 @@ import os
 import shlex
 
 from flurm.cli.command_catalog import WRAPPED_COMMANDS, CommandInfo, OptionInfo, describe_command
-from flurm.cli.completion.cluster_names import KINDS, fetch_names
+from flurm.cli.setup.completion.cluster_names import KINDS, fetch_names
 from flurm.client.help import COMMAND_INFO
 
 __all__ = ["complete_line"]

@@ -22,7 +22,7 @@ def fetch_names(kind: str) -> dict[str, str]:
     from flurm.client.errors import NotConfiguredError, RpcError
     from flurm.client.jobs import base_state, is_finished
     from flurm.client.nodes import load_nodes
-    from flurm.console.sanitize import sanitize_text
+    from flurm.util.terminal_text import sanitize_text
     from protocol import messages as wire
     from protocol.constants import JobState, MessageType
 

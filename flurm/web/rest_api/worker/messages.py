@@ -24,7 +24,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
-    from flurm.rest.execution import ApiRequest
+    from flurm.web.rest_api.execution import ApiRequest
 
 __all__ = ["HEADER", "Failed", "Finished", "Progress", "Reply", "RpcFailure", "Started", "Task", "decode", "encode"]
 

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from flurm.config import Config
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
-from flurm.rest.execution import ApiResponse, PackedCall
-from flurm.rest.packed import PackedReply, Rpc
-from flurm.rest.worker import messages as m
 from flurm.util.threads import background_thread
+from flurm.web.rest_api.execution import ApiResponse, PackedCall
+from flurm.web.rest_api.packed import PackedReply, Rpc
+from flurm.web.rest_api.worker import messages as m
 from protocol.errno import Errno
 
 if TYPE_CHECKING:

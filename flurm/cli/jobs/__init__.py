@@ -1,0 +1,1 @@
+"""The commands with which users run and inspect jobs."""

@@ -1,0 +1,1 @@
+"""The commands that change the release of running daemons."""
