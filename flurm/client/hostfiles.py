@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from pathlib import Path
 
 from flurm.client.errors import CommandError
-from flurm.client.text_files import decode_text_file
+from flurm.client.text_files import read_text_file
 from flurm.util.lazy_pattern import lazy_pattern
 from protocol.hostlist import HostlistError, expand
 
@@ -57,7 +56,7 @@ def expand_hostfiles(
 def read_hostfile(path: str, program: str, option: str) -> str:
     """Return a host file's node names in order, separated by commas. Raises CommandError."""
     try:
-        lines = decode_text_file(Path(path).read_bytes()).split("\n")
+        lines = read_text_file(path).split("\n")
         if names := [
             name for number, line in enumerate(lines, 1) for name in _parse_line(line, f"{path}, line {number}")
         ]:

@@ -1,17 +1,17 @@
-"""Decoding of user-written text files, whichever editor saved them."""
+"""Reading of the text files that users name in a command's options."""
 
 from __future__ import annotations
 
-import codecs
-import os
+from pathlib import Path
 
-__all__ = ["decode_text_file"]
+from flurm.client.errors import CommandError
+
+__all__ = ["read_text_file"]
 
 
-def decode_text_file(data: bytes) -> str:
-    """Decode a file, dropping the byte order mark and normalizing newlines. Invalid UTF-8 is preserved."""
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        text = data.decode("utf-16", errors="replace")
-    else:
-        text = os.fsdecode(data.removeprefix(codecs.BOM_UTF8))
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+def read_text_file(path: str) -> str:
+    """Return a UTF-8 file's text, with bytes of other encodings preserved. Raises OSError or CommandError."""
+    text = Path(path).read_text("utf-8-sig", "surrogateescape")
+    if "\0" in text:
+        raise CommandError(f"{path} is not UTF-8 text: it contains a NUL byte. Save it as UTF-8")
+    return text

@@ -44,7 +44,7 @@ def parse_topology_yaml(text: str, file: str, warnings: list[str]) -> list[Topol
 
 
 def read_topology_yaml(path: Path) -> str:
-    """Read a file in UTF-8, or in UTF-16 with a byte order mark. Comments may be in any 8-bit encoding."""
+    """Read a file in UTF-8. Comments may be in any 8-bit encoding."""
     try:
         with path.open("rb") as file:
             data = file.read(MAX_BYTES + 1)
@@ -52,14 +52,14 @@ def read_topology_yaml(path: Path) -> str:
         raise ConfigError(f"cannot read the file: {error.strerror}", file=str(path)) from error
     if len(data) > MAX_BYTES:
         raise ConfigError(f"expected a file of at most {MAX_BYTES >> 20} MiB", file=str(path))
-    return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
+    return data.decode("utf-8-sig", "replace")
 
 
 def _compose(text: str, file: str) -> yaml.Node:
     """Parse YAML into a graph of nodes. The depth is checked first, because libyaml's composer is recursive."""
     if match := yaml.reader.Reader.NON_PRINTABLE.search(text):
         line = text.count("\n", 0, match.start()) + 1
-        raise ConfigError(f"invalid YAML: non-printable character {match[0]!r}", file=file, line=line)
+        raise ConfigError(f"invalid YAML: non-printable character {match[0]!r}; expected UTF-8", file=file, line=line)
     depth = 0
     try:
         for count, event in enumerate(yaml.parse(text, _LOADER)):

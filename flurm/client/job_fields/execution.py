@@ -22,7 +22,7 @@ from flurm.client.job_fields.schema import (
     new_line,
 )
 from flurm.client.options import flag, optional_arg, recent, with_arg
-from flurm.client.text_files import decode_text_file
+from flurm.client.text_files import read_text_file
 from flurm.slurm.times import format_full_duration
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag, OpenMode
 from protocol.messages.job_info import JobInfo
@@ -90,7 +90,7 @@ def _parse_kill_on_invalid_dep(value: str, now_s: float) -> JobFlag:
 def _read_burst_buffer(path: str, now_s: float) -> str:
     """Return the contents of the `--bbf` file."""
     try:
-        return decode_text_file(Path(path).read_bytes())
+        return read_text_file(path)
     except OSError:
         raise CommandError("sbatch: error: Invalid --bbf specification") from None
 

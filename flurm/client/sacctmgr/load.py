@@ -7,7 +7,6 @@ removes the cluster's other associations, limits and wckeys. The whole load is o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
@@ -18,7 +17,7 @@ from flurm.client.sacctmgr import fields as v
 from flurm.client.sacctmgr.current_state import AssocKey, CurrentState, assoc_key, fetch_associations
 from flurm.client.sacctmgr.flat_file import LIMIT_FIELDS, DumpEntry, DumpLine, errors_at_line, parse_lines
 from flurm.client.sacctmgr.load_plan import LoadPlan, diff_fields, with_placeholder_qos
-from flurm.client.text_files import decode_text_file
+from flurm.client.text_files import read_text_file
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT
@@ -40,7 +39,7 @@ def load(args: list[str], client: AccountingClient) -> str:
     """
     options = _parse_args(args)
     try:
-        lines = parse_lines(decode_text_file(Path(options["file"]).read_bytes()))
+        lines = parse_lines(read_text_file(options["file"]))
         return "\n".join(_Loader(_target_cluster(lines, options), client, is_clean="clean" in options).load(lines))
     except OSError as error:
         if error.filename is None:

@@ -24,7 +24,7 @@ from flurm.client.scontrol.show_job import format_job, format_step, threads_per_
 from flurm.client.scontrol.show_node_partition import format_node, format_partition, partitions_by_node
 from flurm.client.squeue.fields import STEP_NAMES
 from flurm.client.squeue.filters import JobSelector, parse_job_selectors, select_jobs
-from flurm.client.text_files import decode_text_file
+from flurm.client.text_files import read_text_file
 from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
@@ -337,7 +337,7 @@ def _make_hostlist_handler(*, sort: bool) -> Callable[[str | None], int]:
         text = _hostlist_or_default(target)
         if text.startswith(("/", ".")):
             try:
-                text = ",".join(decode_text_file(Path(text).read_bytes()).split())
+                text = ",".join(read_text_file(text).split())
             except OSError:
                 raise CommandError(f"Can not open {text}") from None
         names = _expand_hostlist(text)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import pwd
 import subprocess
@@ -56,12 +55,12 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 
 def _decode_crontab(data: bytes) -> str:
-    """Decode a UTF-8 or UTF-16 crontab and normalize its newlines.
+    """Decode a UTF-8 crontab and normalize its newlines.
 
     Raises CommandError for invalid text or a NUL byte.
     """
     try:
-        text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig")
+        text = data.decode("utf-8-sig")
     except UnicodeError as error:
         raise CommandError(f"scrontab: error: the crontab is not valid UTF-8: {error}") from error
     if "\0" in text:

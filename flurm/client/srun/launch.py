@@ -13,7 +13,7 @@ from flurm.client.sbatch.options import select_flurm_options
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.job_options import int_option
-from flurm.client.text_files import decode_text_file
+from flurm.client.text_files import read_text_file
 from flurm.config.cpu_bind import with_default_binding
 from flurm.slurm.launch.launch_tasks import build_launch_tasks
 from flurm.slurm.launch.multi_prog import multi_prog_command, multi_prog_task_count
@@ -143,7 +143,7 @@ def with_multi_prog_ntasks(command: list[str], options: Options, log: CommandLog
 def _read_multi_prog_file(path: str, log: CommandLog) -> str:
     """Return the text of a --multi-prog configuration file. Raises CommandError."""
     try:
-        return decode_text_file(Path(path).read_bytes())
+        return read_text_file(path)
     except OSError as error:
         raise log.make_error(f"Could not open multi_prog config file {path}: {error.strerror}") from error
 

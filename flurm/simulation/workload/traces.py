@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import csv
 import gzip
 import re
@@ -77,15 +76,15 @@ def read_trace(path: Path) -> tuple[list[TraceJob], int]:
 
 
 def _read_text(path: Path) -> str:
-    """Read a UTF-8 or UTF-16 file, decompressing it if it is gzipped."""
+    """Read a UTF-8 file, decompressing it if it is gzipped."""
     data = path.read_bytes()
     try:
         data = gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise InvalidTraceError(f"cannot decompress the trace: {error}") from error
-    return data.decode(
-        "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
-    )
+    if b"\0" in data:
+        raise InvalidTraceError("the trace is not UTF-8 text: it contains a NUL byte")
+    return data.decode("utf-8-sig", "replace")
 
 
 def _parse_lines(lines: list[tuple[int, str]], parse: Callable[[str], TraceJob | None]) -> Iterator[TraceJob]:

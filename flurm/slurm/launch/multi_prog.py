@@ -39,7 +39,7 @@ def _tokenize_lines(text: str) -> list[list[str]]:
 
     The words keep their quotes and escapes.
     """
-    joined = re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff"))
+    joined = re.sub(r"\\(\r\n?|\n)", " ", text)
     return [tokens for line in joined.splitlines() if (tokens := _TOKEN.findall(line))]
 
 

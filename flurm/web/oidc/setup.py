@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 import stat
 from importlib.util import find_spec
@@ -28,8 +27,7 @@ def read_client_secret(path: str) -> str:
         data = Path(path).read_bytes() if stat.S_ISREG(status.st_mode) and status.st_size <= MAX_SECRET_BYTES else b""
     except OSError as error:
         raise ProviderError(f"cannot read oidc_client_secret_file {path}: {error.strerror}") from None
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    secret = data.decode(encoding, errors="replace").strip()
+    secret = data.decode("utf-8-sig", errors="replace").strip()
     if not re.fullmatch("[ -~]+", secret):
         raise ProviderError(f"oidc_client_secret_file {path} must contain only the secret, as one line of ASCII text")
     if status.st_mode & stat.S_IRWXO:

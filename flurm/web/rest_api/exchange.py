@@ -124,7 +124,7 @@ class RestExchange:
         else:
             format_name, decode = "JSON", msgspec.json.decode
         try:
-            return decode(_decode_text(self._body)) if self._body.strip() else None
+            return decode(self._body.decode("utf-8-sig")) if self._body.strip() else None
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise PersistentRpcError(
                 Errno.ESLURM_REST_FAIL_PARSING, f"cannot parse the request body as {format_name}: {error}"
@@ -146,8 +146,3 @@ def _parse_form(form: str) -> dict[str, Any]:
     """Parse a URL-encoded form. A repeated key gives a list. Raises ValueError."""
     fields = parse_qs(form.rstrip("\r\n"), keep_blank_values=True, errors="strict", max_num_fields=_MAX_FIELDS)
     return {key: values if len(values) > 1 else values[0] for key, values in fields.items()}
-
-
-def _decode_text(body: bytes) -> str:
-    """Decode UTF-8 or UTF-16 text, removing the byte order mark that Windows editors add."""
-    return body.decode("utf-16" if body[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")

@@ -134,10 +134,9 @@ document.addEventListener("input", ({ target }) => {
 });
 
 async function loadScriptFile(area, file, name) {
-  const bytes = new Uint8Array(await file.arrayBuffer());
-  const encoding = { "255,254": "utf-16le", "254,255": "utf-16be" }[bytes.slice(0, 2)] ?? "utf-8";
+  const bytes = await file.arrayBuffer();
   try {
-    area.value = new TextDecoder(encoding, { fatal: true }).decode(bytes);
+    area.value = new TextDecoder("utf-8", { fatal: true }).decode(bytes);
   } catch {
     return alert(`${file.name} is not valid UTF-8. Save it as UTF-8, or submit it with sbatch.`);
   }

@@ -116,9 +116,9 @@ def test_load_accepts_slurm_dump_that_slurm_cannot_load(admin):
 
 
 @thorough_only
-def test_load_accepts_bom_crlf_utf16_and_loose_formatting(admin):
+def test_load_accepts_bom_crlf_and_loose_formatting(admin):
     edited = TREE.replace("'", '"').replace("\n", "  # so\r\n\t").replace(" - ", "-").replace("Account-", "ACCOUNT - ")
-    assert admin.load(codecs.BOM_UTF8 + edited.encode(), "clean") == admin.load(TREE.encode("utf-16"), "clean") == ""
+    assert admin.load(codecs.BOM_UTF8 + edited.encode(), "clean") == ""
 
 
 @thorough_only

@@ -95,9 +95,8 @@ def test_unknown_key_warning_suggests_closest_match(server):
     assert "did you mean 'partition'" in warning["description"]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_body_with_bom_or_utf16_is_accepted(server, encoding):
-    body = json.dumps(submit_body(name="é"), ensure_ascii=False).encode(encoding)
+def test_body_with_bom_is_accepted(server):
+    body = json.dumps(submit_body(name="é"), ensure_ascii=False).encode("utf-8-sig")
     assert server.job(server.client(USER).request("POST", SUBMIT, body).json["job_id"])["name"] == "é"
 
 

@@ -55,7 +55,7 @@ pytestmark = thorough_only
 def test_submit_follow_and_cancel_without_reload(page, cluster, tmp_path):
     assert "#" not in page.url
     os.mkfifo(tmp_path / "go")
-    (script := tmp_path / "train.sh").write_text("#!/bin/sh\nseq 300\ncat go\nexec sleep 600\n", "utf-16")
+    (script := tmp_path / "train.sh").write_text("#!/bin/sh\nseq 300\ncat go\nexec sleep 600\n", "utf-8-sig")
     page.get_by_role("link", name="New job").click()
     page.get_by_label("Open a file").set_input_files(script)
     expect(page.get_by_label("Name", exact=True)).to_have_value("train.sh")

@@ -143,7 +143,7 @@ def test_web_certificate_has_no_controller_identity(site):
     assert tls.describe(site.certificate).kind == ""
 
 
-@pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig"])
 def test_client_secret_is_one_private_line(tmp_path, encoding):
     (path := tmp_path / "secret").write_text("s3cret \r\n\r\n", encoding)
     path.chmod(0o640)

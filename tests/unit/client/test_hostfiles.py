@@ -47,9 +47,9 @@ def test_hostfile_overrides_larger_inherited_ntasks(hosts):
         effective_options([("ntasks", "6")], variables)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "cp1252"])
 def test_hostfile_accepts_windows_encodings(tmp_path, encoding):
-    (tmp_path / "hosts").write_bytes("n1\r\nn2\r\n".encode(encoding))
+    (tmp_path / "hosts").write_bytes("n1 # Zürich\r\nn2\r\n".encode(encoding))
     assert expand_hostfiles({"nodefile": str(tmp_path / "hosts")}, "srun") == {"nodelist": "n1,n2"}
 
 
@@ -103,3 +103,9 @@ def test_step_inherits_arbitrary_nodelist_of_job(hosts):
     assert "nodelist" not in effective_options([("distribution", "block")], inside)
     assert "nodelist" not in effective_options([], outside)
     assert "nodelist" not in effective_options([], inside | {"SLURM_ARBITRARY_NODELIST": "n[3"})
+
+
+def test_hostfile_in_utf16_is_refused_by_name(tmp_path):
+    (tmp_path / "hosts").write_text("n1\n", "utf-16")
+    with pytest.raises(CommandError, match="/hosts is not UTF-8 text"):
+        expand_hostfiles({"nodefile": str(tmp_path / "hosts")}, "srun")

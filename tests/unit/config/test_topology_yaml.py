@@ -28,7 +28,6 @@ def test_default_block_sizes_double_until_they_cover_all_blocks(tmp_path):
 SAVED = {
     "crlf": CLEAN.replace("\n", "\r\n"),
     "bom": CLEAN.encode("utf-8-sig"),
-    "utf-16": CLEAN.encode("utf-16"),
     "comments": ("# Zürich\n---\n" + CLEAN.replace("\n", "  # note\n\n")).encode("latin-1"),
     "node list": CLEAN.replace("n1,n3", "[n1, n3]"),
     "alias": CLEAN.replace("flat: true", "flat: &on Yes").replace("default: true", "default: *on"),

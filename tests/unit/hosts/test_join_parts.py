@@ -15,13 +15,19 @@ from tests.support.transcripts import ROOT
 from tests.thorough import thorough_only
 
 
-@pytest.mark.parametrize(("role", "encoding"), list(zip(tokens.ROLES, ["ascii", "utf-8-sig", "utf-16"], strict=True)))
+@pytest.mark.parametrize(("role", "encoding"), list(zip(tokens.ROLES, ["ascii", "utf-8-sig", "utf-8"], strict=True)))
 def test_token_file_may_have_line_breaks_and_a_byte_order_mark(tmp_path, role, encoding):
     claims = tokens.JoinClaims("lab", tokens.new_id(role), 9, (), (), ())
     token = tokens.sign_token(tokens.derive_signing_key(b"key"), claims, 0)
     (tmp_path / "token").write_text(f" {token[:72]}\r\n{token[72:]}\r\n", encoding)
     assert load_token(str(tmp_path / "token")) == (claims, token)
     assert claims.role == role
+
+
+def test_token_file_in_utf16_is_refused_by_name(tmp_path):
+    (tmp_path / "token").write_text("eyJ", "utf-16")
+    with pytest.raises(tokens.InvalidJoinTokenError, match="/token is not UTF-8 text"):
+        load_token(str(tmp_path / "token"))
 
 
 def test_slow_reply_is_not_taken_for_clock_skew():

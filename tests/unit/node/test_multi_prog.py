@@ -24,7 +24,7 @@ MULTI_PROG_CONF = """\
 )
 def test_task_uses_first_matching_line(task_id, command):
     assert multi_prog_command(MULTI_PROG_CONF, task_id) == command
-    from_windows = "\ufeff" + MULTI_PROG_CONF.partition("\n")[2].replace("\n", "\r\n")
+    from_windows = MULTI_PROG_CONF.partition("\n")[2].replace("\n", "\r\n")
     assert multi_prog_command(from_windows, task_id) == command
 
 

@@ -221,7 +221,7 @@ def test_simulate_reports_wait_time_and_utilization(tmp_path, scheduler, wait_ti
     [
         gzip.compress(format_swf((60, 90, 2, 1)).encode()),
         "JobID|User|Account|Submit|Elapsed|Timelimit|NCPUS\r\n7|u1|g1|1970-01-01T00:01:00|00:01:30|01:30|2\r\n"
-        "7.batch||g1|1970-01-01T00:01:00|00:01:30||2\r\n".encode("utf-16"),
+        "7.batch||g1|1970-01-01T00:01:00|00:01:30||2\r\n".encode("utf-8-sig"),
         b"User Account Submit Elapsed Timelimit NCPUS\n---- ------- ------ ------- --------- -----\n"
         b"  u1      g1     60   01:30     01:30     2\n",
     ],
@@ -236,6 +236,7 @@ def test_workload_formats_are_parsed(tmp_path, data):
     ("text", "message"),
     [
         ("", "no job"),
+        ("J\0o\0b\0", "not UTF-8"),
         (";\n1 2 3\n", "line 2"),
         ("JobID|State\n1|X\n", "no column submit"),
         ("JobID|Submit|Elapsed|NCPUS\n1.0|5|00:10|1\n", "only steps"),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import os
 import signal
@@ -30,15 +29,14 @@ def load_token(token: str) -> tuple[JoinClaims, str]:
     if token.lstrip().startswith("eyJ") and not os.access(token, os.F_OK):
         return decode_unverified(token), token
     try:
-        with Path(token).open("rb") as file:
-            data = file.read(4 * MAX_TOKEN_LENGTH)
+        with Path(token).open(encoding="utf-8-sig") as file:
+            text = "".join(file.read(4 * MAX_TOKEN_LENGTH).split())  # A mail program may have added line breaks.
+    except UnicodeError:
+        raise InvalidJoinTokenError(f"invalid join token: the file {token} is not UTF-8 text") from None
     except OSError as error:
         raise InvalidJoinTokenError(
             f"invalid join token: {token[:100]} is neither a token nor a readable file: {error.strerror}"
         ) from error
-    # The file may have passed through an editor or a mail program that added a byte order mark or line breaks.
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    text = "".join(data.decode(encoding, errors="replace").split())
     return decode_unverified(text), text
 
 
