@@ -26,6 +26,7 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentConnection, PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from flurm.otp import GenServer, NoReply, Ok, Stop
+from flurm.util.backoff import next_delay_s
 from protocol import messages as wire
 from protocol.auth import Identity
 from protocol.constants import MessageType
@@ -110,7 +111,7 @@ class OutboundSibling(GenServer[ControllerEnvironment]):
                 )
             self._disconnect(state)
             state.inbound_count = self._contact(state).inbound_count
-            state.backoff_s = min(2 * state.backoff_s or MIN_BACKOFF_S, MAX_BACKOFF_S)
+            state.backoff_s = next_delay_s(state.backoff_s, MIN_BACKOFF_S, MAX_BACKOFF_S)
             state.next_attempt_s = self.monotonic_s() + state.backoff_s
             return NoReply(state, timeout_s=min(POLL_INTERVAL_S, state.backoff_s))
         state.backoff_s = 0.0

@@ -444,6 +444,7 @@ class Application:
             self.system.env.accounts.close()
         if self.system.env.export is not None:
             self.system.env.export.close()
+        self.system.env.completions.close()
         if self.system.env.notifier is not None:
             self.system.env.notifier.close()
         self.system.env.webhooks.close()

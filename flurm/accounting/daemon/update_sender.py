@@ -14,6 +14,7 @@ import structlog
 from flurm.accounting.controller_rpc import build_registry_updates
 from flurm.core.records.registry import Registry
 from flurm.net import rpc
+from flurm.util.backoff import next_delay_s
 from flurm.util.threads import background_thread
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
@@ -83,7 +84,7 @@ class UpdateSender:
             with self._changed:
                 self._known = registry if delivered else self._known
                 self._retry_delay_s = (
-                    0.0 if delivered else min(2 * self._retry_delay_s or MIN_RETRY_DELAY_S, MAX_RETRY_DELAY_S)
+                    0.0 if delivered else next_delay_s(self._retry_delay_s, MIN_RETRY_DELAY_S, MAX_RETRY_DELAY_S)
                 )
                 self._next_attempt_s, self._is_sending = time.monotonic() + self._retry_delay_s, False
                 self.push(self._latest)

@@ -7,31 +7,28 @@ history it can lose records.
 from __future__ import annotations
 
 import base64
-import http.client
 import json
-import threading
-import time
-import urllib.request
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from http import HTTPStatus
 from pathlib import Path
-from urllib.error import HTTPError
 from urllib.parse import unquote, urlsplit
+from urllib.request import getproxies, proxy_bypass
 
 import structlog
 
 from flurm.accounting import jobcomp
 from flurm.accounting.jobcomp import JobCompFields
 from flurm.config import Config
+from flurm.controller.delivery_queue import DeliveryQueue, close_queues
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.core.records.cluster import Cluster
+from flurm.net.http_post import HttpPoster
 from flurm.slurm.site_programs import run_site_program
-from flurm.util.supervised_threads import ServiceThread
 
 __all__ = ["JobCompWriter"]
 
 MAX_QUEUED = 100_000
-RETRY_DELAY_S, TIMEOUT_S = 2.0, 60.0
+TIMEOUT_S = 60.0
 
 log = structlog.get_logger(__name__)
 
@@ -58,13 +55,12 @@ def _post_json(location: str, body: object, content_type: str) -> None:
         )
     if credentials:
         headers["Authorization"] = f"Basic {base64.b64encode(unquote(credentials).encode()).decode()}"
-    request = urllib.request.Request(url._replace(netloc=host).geturl(), json.dumps(body).encode(), headers)  # noqa: S310
-    try:
-        urllib.request.urlopen(request, timeout=TIMEOUT_S).close()  # noqa: S310 checked above
-    except HTTPError as error:
-        if error.code in (400, 413, 422):
-            raise ValueError(str(error)) from error
-        raise
+    proxy_url = None if proxy_bypass(host) else getproxies().get(url.scheme)
+    status = HttpPoster(proxy_url).post(
+        url._replace(netloc=host).geturl(), json.dumps(body).encode(), headers, TIMEOUT_S
+    )
+    if status >= HTTPStatus.MULTIPLE_CHOICES:
+        raise (ValueError if status in (400, 413, 422) else OSError)(f"JobCompLoc returned HTTP {status}")
 
 
 _WRITERS: dict[str | None, Callable[[str, JobCompFields], None]] = {
@@ -84,64 +80,30 @@ class JobCompWriter:
     """A queue of job completion records with a background writer. It survives restarts of actors."""
 
     def __init__(self, config: Callable[[], Config], failures: FailureTracker) -> None:
-        """Create an empty queue of job completion records. A writer thread runs only while it has records.
-
-        `config` returns the current configuration, and write errors are reported to `failures`.
-        """
+        """Start without a thread. `config` returns the current configuration, and errors go to `failures`."""
         self._config, self._failures = config, failures
-        self._queue: deque[JobCompFields] = deque()
-        self._lock = threading.Lock()
+        self._queue: DeliveryQueue[JobCompFields] | None = None
 
     def enqueue(self, cluster: Cluster, job_id: int) -> None:
         """Queue the completion record of a job that has just ended, if JobCompType is set."""
         if self._config().job_comp_type not in _WRITERS or job_id not in cluster.jobs:
             return
-        fields = jobcomp.collect_jobcomp_fields(cluster, cluster.jobs[job_id])
-        with self._lock:
-            if len(self._queue) >= MAX_QUEUED:
-                log.error(
-                    "job completion record dropped; it was not written to JobCompLoc",
-                    job=job_id,
-                    reason=f"the queue is full ({MAX_QUEUED} records)",
-                )
-                return
-            self._queue.append(fields)
-            if len(self._queue) == 1:
-                ServiceThread("writes job completion records", self._drain_queue).start()
+        self._queue = self._queue or DeliveryQueue("job completion", self._failures, self._write, MAX_QUEUED)
+        if not self._queue.put(jobcomp.collect_jobcomp_fields(cluster, cluster.jobs[job_id])):
+            log.error("the oldest job completion record was dropped; the queue for JobCompLoc is full")
 
-    def _drain_queue(self) -> None:
-        """Write the queued job completion records in order, retrying failures, until none is left."""
-        while True:
-            while not self._try_write(self._queue[0]):
-                time.sleep(RETRY_DELAY_S)
-            with self._lock:
-                self._queue.popleft()
-                if not self._queue:
-                    return
+    def close(self) -> None:
+        """Stop the writer, waiting briefly for queued records to be written."""
+        close_queues([self._queue] if self._queue else [])
 
-    def _try_write(self, fields: JobCompFields) -> bool:
-        """Try to write one job completion record to JobCompLoc.
-
-        Return True if it was written or dropped, and False if it should be retried.
-        """
-        config = self._config()
+    def _write(self, batch: Sequence[JobCompFields]) -> None:
+        """Write one record to JobCompLoc. Raises OSError to retry it, and ValueError to drop it."""
+        [fields], config = batch, self._config()
         if config.job_comp_type not in _WRITERS:
-            log.warning(
-                "job completion record dropped; it was not written to JobCompLoc",
-                job=fields["jobid"],
-                reason="JobCompType was changed",
-            )
-            return True
+            log.warning("job completion record dropped; JobCompType was changed", job=fields["jobid"])
+            return
         try:
             with self._failures.watch_for_stall("job completion", "JobCompLoc"):
                 _WRITERS[config.job_comp_type](config.job_comp_loc, jobcomp.with_owner_names(fields))
-        except Exception as error:
-            self._failures.report("job completion", str(error))
-            if isinstance(error, OSError | http.client.HTTPException):
-                return False
-            log.error(
-                "job completion record dropped; it was not written to JobCompLoc",
-                job=fields["jobid"],
-                reason=str(error),
-            )
-        return True
+        except ValueError as error:
+            raise ValueError(f"job {fields['jobid']}: {error}") from error

@@ -26,6 +26,7 @@ from flurm.core import destinations
 from flurm.core.change_set import ChangeSet
 from flurm.core.commands import RecordDelivery
 from flurm.core.records.notifications import Destination
+from flurm.util.backoff import next_delay_s
 from flurm.util.os_errors import describe_error
 from flurm.util.supervised_threads import ServiceThread
 
@@ -162,7 +163,7 @@ class Notifier:
             if is_done and outbox.queue and outbox.queue[0] is notification:
                 outbox.queue.popleft()
             outbox.dropped -= 0 if result.error else dropped
-            outbox.delay_s = 0.0 if is_done else min(2 * outbox.delay_s or INTERVAL_S, MAX_DELAY_S)
+            outbox.delay_s = 0.0 if is_done else next_delay_s(outbox.delay_s, INTERVAL_S, MAX_DELAY_S)
             outbox.due_s = self._env.clock.monotonic() + (outbox.delay_s or INTERVAL_S)
         command = RecordDelivery(
             outbox.owner, outbox.name, destination.added_s, notification.position if is_done else None, result.error,

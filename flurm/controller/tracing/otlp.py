@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import http.client
 import os
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
@@ -16,8 +14,8 @@ from opentelemetry.proto.trace.v1.trace_pb2 import ResourceSpans, ScopeSpans, Sp
 
 from flurm import __version__
 from flurm.config import Config
-from flurm.controller.tracing.export import SpansRejectedError
 from flurm.controller.tracing.job_spans import TracedSpan
+from flurm.net.http_post import HttpPoster
 
 __all__ = ["OtlpClient"]
 
@@ -35,7 +33,7 @@ class OtlpClient:
 
         Additional HTTP headers are read from OTEL_EXPORTER_OTLP_HEADERS.
         """
-        self._url = urlsplit(config.otlp_endpoint or "")
+        self._url, self._poster = urlsplit(config.otlp_endpoint or ""), HttpPoster()
         self._path = self._url.path.rstrip("/").removesuffix(PATH) + PATH
         pairs = (header.partition("=") for header in os.environ.get(HEADERS_VARIABLE, "").split(",") if header.strip())
         self._headers = {name.strip(): unquote(value).strip() for name, _, value in pairs}
@@ -45,33 +43,27 @@ class OtlpClient:
         self._resource = Resource(attributes=_to_otlp_attributes("service.", service))
 
     def send(self, spans: Sequence[TracedSpan]) -> None:
-        """Post spans to the collector. Raises OSError if a retry may succeed, otherwise SpansRejectedError."""
+        """Post spans to the collector. Raises OSError if a retry may succeed, otherwise ValueError."""
         scope = ScopeSpans(
             scope=InstrumentationScope(name="flurm", version=__version__), spans=map(_to_otlp_span, spans)
         )
         request = ExportTraceServiceRequest(
             resource_spans=[ResourceSpans(resource=self._resource, scope_spans=[scope])]
         )
+        url = f"{self._url.scheme}://{self._url.netloc}{self._path}"
         try:
-            status = self._post(request.SerializeToString())
-        except (OSError, http.client.HTTPException) as error:
+            status = self._poster.post(url, request.SerializeToString(), self._headers, TIMEOUT_S)
+        except OSError as error:
             raise OSError(
                 f"{self._url.netloc}: {error}; check that a collector accepts OTLP over HTTP at this address"
             ) from error
         except ValueError:  # The original message could reveal a password.
-            raise SpansRejectedError(f"{HEADERS_VARIABLE}: expected NAME=VALUE,NAME=VALUE") from None
+            raise ValueError(f"{HEADERS_VARIABLE}: expected NAME=VALUE,NAME=VALUE") from None
         if status >= HTTPStatus.MULTIPLE_CHOICES:
             is_transient = status == HTTPStatus.TOO_MANY_REQUESTS or status > HTTPStatus.NOT_IMPLEMENTED
-            raise (OSError if is_transient else SpansRejectedError)(
+            raise (OSError if is_transient else ValueError)(
                 f"trace collector {self._url.netloc} returned HTTP {status} for {self._path}"
             )
-
-    def _post(self, body: bytes) -> int:
-        """POST a request body and return the HTTP status."""
-        connection_class = http.client.HTTPSConnection if self._url.scheme == "https" else http.client.HTTPConnection
-        with contextlib.closing(connection_class(self._url.netloc, timeout=TIMEOUT_S)) as connection:
-            connection.request("POST", self._path, body, self._headers)
-            return connection.getresponse().status
 
 
 def _to_otlp_span(traced: TracedSpan) -> Span:

@@ -5,17 +5,14 @@ from __future__ import annotations
 import base64
 import contextlib
 import hmac
-import http.client
 import os
 import stat
-from urllib.parse import urlsplit
 
-from flurm import __version__
 from flurm.config.values import WebhookConfig
+from flurm.net.http_post import HttpPoster
 
 TIMEOUT_S = 15.0
 MIN_SECRET_BYTES, MAX_SECRET_FILE_BYTES = 24, 4096
-MAX_RESPONSE_BYTES = 64 << 10
 
 
 def read_private_file(path: str, key: str) -> bytes:
@@ -52,37 +49,7 @@ def sign(keys: list[bytes], message_id: str, time_s: int, body: bytes) -> dict[s
     }
 
 
-class Transport:
-    """One thread's HTTP connection to an endpoint. It reconnects when needed."""
-
-    def __init__(self) -> None:
-        """Start without a connection."""
-        self._url = ""
-        self._connection: http.client.HTTPConnection | None = None
-
-    def post(self, webhook: WebhookConfig, message_id: str, time_s: int, body: bytes) -> int:
-        """Post a signed event and return the HTTP status. Raises OSError."""
-        url = urlsplit(webhook.url)
-        try:
-            headers = sign(read_secrets(webhook.secret_file), message_id, time_s, body)
-            headers |= {"Content-Type": "application/json", "User-Agent": f"FLURM/{__version__}"}
-            if self._connection is None or self._url != webhook.url:
-                self.disconnect()
-                connect = http.client.HTTPSConnection if url.scheme == "https" else http.client.HTTPConnection
-                self._url, self._connection = webhook.url, connect(url.netloc, timeout=TIMEOUT_S)
-            self._connection.request("POST", url.path or "/", body, headers)
-            with self._connection.getresponse() as response:
-                if response.length is None or response.length > MAX_RESPONSE_BYTES:
-                    self.disconnect()
-                else:
-                    response.read()
-                return response.status
-        except OSError:  # A certificate error is also a ValueError.
-            raise
-        except (http.client.HTTPException, ValueError) as error:  # The message may quote the endpoint's response.
-            raise OSError(f"the HTTP request failed ({type(error).__name__})") from error
-
-    def disconnect(self) -> None:
-        """Close the socket, as is necessary after an error."""
-        if self._connection is not None:
-            self._connection.close()
+def post_event(poster: HttpPoster, webhook: WebhookConfig, message_id: str, time_s: int, body: bytes) -> int:
+    """Post a signed event and return the HTTP status. Raises OSError."""
+    headers = sign(read_secrets(webhook.secret_file), message_id, time_s, body)
+    return poster.post(webhook.url, body, headers | {"Content-Type": "application/json"}, TIMEOUT_S)

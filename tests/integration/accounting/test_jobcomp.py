@@ -3,6 +3,7 @@
 import grp
 import http.server
 import json
+import socket
 import threading
 import time
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.config import Config
+from flurm.controller import delivery_queue
 from flurm.controller.accounting import jobcomp
 from flurm.controller.failure_tracker import FailureTracker
 from flurm.slurm import name_service
@@ -19,17 +21,22 @@ from tests.support.waiting import wait_until
 @pytest.fixture
 def complete_jobs(harness, monkeypatch):
     """Return a function that runs jobs and logs their completion with a jobcomp plugin."""
-    monkeypatch.setattr(jobcomp, "RETRY_DELAY_S", 0.01)
+    monkeypatch.setattr(delivery_queue, "MAX_DELAY_S", 0.01)
     monkeypatch.setenv("no_proxy", "127.0.0.1")
+
+    writers = []
 
     def run_and_log(plugin, location, *names):
         """Run one job for each name and log its completion to `location`."""
         config = Config(slurm={"JobCompType": f"jobcomp/{plugin}", "JobCompLoc": str(location)})
         writer = jobcomp.JobCompWriter(lambda: config, FailureTracker(time.monotonic))
+        writers.append(writer)
         for job in [harness.run(name=name) for name in names]:
             writer.enqueue(harness.cluster, job)
 
-    return run_and_log
+    yield run_and_log
+    for writer in writers:
+        writer.close()
 
 
 def test_failing_jobcomp_script_does_not_affect_later_jobs(complete_jobs, tmp_path):
@@ -71,3 +78,13 @@ def test_logging_completion_does_not_block_on_group_lookup(complete_jobs, tmp_pa
     complete_jobs("filetxt", out, "a")
     returned.set()
     assert " GroupId=later(" in wait_until(lambda: out.exists() and out.read_text())
+
+
+def test_records_go_through_the_proxy_of_the_environment(complete_jobs, monkeypatch):
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        proxy.settimeout(10)
+        monkeypatch.setenv("http_proxy", f"http://me:pw@127.0.0.1:{proxy.getsockname()[1]}")
+        complete_jobs("elasticsearch", "http://search.invalid/jobs", "a")
+        with proxy.accept()[0] as connection:
+            request = connection.recv(4096)
+    assert request.startswith(b"POST http://search.invalid/jobs ") and b": Basic bWU6cHc=" in request

@@ -116,4 +116,5 @@ def test_dbd_agent_reconnects_to_new_accounting_host(monkeypatch, tmp_path):
 def test_queued_completions_are_dropped_quietly_when_jobcomp_is_disabled():
     failures = []
     completions = JobCompWriter(load_config, SimpleNamespace(report=lambda *args: failures.append(args)))
-    assert completions._try_write({"jobid": 1}) and not failures
+    completions._write([{"jobid": 1}])
+    assert not failures

@@ -17,6 +17,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Status
 
 from flurm.app.application import StartupError
 from flurm.config import ConfigError, load
+from flurm.controller import delivery_queue
 from flurm.controller.tracing import export
 from flurm.controller.tracing.job_spans import JobStageTracker, job_trace_id
 from flurm.controller.tracing.spans import Span
@@ -60,8 +61,7 @@ class CollectorHandler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def collector(monkeypatch) -> Iterator[FakeCollector]:
-    for name in ("INTERVAL_S", "RETRY_DELAY_S"):
-        monkeypatch.setattr(export, name, 0.05)
+    monkeypatch.setattr(delivery_queue, "MAX_DELAY_S", 0.05)
     with FakeCollector() as server:
         threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield server

@@ -19,6 +19,7 @@ import pytest
 
 import flurm.testing
 from flurm.config import ConfigError, load
+from flurm.controller import delivery_queue
 from flurm.controller.webhooks import delivery, transport
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
@@ -76,7 +77,7 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def receiver(tmp_path, monkeypatch):
     for name in ("FIRST_DELAY_S", "MAX_DELAY_S", "POLL_S", "CLOSE_TIMEOUT_S"):
-        monkeypatch.setattr(delivery, name, 0.02)
+        monkeypatch.setattr(delivery_queue, name, 0.02)
     (secret_file := tmp_path / "secret").touch(0o600)
     secret_file.write_text(f"{OTHER_SECRET}\r\n{SECRET}\n")
     with Receiver(secret_file) as server:
