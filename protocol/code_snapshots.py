@@ -210,11 +210,3 @@ def requested_snapshot(spank_job_env: Iterable[str | None]) -> tuple[str, str] |
                 raise InvalidSnapshotError("the job's reference to its code snapshot is malformed")
             return digest, inner
     return None
-
-
-def format_size(size: int) -> str:
-    """Format a number of bytes, as in "1.5 MiB"."""
-    for shift, unit in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
-        if size >> shift:
-            return f"{size / (1 << shift):.1f}".removesuffix(".0") + f" {unit}"
-    return f"{size} bytes"

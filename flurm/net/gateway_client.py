@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.records import Config, bracket_ipv6
+from flurm.util.terminal_text import sanitize_text
 from protocol.auth.identity import FrameSigner
 from protocol.constants import MessageType
 from protocol.frame import Frame, encode_frame
@@ -260,7 +261,7 @@ def parse_failure(status: int, body: bytes) -> GatewayError:
         text = msgspec.json.decode(body, type=Failure).error
     except (msgspec.DecodeError, UnicodeError):
         text = f"the gateway answered with HTTP status {status}"
-    return GatewayError(status, "".join(char if char.isprintable() or char == "\n" else "?" for char in text))
+    return GatewayError(status, sanitize_text(text, multiline=True))
 
 
 def describe_network_error(error: Exception) -> str:

@@ -16,13 +16,14 @@ from textual.widgets import DataTable, Footer, Header, Sparkline, Static, Tabbed
 from textual.widgets.tree import TreeNode
 
 from flurm.cli.common import NotRunningError
-from flurm.cli.debug.top import compute_rates, format_bytes
+from flurm.cli.debug.top import compute_rates
 from flurm.cli.debug.tree_screen import format_uptime
 from flurm.client.formatting import user_name
 from flurm.config import Config
 from flurm.observer.job_cancel import ConfirmDialog, cancel_job
 from flurm.observer.polling import ControllerSnapshot, fetch_process_details, fetch_snapshot, stop_recording
 from flurm.util.terminal_text import sanitize_text
+from protocol.sizes import format_size
 
 HISTORY_LENGTH = 120
 _PAGES = ("jobs", "tree", "top", "nodes", "load")
@@ -291,7 +292,7 @@ def format_process_details(details: dict[str, Any]) -> Text:
         if key in ("state", "last_messages"):
             continue
         rendered = (
-            ", ".join(map(str, value)) if isinstance(value, list) else format_bytes(value) if key == "memory" else value
+            ", ".join(map(str, value)) if isinstance(value, list) else format_size(value) if key == "memory" else value
         )
         text.append(f"  {key:<14}", "bold").append(f"{rendered}\n")
     text.append("\n  state\n", "bold").append(json.dumps(details["state"], indent=2)[:20_000] + "\n")
@@ -322,13 +323,13 @@ def _tree_label(row: dict[str, Any], usage: dict[str, Any]) -> Text:
     if row["restarts"]:
         label.append(f"  restarts {row['restarts']}", "yellow")
     if usage and row["kind"] == "worker":
-        label.append(f"  mailbox {usage['mailbox']}  {usage['messages']:.0f}/s  {format_bytes(usage['memory'])}", "dim")
+        label.append(f"  mailbox {usage['mailbox']}  {usage['messages']:.0f}/s  {format_size(usage['memory'])}", "dim")
     return label
 
 
 def _process_cells(row: dict[str, Any]) -> list[Any]:
     """Return an actor's name, ID, status, mailbox, message rate, CPU and memory as table cells."""
-    values = (row["mailbox"], f"{row['messages']:.1f}", f"{row['cpu']:.1f}", format_bytes(row["memory"]))
+    values = (row["mailbox"], f"{row['messages']:.1f}", f"{row['cpu']:.1f}", format_size(row["memory"]))
     return [row["process"], row["pid"], row["status"], *values]
 
 

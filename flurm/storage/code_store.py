@@ -20,7 +20,8 @@ from flurm.storage.errors import StorageError, from_os_error
 from flurm.storage.files import make_directory
 from flurm.util.user_names import describe_conflict, is_same_user
 from protocol import code_snapshots as wire
-from protocol.code_snapshots import InvalidSnapshotError, Manifest, format_size
+from protocol.code_snapshots import InvalidSnapshotError, Manifest
+from protocol.sizes import format_size
 
 DIRECTORY = "code"
 ROW_BYTES = 192

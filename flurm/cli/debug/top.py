@@ -14,6 +14,7 @@ from rich.table import Table
 from flurm.cli.common import SECONDS, evaluate, read_config
 from flurm.cli.group import config_option
 from flurm.config import Config
+from protocol.sizes import format_size
 
 SORT_KEYS = ("memory", "mailbox", "cpu", "messages")
 
@@ -89,15 +90,6 @@ def _build_table(rows: list[dict[str, Any]]) -> Table:
     for name in ("MAILBOX", "MSG/S", "CPU%", "MEMORY"):
         table.add_column(name, justify="right")
     for row in rows:
-        cells = (str(row["mailbox"]), f"{row['messages']:.1f}", f"{row['cpu']:.1f}", format_bytes(row["memory"]))
+        cells = (str(row["mailbox"]), f"{row['messages']:.1f}", f"{row['cpu']:.1f}", format_size(row["memory"]))
         table.add_row(row["process"], row["pid"], row["status"], *cells)
     return table
-
-
-def format_bytes(count: float) -> str:
-    """Format a byte count with a binary unit, such as "1.5 MiB"."""
-    for unit in ("B", "KiB", "MiB"):
-        if count < 1024:
-            return f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}"
-        count /= 1024
-    return f"{count:.1f} GiB"

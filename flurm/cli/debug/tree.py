@@ -18,10 +18,11 @@ from rich.text import Text
 from rich.tree import Tree
 
 from flurm.cli.common import control_request, read_config
-from flurm.cli.debug.top import compute_rates, fetch_process_stats, format_bytes
+from flurm.cli.debug.top import compute_rates, fetch_process_stats
 from flurm.cli.debug.tree_screen import format_uptime, render_screen
 from flurm.cli.group import config_option
 from flurm.config import Config
+from protocol.sizes import format_size
 
 PIPE_WIDTH = 200
 """The output width without a terminal. It keeps each process on one line for grep and awk."""
@@ -120,7 +121,7 @@ def _format_process(row: dict[str, Any]) -> str:
     fields.append(f"restarts {row['restarts']}")
     if row["kind"] == "worker":
         fields += [f"mailbox {row['mailbox']}", f"handled {row['handled']}"]
-        fields += [f"{row['messages_per_s']:g}/s", format_bytes(row["memory"])]
+        fields += [f"{row['messages_per_s']:g}/s", format_size(row["memory"])]
     if description := row.get("description"):  # An older controller sends none.
         fields.append(f"[italic]({escape(description)})[/italic]")
     label = row["id"] if row["name"] in (None, row["id"]) else row["name"]

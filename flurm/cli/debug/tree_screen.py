@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.cli.debug.top import format_bytes
+from protocol.sizes import format_size
 
 __all__ = ["format_uptime", "render_screen"]
 
@@ -87,5 +87,5 @@ def _format_totals(rows: list[Row]) -> str:
         sum(row[name] for row in rows) for name in ("restarts", "mailbox", "messages_per_s", "memory")
     )
     return _STATS_FORMAT.format(
-        format_uptime(rows[0]["uptime_s"]), restarts, mailbox, f"{rate:.1f}", format_bytes(memory)
+        format_uptime(rows[0]["uptime_s"]), restarts, mailbox, f"{rate:.1f}", format_size(memory)
     )

@@ -18,8 +18,8 @@ from flurm.client.directory_cleanup import Found, Nodes, select_named
 from flurm.client.errors import CommandError
 from flurm.client.nodes import fetch_node, load_nodes
 from protocol import hostlist
-from protocol.code_snapshots import format_size
 from protocol.fault_tolerance import parse_duration_s
+from protocol.sizes import format_size
 
 
 def _parse_age_s(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:

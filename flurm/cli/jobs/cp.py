@@ -17,7 +17,7 @@ from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
 from flurm.client.cp.local_edits import EditGuard
 from flurm.client.cp.transfer import Copier, Totals
 from flurm.client.errors import CommandError
-from protocol.code_snapshots import format_size
+from protocol.sizes import format_size
 
 _JOB_PATH = re.compile(r"([0-9]+(?:[_+][^:/]+)?):(.*)", re.DOTALL)
 

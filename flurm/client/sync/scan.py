@@ -17,7 +17,8 @@ from flurm.client.errors import CommandError
 from flurm.client.sync.ignore import FLURM_FILE
 from flurm.client.sync.selection import select_entries, unreadable
 from protocol import code_snapshots as wire
-from protocol.code_snapshots import CHUNK_BYTES, File, Limits, Manifest, format_size
+from protocol.code_snapshots import CHUNK_BYTES, File, Limits, Manifest
+from protocol.sizes import format_size
 
 MAX_LISTED = 5
 _OPEN_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK

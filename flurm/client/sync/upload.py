@@ -17,9 +17,9 @@ from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, descr
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from protocol import code_snapshots as wire
-from protocol.code_snapshots import format_size
 from protocol.errno import Errno
 from protocol.messages.job_submit import JobDescription
+from protocol.sizes import format_size
 
 MAX_ATTEMPTS = 5
 COMMIT_TIMEOUT_S = 600.0

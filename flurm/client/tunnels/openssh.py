@@ -26,6 +26,7 @@ from flurm.client.errors import CommandError
 from flurm.client.login_selection import LOCAL, logins_directory
 from flurm.client.tunnels.websocket import open_tunnel
 from flurm.net.gateway_client import GatewayClient
+from flurm.util.atomic_write import replace_file
 from protocol import tunnels
 
 DOMAIN = "flurm"
@@ -72,8 +73,7 @@ def record_host_key(host: str, key: str) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
             lines = path.read_text("ascii", "ignore").splitlines() if path.exists() else []
             if line not in lines:
-                path.with_suffix(".new").write_text("\n".join([*lines, line, ""][-MAX_KNOWN_HOSTS - 1 :]))
-                path.with_suffix(".new").replace(path)
+                replace_file(path, "\n".join([*lines, line, ""][-MAX_KNOWN_HOSTS - 1 :]).encode())
     except OSError as error:
         raise CommandError(f"cannot record the job's host key in {path}: {error.strerror}") from error
 

@@ -35,7 +35,8 @@ from flurm.storage.code_store import CodeStore, OtherOwnerError, QuotaExceededEr
 from flurm.storage.errors import StorageError
 from flurm.util.user_names import is_same_user
 from protocol import code_snapshots as wire
-from protocol.code_snapshots import InvalidSnapshotError, format_size
+from protocol.code_snapshots import InvalidSnapshotError
+from protocol.sizes import format_size
 
 _T = TypeVar("_T")
 _Batch = Annotated[list[bytes], msgspec.Meta(max_length=wire.BATCH_CHUNKS)]

@@ -14,6 +14,7 @@ from pathlib import Path
 from flurm.node.tunnels import sshd
 from flurm.node.tunnels.launch import python_command
 from flurm.node.tunnels.session import SESSION_FILE, Session, exec_in_job
+from flurm.util.atomic_write import replace_file
 from protocol.tunnels import PUBLIC_KEY, START_TIMEOUT_S
 
 _NOT_FOUND = "flurm: Jupyter was not found"
@@ -49,8 +50,8 @@ class Sshd:
             raise ServiceError("the request has no Ed25519 public key")
         host_key = self._directory / "host_key"
         authorized = self._directory / f"authorized-{client_key[-24:].encode().hex()}"
-        _replace_file(authorized, f"{client_key}\n")
-        _replace_file(self._directory / SESSION_FILE, json.dumps(self._session))
+        replace_file(authorized, f"{client_key}\n".encode())
+        replace_file(self._directory / SESSION_FILE, json.dumps(self._session).encode())
         options = (
             *_SSHD_OPTIONS,
             f"AuthorizedKeysFile={authorized}",
@@ -136,10 +137,3 @@ def connect_to_port(port: int, node: str) -> socket.socket:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             return connection
     raise ServiceError(f"nothing listens on localhost:{port} of node {node}")
-
-
-def _replace_file(path: Path, text: str) -> None:
-    """Write a file that a running sshd or session may be reading."""
-    temporary = path.with_name(f".{path.name}")
-    temporary.write_text(text)
-    temporary.replace(path)

@@ -13,9 +13,10 @@ from typing import NamedTuple
 
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.record import UNLIMITED
+from flurm.util.durations import parse_seconds
 
 SACCT_COMMAND = "sacct -aXP -S DATE -o jobid,user,account,partition,submit,elapsed,timelimit,ncpus,nnodes,alloctres"
-_DURATION_PATTERN = re.compile(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)")
+
 _GPUS_PATTERN = re.compile(r"(?:gres/|gres:)?gpu(?::([^=:]+))?[=:]([^=:]*)")
 _ARRAY_TASK_PATTERN = re.compile(r"([0-9]{1,10})_([0-9]{1,10})")
 _MEMORY_PATTERN = re.compile(r"([0-9]+(?:\.[0-9]+)?)([KMGTP]?)", re.IGNORECASE)
@@ -158,14 +159,14 @@ def _parse_sacct_row(row: dict[str, str]) -> TraceJob | None:
     if "." in get_column("jobid", "jobidraw"):
         return None
     minutes, limit, eligible = get_column("timelimitraw"), get_column("timelimit"), get_column("eligible")
-    limit_s = 60 * int(minutes) if minutes.isdecimal() else _parse_duration_s(limit) if limit[:1].isdigit() else 0
+    limit_s = 60 * int(minutes) if minutes.isdecimal() else parse_seconds(limit) if limit[:1].isdigit() else 0
     requested = _split_tres(get_column("reqtres", "reqgres"))
     allocated = _split_tres(get_column("alloctres", "allocgres")) or requested
     requested_gpus, task = _count_gpus(requested), _ARRAY_TASK_PATTERN.fullmatch(get_column("jobid"))
     gpus = _count_gpus(allocated) or requested_gpus
     return TraceJob(
         _parse_time_s(row["submit"]),
-        _parse_duration_s(get_column("elapsedraw", "elapsed")),
+        parse_seconds(get_column("elapsedraw", "elapsed"), bare_unit_s=1),
         _parse_count(get_column("ncpus", "alloccpus", "reqcpus")),
         UNLIMITED if (minutes or limit).lower() in _NO_TIME_LIMIT else limit_s,
         ascii_lower(get_column("user", "uid")),
@@ -212,10 +213,3 @@ def _parse_memory_mib(text: str) -> int:
 def _parse_count(text: str) -> int:
     """Parse an sacct count, in which the suffix K means 1024."""
     return round(float(text[:-1]) * 1024 if text.endswith(("K", "k")) else float(text))
-
-
-def _parse_duration_s(text: str) -> int:
-    """Parse `[days-][hours:]minutes:seconds` or a plain number of seconds."""
-    if (match := _DURATION_PATTERN.fullmatch(text)) is None:
-        return int(text)
-    return sum(int(part or 0) * unit for part, unit in zip(match.groups(), (86400, 3600, 60, 1), strict=True))

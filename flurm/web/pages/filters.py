@@ -6,6 +6,7 @@ import time
 
 from flurm.client.formatting import format_duration
 from flurm.core.records.record import UNLIMITED
+from protocol.sizes import format_size
 
 __all__ = [
     "format_count",
@@ -34,11 +35,7 @@ def format_count(count: int, noun: str) -> str:
 
 def format_memory(mib: float) -> str:
     """Format an amount of memory, as in `512 MiB` or `1.5 GiB`."""
-    unit = "MiB"
-    for larger in ("GiB", "TiB", "PiB"):
-        if mib >= 1024:
-            mib, unit = mib / 1024, larger
-    return f"{mib:,.{int(mib < 100)}f}".removesuffix(".0") + f" {unit}"
+    return format_size(mib * (1 << 20)) if mib else "0 MiB"
 
 
 def format_limit(minutes: int) -> str:

@@ -60,7 +60,7 @@ def test_quota_evicts_the_oldest_snapshot_that_no_job_needs(state, snapshots):
 def test_quota_refuses_rather_than_evict_a_recent_snapshot(state, snapshots):
     for snapshot in snapshots[:2]:
         store_snapshot(state, ALICE, snapshot, GRACE_S, quota_bytes=QUOTA)
-    with pytest.raises(QuotaExceededError, match=r"the quota is 244\.1 KiB \(sync_quota\)"):
+    with pytest.raises(QuotaExceededError, match=r"the quota is 244 KiB \(sync_quota\)"):
         store_snapshot(state, ALICE, snapshots[2], GRACE_S + 1, quota_bytes=QUOTA)
     store_snapshot(state, BOB, snapshots[2], GRACE_S + 1, quota_bytes=QUOTA)
     assert [has(state, snapshot) for snapshot in snapshots] == [True, True, False]
