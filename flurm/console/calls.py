@@ -245,8 +245,9 @@ def _resolve_module_name(system: ControllerSystem, name: str) -> str:
     short = name.removeprefix("flurm_")
     if "." in short:
         return nesting.resolve_module_name(short)
-    short = {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short)
-    actor = nesting.runtime_module_name("actors." + short)
+    if name == "flurm_protocol":
+        return "flurm.controller.rpc"
+    actor = nesting.runtime_module_name("actors." + ("scheduler_engine" if short == "scheduler" else short))
     return actor if _module_exists(actor) else nesting.resolve_module_name(name)
 
 

@@ -21,8 +21,14 @@ from tests.support.core.world import World
 from tests.support.waiting import wait_until
 
 
+@pytest.fixture(autouse=True)
+def _default_lifetimes(monkeypatch):
+    """Forget the lifetimes that a controller of an earlier test has set in this process."""
+    monkeypatch.setattr(name_service, "_ttl_overrides_s", {})
+
+
 def test_overlong_name_is_unknown_and_not_cached():
-    name_service.uid_of("root")
+    name_service.uid_and_gid("root")
     cache_size = len(name_service._cache)
     assert name_service.uid_of("x" * 1_000_000) is name_service.uid_and_gid("x" * 1_000_000) is None
     assert len(name_service._cache) == cache_size
@@ -54,7 +60,6 @@ def test_negative_cache_lifetime_grows_with_lookup_time(monkeypatch, lookup_s, t
 def test_group_membership_is_refreshed_after_group_update_time(monkeypatch, tmp_path):
     clock, groups = SimpleNamespace(now_s=0), [1]
     monkeypatch.setattr(name_service, "_cache", {})
-    monkeypatch.setattr(name_service, "_ttl_overrides_s", {}, raising=False)
     monkeypatch.setattr(name_service, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     monkeypatch.setattr(name_service, "_look_up_gids", lambda _: tuple(groups))
     monkeypatch.setattr(name_service, "gid_of", int)

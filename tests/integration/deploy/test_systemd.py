@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 300
-TEMPLATES = PROJECT / "flurm/cli/hosts"
+TEMPLATES = PROJECT / "flurm/cli/cluster/hosts"
 SKIP_REASON = images.skip_reason() or (None if CAN_CREATE_CGROUPS else "systemd needs a cgroup v2 to write to")
 needs_analyze = pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="no systemd-analyze here")
 

@@ -11,8 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
-from flurm.cli import main
-from flurm.cli.group import COMMAND_GROUPS
+from flurm.cli.group import COMMAND_GROUPS, group
 from flurm.cli.jobs import job_hints
 from flurm.client.value_formats import slurm_duration
 from protocol.messages import NodeInfo
@@ -109,7 +108,7 @@ def test_log_level_refuses_an_unknown_module(run, module):
 
 
 @pytest.mark.parametrize("module", ["actors", "flurm.controller", "flurm_protocol", "flurm.observer.polling"])
-def test_log_level_accepts_packages_aliases_and_modules_that_are_not_loaded(run, module):
+def test_log_level_accepts_packages_short_names_and_modules_that_are_not_loaded(run, module):
     assert run("log-level", "--module", module, "error").status == 0
 
 
@@ -150,7 +149,7 @@ def walk_commands(command, path=("flurm",)):
 
 
 def test_every_command_has_an_example_whose_options_exist():
-    for path, command in walk_commands(main.group):
+    for path, command in walk_commands(group):
         examples = re.findall(rf"(?m)^ +{' '.join(path)}\b([^>\n]*)", command.help.partition("Example")[2])
         assert examples, path
         for example in examples:
