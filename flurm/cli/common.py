@@ -8,7 +8,7 @@ import json
 import os
 import pwd
 import socket
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
@@ -174,6 +174,10 @@ class ControlPermissionError(NoControlAccessError):
     """The control socket belongs to another user."""
 
 
+class UnknownRequestError(click.ClickException):
+    """The controller's release does not know a request."""
+
+
 class _UnixConnection(http.client.HTTPConnection):
     """An HTTP connection over the control socket.
 
@@ -209,13 +213,18 @@ def control_request(
 ) -> Any:
     """Send an HTTP request to the running controller and return its decoded JSON response.
 
-    `socket_path` defaults to the control socket. `body` is sent as JSON. Raises NotRunningError or
-    ControlPermissionError.
+    `socket_path` defaults to the control socket. `body` is sent as JSON. Raises NotRunningError,
+    ControlPermissionError or UnknownRequestError.
     """
     connection = _UnixConnection(socket_path or Path(config.state_dir) / CONTROL_SOCKET, timeout_s)
     try:
         connection.request(method, path, json.dumps(body) if body is not None else None)
         response = connection.getresponse()
+        if response.status == HTTPStatus.NOT_FOUND:
+            raise UnknownRequestError(
+                "the controller runs an older release that does not know this request: upgrade it first with "
+                "`flurm upgrade`, or use the `flurm` command of the release that `flurm versions` shows"
+            )
         payload = json.loads(response.read())
     except (OSError, http.client.HTTPException, ValueError) as error:
         raise _diagnose_request_failure(config, error) from error
@@ -329,51 +338,6 @@ def _is_cluster_run_by_root(config: Config) -> bool:
     if config.state_dir == SYSTEM_STATE_DIR or not is_started(SYSTEM_STATE_DIR):
         return False
     return not identifies_cluster(config) or with_system_defaults(config).state_dir == SYSTEM_STATE_DIR
-
-
-def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options: Any) -> dict[str, Any]:
-    """Evaluate the Python expression `source` in the running controller and return the response.
-
-    `options` are added to the request. `flurm.web.console` defines the response, whose keys include "error", "text"
-    and, with `json=True`, "value". Raises NotRunningError or ControlPermissionError.
-    """
-    body = {"source": source, "timeout_s": timeout_s, **options}
-    response: dict[str, Any] = control_request(
-        config, "/control/eval", method="POST", body=body, timeout_s=timeout_s + 5
-    )
-    return response
-
-
-def evaluate_and_print(
-    config: Config,
-    source: str,
-    as_json: bool,
-    *,
-    timeout_s: float = 10.0,
-    formatter: Callable[[Any], str] | None = None,
-    is_user_input: bool = False,
-) -> None:
-    """Evaluate a console expression in the controller and print the result.
-
-    `formatter` renders the value unless `as_json` is set. `is_user_input` means that the user wrote the expression, so
-    an unknown name does not indicate an older controller. Raises ClickException (exit status 1) if evaluation fails.
-    """
-    response = evaluate(config, source, timeout_s=timeout_s, json=as_json or formatter is not None)
-    if response.get("printed"):
-        click.echo(response["printed"], nl=False)
-    if error := response["error"]:
-        if not is_user_input and error.startswith(("NameError", "AttributeError")):
-            error = (
-                "the controller does not support this command and may run an older release: see `flurm versions` "
-                f"({error})"
-            )
-        raise click.ClickException(error)
-    if as_json:
-        click.echo(json.dumps(response["value"], indent=2))
-    elif formatter is not None:
-        click.echo(formatter(response["value"]))
-    elif response["text"]:
-        click.echo(response["text"])
 
 
 def to_local_time(timestamp: str, time_format: str = "%Y-%m-%dT%H:%M:%S") -> str:

@@ -19,12 +19,15 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from flurm.cli.common import NotRunningError, evaluate
+import click
+
+from flurm.cli.control import ask
 from flurm.cli.demo import free_ports
 from flurm.config import load
 from flurm.node.processes import descendants, signal_all
 from flurm.portable import IS_LINUX
 from flurm.portable.kernel import become_subreaper
+from protocol import admin_requests as admin
 
 CONTROLLERS = ("ctl1", "ctl2", "ctl3")
 NODE, NODE_CPUS = "node1", 2
@@ -96,14 +99,12 @@ class DemoCluster:
         leaders = set()
         for name in self.daemons.keys() - {NODE}:
             try:
-                response = evaluate(self._configs[name], "consensus.cluster_status()", json=True)
-            except NotRunningError:
+                status = ask(self._configs[name], admin.GetClusterStatus())
+            except click.ClickException:  # The controller is starting.
                 return None
-            if response["error"] or any(
-                member["role"] not in ("leader", "voter") for member in response["value"]["members"]
-            ):
+            if any(member["role"] not in ("leader", "voter") for member in status["members"]):
                 return None
-            leaders.add(response["value"]["leader"])
+            leaders.add(status["leader"])
         return leaders.pop() if len(leaders) == 1 and leaders <= self.daemons.keys() else None
 
     def flurm(self, *arguments: str, show: bool = False) -> str:

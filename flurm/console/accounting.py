@@ -14,6 +14,7 @@ from flurm.controller.environment import ControllerSystem
 from flurm.slurm.name_service import user_name
 from flurm.storage.errors import StorageError
 from flurm.util.threads import run_in_thread
+from protocol.admin_requests import AccountingStatus
 
 __all__ = ["Accounting"]
 
@@ -40,7 +41,7 @@ class Accounting:
             raise CallRefusedError("the controllers do not store accounting data with this AccountingStorageType")
         return backend
 
-    def status(self) -> dict[str, object]:
+    def status(self) -> AccountingStatus:
         """Return the current error of the accounting database, if any, and whether it is being rebuilt."""
         if (backend := self._system.env.accounts) is None:
             return {"fault": None, "rebuilding": False}

@@ -11,6 +11,7 @@ from flurm.config.managed.rules import describe_unmanaged
 from flurm.console.base import ConsoleObject
 from flurm.console.refused import CallRefusedError
 from flurm.core.records.cluster import ConfigRevision
+from protocol.admin_requests import ConfigText
 
 MAX_LABEL_LENGTH = 200
 
@@ -18,7 +19,7 @@ MAX_LABEL_LENGTH = 200
 class ConfigCalls(ConsoleObject):
     """The console's `cluster_config` object."""
 
-    def show(self, revision: int | None = None) -> dict[str, Any]:
+    def show(self, revision: int | None = None) -> ConfigText:
         """Return the number and text of a revision of the cluster configuration, by default the latest."""
         self._check_managed()
         env, cluster = self._system.env, self._cluster

@@ -1,4 +1,4 @@
-"""Evaluation of console input in a separate thread, with a time limit and captured output.
+"""Evaluation of console input and administrative requests in a separate thread, with a time limit and captured output.
 
 After a timeout, an exception is raised in the thread repeatedly until it exits. A thread that is blocked in a system
 call is abandoned, and new input is rejected while too many are. A bounded number of sessions keep their variables
@@ -23,8 +23,9 @@ from flurm.config.errors import closest_match
 from flurm.console.source import GUARDS, ConsoleSyntaxError, compile_input
 from flurm.util.os_errors import describe_error
 from flurm.util.threads import background_thread
+from protocol.admin_requests import AdminRequest
 
-__all__ = ["EvalResult", "Evaluator"]
+__all__ = ["EvalResult", "Evaluator", "find_call"]
 
 DEFAULT_TIMEOUT_S = 10.0
 MAX_TIMEOUT_S = 24 * 3600.0
@@ -33,6 +34,8 @@ MAX_ABANDONED_THREADS = 4
 MAX_SESSIONS = 16
 MAX_OUTPUT = 1 << 20
 THREAD_PURPOSE = "evaluates a console expression"
+
+Work = Callable[[dict[str, Any]], Any]
 
 
 class EvalResult(msgspec.Struct):
@@ -63,6 +66,15 @@ class Evaluator:
             statements, value = compile_input(source)
         except ConsoleSyntaxError as error:
             return EvalResult(error=f"syntax error: {error}")
+        return self._run(lambda names: _execute(statements, value, names), session, timeout_s)
+
+    def serve(self, request: AdminRequest[Any]) -> EvalResult:
+        """Make the console call that serves an administrative request. Errors are returned, not raised."""
+        arguments = msgspec.structs.asdict(request)
+        return self._run(lambda names: find_call(names, request.call_name())(**arguments), None, request.time_limit_s)
+
+    def _run(self, work: Work, session: str | None, timeout_s: float) -> EvalResult:
+        """Run `work` on a session's namespace in its own thread, and interrupt it after `timeout_s`."""
         with self._lock:
             self._abandoned = [thread for thread in self._abandoned if thread.is_alive()]
             if len(self._abandoned) >= MAX_ABANDONED_THREADS:
@@ -71,7 +83,7 @@ class Evaluator:
                     "expressions are "
                     "still running"
                 )
-        run = _Evaluation(statements, value, self.namespace(session))
+        run = _Evaluation(work, self.namespace(session))
         if run.wait(max(0.1, min(timeout_s, MAX_TIMEOUT_S))):
             return run.result
         stopped = run.interrupt()
@@ -112,13 +124,10 @@ class Evaluator:
 class _Evaluation:
     """The execution of one admin console input, which starts in its own thread on construction."""
 
-    def __init__(self, statements: CodeType | None, value: CodeType | None, names: dict[str, Any]) -> None:
-        """Start a thread that runs the console input `statements`, then evaluates `value`.
-
-        `names` holds their global variables.
-        """
+    def __init__(self, work: Work, names: dict[str, Any]) -> None:
+        """Start a thread that runs `work` on the console's global variables."""
         self.result = EvalResult()
-        self._code, self._value, self._names = statements, value, names
+        self._work, self._names = work, names
         self._output = _BoundedOutput()
         self._done = threading.Event()
         self.thread = background_thread(THREAD_PURPOSE, self._run)
@@ -142,16 +151,12 @@ class _Evaluation:
         return not self.thread.is_alive()
 
     def _run(self) -> None:
-        """Execute the statements, evaluate the final expression and store the result or error."""
+        """Do the work and store its result or error."""
         try:
-            names = self._names
-            names["print"] = self._print
-            if self._code is not None:
-                exec(self._code, names)  # noqa: S102  # the console exists to run code
-            if self._value is not None:
-                self.result.value = eval(self._value, names)  # noqa: S307  # the console exists to run code
-                if self.result.value is not None:
-                    names["_"] = self.result.value
+            self._names["print"] = self._print
+            self.result.value = self._work(self._names)
+            if self.result.value is not None:
+                self._names["_"] = self.result.value
         except EvalTimeoutError:
             return
         except BaseException as error:
@@ -171,6 +176,19 @@ class _BoundedOutput(io.StringIO):
     def write(self, text: str, /) -> int:
         """Append as much of `text` as fits under the size limit, and return that length."""
         return super().write(text[: max(0, MAX_OUTPUT - self.tell())])
+
+
+def find_call(names: dict[str, Any], dotted_name: str) -> Any:
+    """Return the console call with a name such as "drain" or "scheduler.status"."""
+    first, _, method = dotted_name.partition(".")
+    return getattr(names[first], method) if method else names[first]
+
+
+def _execute(statements: CodeType | None, value: CodeType | None, names: dict[str, Any]) -> Any:
+    """Execute the statements of console input, and return the value of its final expression."""
+    if statements is not None:
+        exec(statements, names)  # noqa: S102  # the console exists to run code
+    return None if value is None else eval(value, names)  # noqa: S307  # the console exists to run code
 
 
 def _format_error(error: BaseException, names: Iterable[str]) -> str:

@@ -19,6 +19,7 @@ from flurm.core.compat import capabilities
 from flurm.core.jobs.arrays import target_of
 from flurm.core.records.cluster import EnrolledHost
 from flurm.core.records.jobs import Job
+from protocol.admin_requests import KeyPlan, KeyStatus
 
 __all__ = ["Keys"]
 
@@ -30,7 +31,7 @@ RECENT_S = 60
 class Keys(ConsoleObject):
     """The console's `keys` object."""
 
-    def plan(self, exclude: Sequence[str] = ()) -> dict[str, Any]:
+    def plan(self, exclude: Sequence[str] = ()) -> KeyPlan:
         """Show which hosts would get new keys, and which nodes have no credential."""
         recipients = self._find_recipients(exclude)
         covered = {host.name for host in recipients if host.role == NODE} | set(exclude)
@@ -57,7 +58,7 @@ class Keys(ConsoleObject):
             rotation.build_command(self._cluster, recipients, self._munge_key(), self._now_s(), replaces_ca=ca)
         )
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> KeyStatus:
         """Show whether keys are being replaced, and which hosts have not fetched the latest ones."""
         cluster, members = self._cluster, self._system.env.published.members.members
         latest = cluster.key_rotation

@@ -6,6 +6,7 @@ import json
 from collections import deque
 from typing import Any, ClassVar
 
+import click
 from rich.markup import escape
 from rich.text import Text
 from textual.app import App, ComposeResult
@@ -15,7 +16,6 @@ from textual.screen import Screen
 from textual.widgets import DataTable, Footer, Header, Sparkline, Static, TabbedContent, TabPane, Tree
 from textual.widgets.tree import TreeNode
 
-from flurm.cli.common import NotRunningError
 from flurm.cli.debug.top import compute_rates
 from flurm.cli.debug.tree_screen import format_uptime
 from flurm.client.formatting import user_name
@@ -276,7 +276,7 @@ class ProcessScreen(Screen[None]):
         """Fetch the actor's details in a worker thread, and display them or the error."""
         try:
             page = format_process_details(fetch_process_details(self.config, self.pid))
-        except (NotRunningError, ValueError) as error:
+        except click.ClickException as error:
             page = Text(f"{self.pid}: {error}")
         self.app.call_from_thread(self._show, page)
 

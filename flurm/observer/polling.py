@@ -6,23 +6,18 @@ import contextlib
 import time
 from typing import Any
 
+import click
 import msgspec
 
-from flurm.cli.common import ControlPermissionError, NotRunningError, control_request
+from flurm.cli.common import control_request
+from flurm.cli.control import ask
 from flurm.config import Config
+from protocol import admin_requests as admin
 
 __all__ = ["ControllerSnapshot", "fetch_process_details", "fetch_snapshot", "stop_recording"]
 
 MAX_RECORDED_MESSAGES = 30
-
-_EXPRESSION = """{
-    "status": status(),
-    "processes": recon.processes(),
-    "jobs": job_manager.queue(limit=500),
-    "counts": health.check()["jobs"],
-    "nodes": node_manager.list_nodes(),
-    "scheduler": scheduler.status(),
-}"""
+MAX_JOBS = 500
 
 
 class ControllerSnapshot(msgspec.Struct):
@@ -48,35 +43,30 @@ def fetch_snapshot(config: Config) -> ControllerSnapshot:
     """Poll the controller once. A failure is returned in the snapshot's `error`."""
     at_s = time.monotonic()
     try:
-        tree = control_request(config, "/api/tree")
-        data = _evaluate(config, _EXPRESSION)
-    except (NotRunningError, ControlPermissionError, ValueError) as error:
-        return ControllerSnapshot(at_s, error=str(error))
-    processes = {row["pid"]: row for row in data.pop("processes")}
-    return ControllerSnapshot(at_s, tree=tree, processes=processes, **data)
+        return ControllerSnapshot(
+            at_s,
+            tree=control_request(config, "/api/tree"),
+            status=ask(config, admin.GetStatus()),
+            processes={row["pid"]: row for row in ask(config, admin.ListProcesses())},
+            jobs=ask(config, admin.ListJobs(MAX_JOBS)),
+            counts=ask(config, admin.CheckHealth())["jobs"],
+            nodes=ask(config, admin.ListNodes()),
+            scheduler=ask(config, admin.GetSchedulerStatus()),
+        )
+    except click.ClickException as error:
+        return ControllerSnapshot(at_s, error=error.message)
 
 
 def fetch_process_details(config: Config, pid: str) -> dict[str, Any]:
     """Return an actor's details and start recording its recent messages.
 
-    Raises `NotRunningError`, or ValueError if the actor has exited.
+    Raises ClickException if the actor or the controller has exited.
     """
-    info: dict[str, Any] = _evaluate(config, f"(sys.log({pid!r}, {MAX_RECORDED_MESSAGES}), recon.info({pid!r}))[1]")
-    return info
+    ask(config, admin.RecordMessages(pid, MAX_RECORDED_MESSAGES))
+    return ask(config, admin.GetProcess(pid))
 
 
 def stop_recording(config: Config, pid: str) -> None:
     """Stop recording an actor's messages."""
-    with contextlib.suppress(NotRunningError, ValueError):
-        _evaluate(config, f"sys.log({pid!r}, 0)")
-
-
-def _evaluate(config: Config, source: str) -> Any:
-    """Evaluate a Python expression in the running controller and return its value.
-
-    Raises ValueError if the evaluation fails.
-    """
-    response = control_request(config, "/control/eval", method="POST", body={"source": source, "json": True})
-    if response["error"]:
-        raise ValueError(response["error"])
-    return response["value"]
+    with contextlib.suppress(click.ClickException):
+        ask(config, admin.RecordMessages(pid, 0))

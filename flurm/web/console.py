@@ -1,6 +1,7 @@
 """The console's HTTP routes, served only on the control socket.
 
 `/control/eval` and `/control/complete` take a `ConsoleRequest` as JSON. `/control/trace/NAME` streams lines.
+`/control/request/NAME` serves the requests of `protocol.admin_requests`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from flurm.console.evaluate import DEFAULT_TIMEOUT_S, Evaluator
 from flurm.console.tracing import trace_process
 from flurm.controller.environment import ControllerSystem
 from flurm.otp import OtpError
+from protocol import admin_requests
 
 DEFAULT_MAX_EVENTS = 1_000_000
 
@@ -39,7 +41,7 @@ class ConsoleRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def routes(system: ControllerSystem) -> list[Route]:
-    """Return the admin console's HTTP routes for evaluating, completing and tracing.
+    """Return the admin console's HTTP routes for requests, evaluating, completing and tracing.
 
     Create the controller's expression evaluator if necessary.
     """
@@ -62,6 +64,21 @@ def routes(system: ControllerSystem) -> list[Route]:
         """Return the admin console's tab completions for the name at the end of `body.source`."""
         return evaluator.complete(body.source, body.session)
 
+    async def serve(request: Request) -> Response:
+        """Serve the administrative request named in the URL. Status 404 tells a command that it is too new."""
+        if (kind := admin_requests.TABLE.get(request.path_params["name"])) is None:
+            return JSONResponse({"error": "unknown request"}, status_code=404)
+        try:
+            message = _decode_request(await request.body(), kind)
+        except (ValueError, msgspec.ValidationError, RecursionError) as error:
+            return JSONResponse({"error": f"bad request: {error}"}, status_code=400)
+        return await run_in_threadpool(respond, message)
+
+    def respond(message: admin_requests.AdminRequest[Any]) -> Response:
+        """Return the reply to an administrative request as "value", or its "error"."""
+        result = evaluator.serve(message)
+        return _json_response({"error": result.error, "value": formatting.to_jsonable(result.value)})
+
     def trace(request: Request) -> Response:
         """Stream the messages of the actor named in the URL as lines, up to the query's `most`."""
         try:
@@ -74,8 +91,23 @@ def routes(system: ControllerSystem) -> list[Route]:
     return [
         _json_route("/control/eval", evaluate),
         _json_route("/control/complete", complete),
+        Route(admin_requests.PATH + "{name}", serve, methods=["POST"]),
         Route("/control/trace/{name}", trace),
     ]
+
+
+def _decode_request(body: bytes, kind: type[admin_requests.AdminRequest[Any]]) -> admin_requests.AdminRequest[Any]:
+    """Decode an administrative request. Raises ValueError or ValidationError."""
+    if len(body) > admin_requests.MAX_REQUEST_BYTES:
+        raise ValueError(f"it is longer than {admin_requests.MAX_REQUEST_BYTES} bytes")
+    # Unlike msgspec's parser, Python's accepts the surrogates of a file name that is not UTF-8.
+    message: admin_requests.AdminRequest[Any] = msgspec.convert(json.loads(body), kind)
+    return message
+
+
+def _json_response(value: Any) -> Response:
+    # Python's json module preserves NaN and infinities, which strict JSON does not allow.
+    return Response(json.dumps(value), media_type="application/json")
 
 
 def _json_route(path: str, handler: Callable[[ConsoleRequest], Any]) -> Route:
@@ -87,7 +119,6 @@ def _json_route(path: str, handler: Callable[[ConsoleRequest], Any]) -> Route:
             body = msgspec.json.decode(await request.body(), type=ConsoleRequest)
         except msgspec.MsgspecError as error:
             return JSONResponse({"error": f"bad request: {error}"}, status_code=400)
-        # Python's json module preserves NaN and infinities, which strict JSON does not allow.
-        return Response(json.dumps(await run_in_threadpool(handler, body)), media_type="application/json")
+        return _json_response(await run_in_threadpool(handler, body))
 
     return Route(path, endpoint, methods=["POST"])

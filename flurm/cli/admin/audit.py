@@ -6,10 +6,12 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, format_table, read_config, to_local_time
+from flurm.cli.common import format_table, read_config, to_local_time
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
 from flurm.client.accounting.connection import parse_past_time, parse_uid
 from flurm.util.terminal_text import sanitize_text
+from protocol import admin_requests as admin
 
 
 @click.command("audit")
@@ -45,10 +47,10 @@ def command(
       flurm audit --since now-2days --user alice
     """
     try:
-        source = f"accounting.audit({parse_past_time(since)}, {parse_uid(user) if user else None}, {target!r}, {last})"
+        request = admin.GetAuditLog(parse_past_time(since), parse_uid(user) if user else None, target, last)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    evaluate_and_print(read_config(config_path), source, as_json, timeout_s=60, formatter=_format_entries)
+    ask_and_print(read_config(config_path), request, as_json, _format_entries)
 
 
 def _format_entries(entries: list[dict[str, object]]) -> str:

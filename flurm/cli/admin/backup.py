@@ -19,11 +19,11 @@ from flurm.app.client_conf import write_cache
 from flurm.cli.common import (
     NotRunningError,
     control_request,
-    evaluate,
     json_option,
     read_config,
     single_member_configuration,
 )
+from flurm.cli.control import ask
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.group import config_option
 from flurm.config import Config
@@ -33,9 +33,8 @@ from flurm.portable import trusted_paths
 from flurm.storage import backup
 from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.files import atomic_writer
+from protocol import admin_requests as admin
 
-CREATE_TIMEOUT_S = 6 * 3600.0
-"""The timeout is long because each million jobs in the accounting history takes minutes."""
 CONNECT_TIMEOUT_S = 2.0
 REBUILD_ADVICE = (
     "Start this controller. Then, on each other controller, delete raft, snapshots and blobs from the state "
@@ -83,8 +82,11 @@ def create(config_path: Path | None, as_json: bool, file: str) -> None:
     for directory in (target.parent, Path(config.state_dir)):
         backup.remove_abandoned(directory)
     if _is_controller_running(config):
-        write = _create_via_controller if _can_controller_write(config, target.parent) else _create_via_state_dir
-        _print_summary(write(config, target), "written", as_json)
+        if _can_controller_write(config, target.parent):
+            summary = ask(config, admin.CreateBackup(str(target)))
+        else:
+            summary = _create_via_state_dir(config, target)
+        _print_summary(summary, "written", as_json)
         return
     try:
         manifest = backup.create_offline(
@@ -222,17 +224,7 @@ def _can_controller_write(config: Config, directory: Path) -> bool:
     As a service, the controller runs as another user and has a private /tmp.
     """
     info = directory.stat()
-    response = evaluate(config, f"backup.writes_to({str(directory)!r}, {info.st_dev}, {info.st_ino})", json=True)
-    return bool(response["error"] or response["value"])  # The first release lacks this call.
-
-
-def _create_via_controller(config: Config, target: Path) -> dict[str, object]:
-    """Make the running controller write a backup to `target`, and return its summary."""
-    response = evaluate(config, f"backup.create({str(target)!r})", timeout_s=CREATE_TIMEOUT_S, json=True)
-    if response["error"]:
-        raise click.ClickException(response["error"])
-    summary: dict[str, object] = response["value"]
-    return summary
+    return ask(config, admin.CheckBackupDirectory(str(directory), info.st_dev, info.st_ino))
 
 
 def _create_via_state_dir(config: Config, target: Path) -> dict[str, object]:
@@ -243,7 +235,7 @@ def _create_via_state_dir(config: Config, target: Path) -> dict[str, object]:
     staging_path = backup.temp_backup_path(Path(config.state_dir))
     try:
         with atomic_writer(target) as copy:
-            summary = _create_via_controller(config, staging_path)
+            summary = ask(config, admin.CreateBackup(str(staging_path)))
             with os.fdopen(trusted_paths.open_file(staging_path, os.O_RDONLY), "rb") as staged:
                 shutil.copyfileobj(staged, copy)
     except StorageError as error:

@@ -8,11 +8,11 @@ from typing import Any
 import click
 
 from flurm.cli.admin import rotate_keys
-from flurm.cli.common import evaluate_and_print, format_table, json_option, read_config
+from flurm.cli.common import format_table, json_option, read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
-CHANGE_TIMEOUT_S = 40.0
-ADD_TIMEOUT_S = 370.0
 """Longer than the controller takes to give up on a slow host, so that its error message arrives."""
 
 
@@ -45,7 +45,7 @@ def status(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm cluster status
     """
-    evaluate_and_print(read_config(config_path), "consensus.cluster_status()", as_json, formatter=_format_status)
+    ask_and_print(read_config(config_path), admin.GetClusterStatus(), as_json, _format_status)
 
 
 @command.command()
@@ -62,9 +62,7 @@ def add(config_path: Path | None, name: str, address: str) -> None:
     Example:
       flurm cluster add ctl4 ctl4.example.org:6816
     """
-    evaluate_and_print(
-        read_config(config_path), f"consensus.add_member({name!r}, {address!r})", False, timeout_s=ADD_TIMEOUT_S
-    )
+    ask_and_print(read_config(config_path), admin.AddMember(name, address))
 
 
 @command.command()
@@ -78,7 +76,7 @@ def remove(config_path: Path | None, name: str) -> None:
       flurm cluster remove ctl4
     """
     config = read_config(config_path)
-    evaluate_and_print(config, f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_TIMEOUT_S)
+    ask_and_print(config, admin.RemoveMember(name))
     if config.host_role is not None:
         click.echo(
             f"The keys on {name} stay valid; run `flurm leave --force` there. If the host is lost or compromised, run "
@@ -99,8 +97,7 @@ def transfer_leadership(config_path: Path | None, name: str | None) -> None:
     Example:
       flurm cluster transfer-leadership ctl2
     """
-    source = f"consensus.transfer_leadership({name!r})" if name else "consensus.transfer_leadership()"
-    evaluate_and_print(read_config(config_path), source, False, timeout_s=CHANGE_TIMEOUT_S)
+    ask_and_print(read_config(config_path), admin.TransferLeadership(name))
 
 
 @command.command("force-election")
@@ -112,7 +109,7 @@ def force_election(config_path: Path | None) -> None:
     Example:
       flurm cluster force-election
     """
-    evaluate_and_print(read_config(config_path), "consensus.force_election()", False, timeout_s=CHANGE_TIMEOUT_S)
+    ask_and_print(read_config(config_path), admin.ForceElection())
 
 
 command.add_command(rotate_keys.command)

@@ -16,18 +16,18 @@ import click
 from flurm.cli.common import (
     ControlPermissionError,
     NotRunningError,
-    evaluate,
     format_table,
     preview_option,
     read_config,
 )
+from flurm.cli.control import ask
 from flurm.cli.group import config_option
 from flurm.config import Config, ConfigError
 from flurm.config.machine import detect_machine
 from flurm.config.managed.cache import CACHE_FILE, read_cache
 from flurm.config.managed.rules import MAX_TEXT_BYTES, check_cluster_text, describe_exposed_secrets, describe_unmanaged
-
-TIMEOUT_S = 120.0
+from protocol import admin_requests as admin
+from protocol.extensions import Reply
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and show the change without making it.")
 _force_option = click.option("--force", is_flag=True, help="Make the change even if it ends or strands jobs.")
@@ -61,7 +61,7 @@ def show(config_path: Path | None, revision: int | None) -> None:
     """
     config = _read_managed_config(config_path)
     try:
-        text = _call(config, "show", revision=revision)["text"]
+        text = _ask(config, admin.GetConfig(revision))["text"]
     except (NotRunningError, ControlPermissionError):
         if revision is not None or not os.access(Path(config.state_dir, CACHE_FILE), os.R_OK):
             raise
@@ -135,7 +135,7 @@ def edit(config_path: Path | None, file: BinaryIO | None, **options: Any) -> Non
       flurm config edit
     """
     config = _read_managed_config(config_path)
-    base = _call(config, "show")
+    base = _ask(config, admin.GetConfig())
     if file is not None:
         _submit(config, base, _read_text(file), "edit", options)
         return
@@ -160,7 +160,7 @@ def history(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm config history
     """
-    rows = _call(_read_managed_config(config_path), "history")
+    rows = _ask(_read_managed_config(config_path), admin.ListConfigRevisions())
     if as_json:
         click.echo(json.dumps(rows, indent=2))
         return
@@ -184,9 +184,10 @@ def rollback(config_path: Path | None, revision: int | None, **options: Any) -> 
       flurm config rollback 3
     """
     config = _read_managed_config(config_path)
-    base = _call(config, "show")
-    target = _call(config, "show", revision=max(base["revision"] - 1, 0) if revision is None else revision)
-    if any(row["change"] == "init" and row["revision"] > target["revision"] for row in _call(config, "history")):
+    base = _ask(config, admin.GetConfig())
+    target = _ask(config, admin.GetConfig(max(base["revision"] - 1, 0) if revision is None else revision))
+    revisions = _ask(config, admin.ListConfigRevisions())
+    if any(row["change"] == "init" and row["revision"] > target["revision"] for row in revisions):
         raise click.ClickException(
             f"revision {target['revision']} is from before `flurm init`, and lacks settings that the other hosts need; "
             "copy what you want from it with `flurm config show` and `flurm config edit`"
@@ -206,16 +207,12 @@ def _read_text(file: BinaryIO) -> str:
     return file.read(4 * MAX_TEXT_BYTES).decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
 
 
-def _call(config: Config, method: str, **arguments: object) -> Any:
+def _ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
     """Call a method of the console's `cluster_config` object and return its result. Raises ClickException."""
     if config.host_role in ("node", "login"):
         names = ", ".join(controller.name for controller in config.controllers)
         raise NotRunningError(f"this host is not a controller; run the command on one of: {names}")
-    response = evaluate(config, f"cluster_config.{method}(**{arguments!a})", timeout_s=TIMEOUT_S, json=True)
-    if error := response["error"]:
-        is_older = error.startswith("NameError")
-        raise click.ClickException("the controller runs an older release; upgrade it first" if is_older else error)
-    return response["value"]
+    return ask(config, request)
 
 
 def _change_keys(
@@ -223,7 +220,7 @@ def _change_keys(
 ) -> None:
     """Apply each command-line argument to the latest text, and submit the result."""
     config = _read_managed_config(path)
-    base = _call(config, "show")
+    base = _ask(config, admin.GetConfig())
     text = base["text"]
     try:
         for item in items:
@@ -234,7 +231,7 @@ def _change_keys(
     _submit(config, base, text, " ".join((verb, *labels)), options)
 
 
-def _submit(config: Config, base: dict[str, Any], text: str, summary: str, options: dict[str, Any]) -> None:
+def _submit(config: Config, base: admin.ConfigText, text: str, summary: str, options: dict[str, Any]) -> None:
     """Send the text that replaces revision `base` to the controller, and print the difference and the outcome."""
     number, preview_s = base["revision"], options.pop("preview_s")
     if preview_s:
@@ -248,9 +245,7 @@ def _submit(config: Config, base: dict[str, Any], text: str, summary: str, optio
         raise click.ClickException(str(error)) from error
     user, sudo_user = detect_machine().user, os.environ.get("SUDO_USER")
     author = f"{user} (sudo by {sudo_user})" if sudo_user else user
-    result = _call(
-        config, "change", text=text, base=number, summary=summary, user_id=os.getuid(), author=author, **options
-    )
+    result = _ask(config, admin.ChangeConfig(text, number, summary, os.getuid(), author, **options))
     labels = f"revision {number}", f"revision {number + 1}"
     for line in difflib.unified_diff(base["text"].splitlines(), text.splitlines(), *labels, lineterm=""):
         click.secho(line, fg={"+": "green", "-": "red"}.get(line[:1]))

@@ -6,8 +6,10 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, read_config
+from flurm.cli.common import read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
 
 @click.command(name="drain")
@@ -25,4 +27,4 @@ def command(config_path: Path | None, reason: str) -> None:
     Example:
       flurm drain --reason "storage maintenance"
     """
-    evaluate_and_print(read_config(config_path), f"drain({reason!r})", False)
+    ask_and_print(read_config(config_path), admin.Drain(reason))

@@ -6,8 +6,10 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, read_config
+from flurm.cli.common import read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
 
 @click.command(name="resume")
@@ -25,7 +27,7 @@ def command(config_path: Path | None, nodes: str | None) -> None:
       flurm resume node01
     """
     if nodes is None:
-        evaluate_and_print(read_config(config_path), "resume()", False)
+        ask_and_print(read_config(config_path), admin.Resume())
         return
     from flurm.cli.job_commands import connect
     from protocol.constants import MessageType, NodeStateFlag

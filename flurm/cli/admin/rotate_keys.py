@@ -8,11 +8,12 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import evaluate, format_table, read_config
+from flurm.cli.common import format_table, read_config
+from flurm.cli.control import ask
 from flurm.cli.group import config_option
-from flurm.config import Config
+from protocol import admin_requests as admin
 
-CALL_TIMEOUT_S, POLL_S = 600.0, 0.5
+POLL_S = 0.5
 _ENROL = "run `flurm nodes token create --role ROLE` here, and `flurm join TOKEN` on the host"
 
 
@@ -32,7 +33,7 @@ def command(config_path: Path | None, exclude: tuple[str, ...], ca: bool, yes: b
       flurm cluster rotate-keys --exclude node3
     """
     config = read_config(config_path)
-    plan = _call(config, f"keys.plan({exclude!r})")
+    plan = ask(config, admin.PlanKeyRotation(exclude))
     click.echo(f"These hosts get the new keys if they are online:\n{_format_hosts(plan['hosts'])}")
     if names := ", ".join(plan["not_enrolled"]):
         click.echo(f"These nodes have no credential and will be cut off: {names}. To enrol one first, {_ENROL}.")
@@ -42,12 +43,12 @@ def command(config_path: Path | None, exclude: tuple[str, ...], ca: bool, yes: b
         click.echo("All laptop logins and their tunnels end. Each user must run `flurm login --laptop` again.")
     if not yes:
         click.confirm("Replace the keys?", abort=True)
-    _call(config, f"keys.rotate({[host['fingerprint'] for host in plan['hosts']]!r}, {ca})")
+    ask(config, admin.RotateKeys([host["fingerprint"] for host in plan["hosts"]], ca))
     click.echo("Waiting for the hosts to fetch the keys and switch to them.")
-    while (status := _call(config, "keys.status()"))["is_running"]:
+    while (status := ask(config, admin.GetKeyStatus()))["is_running"]:
         time.sleep(POLL_S)
-    _call(config, "keys.hold_root_jobs()")  # The old key was valid until now.
-    if jobs := _call(config, "keys.root_jobs()"):
+    ask(config, admin.HoldRootJobs())  # The old key was valid until now.
+    if jobs := ask(config, admin.ListRootJobs()):
         click.echo(f"Root's jobs and crontab entries:\n{format_table(jobs)}")
         click.echo(
             "Review each with `scontrol write batch_script JOB -`, then run `scontrol release JOB` or `scancel JOB`."
@@ -59,13 +60,6 @@ def command(config_path: Path | None, exclude: tuple[str, ...], ca: bool, yes: b
     if status["other_key"] or not status["is_installed"]:
         raise click.ClickException("not all controllers have installed the new keys; their logs give the reason")
     click.echo(f"The MUNGE and JWT keys{' and the CA' if ca else ''} were replaced.")
-
-
-def _call(config: Config, source: str) -> Any:
-    response = evaluate(config, source, timeout_s=CALL_TIMEOUT_S, json=True)
-    if response["error"]:
-        raise click.ClickException(response["error"])
-    return response["value"]
 
 
 def _format_hosts(hosts: list[dict[str, Any]]) -> str:

@@ -14,7 +14,8 @@ import msgspec
 
 from flurm.accounting.store import DIRECTORY
 from flurm.cli.admin.backup import REBUILD_ADVICE, other_running_controllers, restore_config_cache
-from flurm.cli.common import NotRunningError, evaluate, read_config, single_member_configuration
+from flurm.cli.common import NotRunningError, read_config, single_member_configuration
+from flurm.cli.control import ask
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.group import config_option
 from flurm.config import Config
@@ -23,6 +24,7 @@ from flurm.storage.accept_loss import accept_loss
 from flurm.storage.errors import StateDirLockedError, StorageError
 from flurm.storage.layout import check_holds_state
 from flurm.storage.lock import StateDirLock
+from protocol import admin_requests as admin
 
 REPAIR_POLL_S = 0.2
 REPAIR_FAULT_TIMEOUT_S = 45.0
@@ -95,21 +97,13 @@ def _add_reported_fault(report: check.CheckReport, config: Config) -> None:
     """
     location = str(Path(config.state_dir, DIRECTORY))
     try:
-        if fault := _evaluate_value(config, "accounting.status()")["fault"]:
+        if fault := ask(config, admin.GetAccountingStatus())["fault"]:
             problem = f"the controller cannot use the accounting history: {fault.rstrip('.')}"
             report.findings.append(check.Finding(check.Severity.DAMAGE, location, 0, problem))
     except click.ClickException as error:
         if not isinstance(error, NotRunningError) or error.is_listening:
             problem = f"the controller did not report the status of its accounting history: {error.message}"
             report.findings.append(check.Finding(check.Severity.NOTE, location, 0, problem))
-
-
-def _evaluate_value(config: Config, source: str, timeout_s: float = 10.0) -> Any:
-    """Evaluate an expression in the controller and return its value. Raises ClickException."""
-    response = evaluate(config, source, timeout_s=timeout_s, json=True)
-    if response["error"]:
-        raise click.ClickException(response["error"])
-    return response.get("value")
 
 
 @command.command("repair-history")
@@ -125,9 +119,9 @@ def repair_history_command(config_path: Path | None) -> None:
       flurm storage repair-history
     """
     config = read_config(config_path)
-    _evaluate_value(config, "accounting.repair_history()", timeout_s=60)
+    ask(config, admin.RepairHistory())
     progress_s = time.monotonic()
-    while (status := _evaluate_value(config, "accounting.status()"))["rebuilding"]:
+    while (status := ask(config, admin.GetAccountingStatus()))["rebuilding"]:
         if not status["fault"]:
             progress_s = time.monotonic()
         elif time.monotonic() - progress_s > REPAIR_FAULT_TIMEOUT_S:

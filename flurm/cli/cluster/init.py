@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from flurm.app.managed_host import seed_cluster
 from flurm.cli.cluster.hosts import files, keys, network, preparation, relocation, requests
 from flurm.cli.cluster.hosts.service import Service, foreground_option
+from flurm.cli.control import ask
 from flurm.config import Config
 from flurm.config.addresses import is_loopback
 from flurm.config.directories import has_controller_state
@@ -24,6 +25,7 @@ from flurm.controller.join.enrolment import listening_ports
 from flurm.controller.join.tokens import CONTROLLER, NODE
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
+from protocol import admin_requests as admin
 from protocol.gateway import DEFAULT_PORT as DEFAULT_GATEWAY_PORT
 
 JOIN_PORT = 6815
@@ -193,7 +195,7 @@ def _print_join_commands(config: Config, is_new: bool) -> None:
         if is_new:
             click.echo("To run jobs on this host too, start over now: `flurm leave --force; flurm init --with-node`.")
     for role, hosts in ((NODE, "compute node"), (CONTROLLER, "further controller (three in all tolerate one failure)")):
-        token = requests.call_console(config, f"join_tokens.create({TOKEN_TTL_S}, {TOKEN_USES[role]}, {role!r})")
+        token = ask(config, admin.CreateJoinToken(TOKEN_TTL_S, TOKEN_USES[role], role))
         click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")
     ports = sorted([*listening_ports(config, CONTROLLER).values(), *listening_ports(config, NODE).values()])
     ports = sorted([*ports, config.gateway_port]) if config.gateway_port else ports

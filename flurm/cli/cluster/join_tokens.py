@@ -7,10 +7,12 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, read_config, to_local_time
+from flurm.cli.common import read_config, to_local_time
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
 from flurm.config.addresses import is_loopback
 from flurm.console.formatting import format_value
+from protocol import admin_requests as admin
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _NO_TOKENS_MESSAGE = "There are no valid join tokens. Create one with `flurm nodes token create`."
@@ -66,9 +68,8 @@ def create(config_path: Path | None, ttl: int, uses: int, role: str | None) -> N
     Example:
       flurm nodes token create --ttl 12h --uses 10 > token.txt
     """
-    arguments = (ttl, uses) if role in (None, "node") else (ttl, uses, role)  # Earlier releases have no roles.
     config = read_config(config_path)
-    evaluate_and_print(config, f"join_tokens.create{arguments!r}", False)
+    ask_and_print(config, admin.CreateJoinToken(ttl, uses, role or "node"))
     if all(entry.host == "localhost" or is_loopback(entry.host) for entry in config.all_controllers):
         click.echo(
             f"Warning: this token works only on this host, because the controller listens on {config.slurmctld_host}. "
@@ -87,7 +88,7 @@ def list_tokens(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm nodes token list
     """
-    evaluate_and_print(read_config(config_path), "join_tokens.list()", as_json, formatter=_format_tokens)
+    ask_and_print(read_config(config_path), admin.ListJoinTokens(), as_json, _format_tokens)
 
 
 @command.command("revoke")
@@ -103,11 +104,11 @@ def revoke(config_path: Path | None, token: str) -> None:
     Example:
       flurm nodes token revoke 3f9a1c0b7d2e4a65
     """
-    evaluate_and_print(read_config(config_path), f"join_tokens.revoke({token!r})", False)
+    ask_and_print(read_config(config_path), admin.RevokeJoinToken(token))
 
 
 def _format_tokens(rows: list[dict[str, str]]) -> str:
     """Format the rows of `flurm nodes token list`, converting expiry times to local time in place."""
     for row in rows:
-        row["expires"] = to_local_time(row["expires"] + row.pop("zone", ""), "%Y-%m-%d %H:%M:%S")
+        row["expires"] = to_local_time(row["expires"] + row.pop("zone"), "%Y-%m-%d %H:%M:%S")
     return format_value(rows) if rows else _NO_TOKENS_MESSAGE

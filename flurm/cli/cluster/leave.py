@@ -12,12 +12,14 @@ from msgspec.structs import replace
 
 from flurm.cli.cluster.hosts import files, preparation, requests
 from flurm.cli.cluster.hosts.service import Service
+from flurm.cli.control import ask
 from flurm.client.errors import RpcError
 from flurm.config import Config, ConfigError, load
 from flurm.config.managed.editing import unset_key
 from flurm.controller.join.tokens import CONTROLLER, NODE
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
+from protocol import admin_requests as admin
 
 POLL_S = 1.0
 
@@ -71,7 +73,7 @@ def _leave_cluster(config: Config) -> None:
         if config.host_role == NODE or config.embedded_node:
             _remove_node(config)
         if voters and requests.is_member(config):
-            requests.call_console(config, f"consensus.remove_member({config.member_name!r})")
+            ask(config, admin.RemoveMember(config.member_name))
             requests.warn_about_two_controllers(len(voters) - 1)
         if config.host_role == NODE or config.embedded_node:
             Service(config).remove()
@@ -92,9 +94,9 @@ def _remove_node(config: Config) -> None:
         return
     if config.host_role == CONTROLLER:
         with contextlib.suppress(ConfigError, click.ClickException):  # For example, a partition still names the node.
-            current = requests.call_console(config, "cluster_config.show()")
-            arguments = unset_key(current["text"], f"nodes.{name}"), current["revision"], f"{name} left"
-            requests.call_console(config, f"cluster_config.change{arguments!r}")
+            current = ask(config, admin.GetConfig())
+            text = unset_key(current["text"], f"nodes.{name}")
+            ask(config, admin.ChangeConfig(text, current["revision"], f"{name} left"))
             return
     click.echo(f"Warning: the configuration still declares {name}; remove it with `flurm config edit`.", err=True)
 

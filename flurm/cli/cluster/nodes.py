@@ -9,13 +9,15 @@ from typing import Any
 import click
 
 from flurm.cli.cluster import join_tokens, node_check
-from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, json_option, read_config
+from flurm.cli.common import NoControlAccessError, format_table, json_option, read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
 from flurm.console.formatting import format_value
 from flurm.node import inventory
 from flurm.node.gres.conf import format_node_gres, gres_conf_lines
 from flurm.node.gres.detect import GpuHost, detect_gpus
 from flurm.node.gres.host import GpuDriverError
+from protocol import admin_requests as admin
 
 
 @click.group(name="nodes")
@@ -42,7 +44,7 @@ def list_nodes(config_path: Path | None, as_json: bool) -> None:
       flurm nodes list
     """
     try:
-        evaluate_and_print(read_config(config_path), "node_manager.list_nodes()", as_json, formatter=_format_nodes)
+        ask_and_print(read_config(config_path), admin.ListNodes(), as_json, _format_nodes)
     except NoControlAccessError as denied:
         from flurm.cli import user_view
 
@@ -67,9 +69,7 @@ def available_resources(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm nodes available-resources
     """
-    evaluate_and_print(
-        read_config(config_path), "node_manager.available_resources()", as_json, formatter=_format_resources
-    )
+    ask_and_print(read_config(config_path), admin.GetFreeResources(), as_json, _format_resources)
 
 
 def _format_resources(resources: dict[str, Any]) -> str:
@@ -92,7 +92,7 @@ def register_test(config_path: Path | None, as_json: bool, name: str) -> None:
     Example:
       flurm nodes register-test node01
     """
-    evaluate_and_print(read_config(config_path), f"node_manager.register_test({name!r})", as_json, timeout_s=30)
+    ask_and_print(read_config(config_path), admin.CheckRegistration(name), as_json)
 
 
 @command.command("detect")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import click
 
-from flurm.cli.common import SECONDS, evaluate_and_print, read_config
+from flurm.cli.common import SECONDS, read_config
+from flurm.cli.control import evaluate
 from flurm.cli.group import config_option
 
 
@@ -34,4 +36,9 @@ def command(config_path: Path | None, as_json: bool, timeout_s: float, expressio
       flurm eval 'scheduler.debug_job(12)'
       flurm eval 'flurm_node_manager:available_resources().'
     """
-    evaluate_and_print(read_config(config_path), expression, as_json, timeout_s=timeout_s, is_user_input=True)
+    response = evaluate(read_config(config_path), expression, timeout_s=timeout_s, json=as_json)
+    click.echo(response.get("printed", ""), nl=False)
+    if response["error"]:
+        raise click.ClickException(response["error"])
+    if text := json.dumps(response["value"], indent=2) if as_json else response["text"]:
+        click.echo(text)

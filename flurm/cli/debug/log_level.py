@@ -6,8 +6,10 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, read_config
+from flurm.cli.common import read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
 
 @click.command(name="log-level")
@@ -29,8 +31,8 @@ def command(config_path: Path | None, module: str | None, level: str | None) -> 
       flurm log-level debug
       flurm log-level --module flurm_consensus debug
     """
+    config = read_config(config_path)
     if module is not None:
-        expression = f"log.set_module_level({module!r}, {level!r})"
+        ask_and_print(config, admin.SetModuleLogLevel(module, level))
     else:
-        expression = "log.levels()" if level is None else f"log.set_level({level!r})"
-    evaluate_and_print(read_config(config_path), expression, False)
+        ask_and_print(config, admin.GetLogLevels() if level is None else admin.SetLogLevel(level))

@@ -11,7 +11,8 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NotRunningError, control_request, evaluate, read_config
+from flurm.cli.common import NotRunningError, control_request, read_config
+from flurm.cli.control import evaluate
 from flurm.cli.group import config_option
 from flurm.config import Config
 

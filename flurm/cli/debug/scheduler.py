@@ -7,8 +7,10 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import evaluate_and_print, json_option, read_config
+from flurm.cli.common import json_option, read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
 
 @click.group(name="scheduler")
@@ -33,7 +35,7 @@ def status(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm scheduler status
     """
-    evaluate_and_print(read_config(config_path), "scheduler.status()", as_json, formatter=_format_status)
+    ask_and_print(read_config(config_path), admin.GetSchedulerStatus(), as_json, _format_status)
 
 
 def _format_status(stats: dict[str, Any]) -> str:
@@ -66,7 +68,7 @@ def run_cycle(config_path: Path | None, as_json: bool) -> None:
     Example:
       flurm scheduler run-cycle
     """
-    evaluate_and_print(read_config(config_path), "scheduler.run_cycle()", as_json, timeout_s=40)
+    ask_and_print(read_config(config_path), admin.RunCycle(), as_json)
 
 
 @command.command("debug-job")
@@ -82,4 +84,4 @@ def debug_job(config_path: Path | None, as_json: bool, job: str) -> None:
     Example:
       flurm scheduler debug-job 12
     """
-    evaluate_and_print(read_config(config_path), f"scheduler.debug_job({job!r})", as_json)
+    ask_and_print(read_config(config_path), admin.ExplainJob(job), as_json)

@@ -11,9 +11,11 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from flurm.cli.common import SECONDS, evaluate, read_config
+from flurm.cli.common import SECONDS, read_config
+from flurm.cli.control import ask
 from flurm.cli.group import config_option
 from flurm.config import Config
+from protocol import admin_requests as admin
 from protocol.sizes import format_size
 
 SORT_KEYS = ("memory", "mailbox", "cpu", "messages")
@@ -58,10 +60,7 @@ def command(config_path: Path | None, sort: str, number: int, interval: float, o
 
 def fetch_process_stats(config: Config) -> dict[str, dict[str, Any]]:
     """Return the current statistics of the controller's actors, keyed by process ID."""
-    response = evaluate(config, "recon.processes()", json=True)
-    if response["error"]:
-        raise click.ClickException(response["error"])
-    return {row["pid"]: row for row in response["value"]}
+    return {row["pid"]: row for row in ask(config, admin.ListProcesses())}
 
 
 def compute_rates(

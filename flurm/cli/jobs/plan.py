@@ -7,8 +7,10 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import NoControlAccessError, evaluate_and_print, format_table, read_config, to_local_time
+from flurm.cli.common import NoControlAccessError, format_table, read_config, to_local_time
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
 
@@ -31,9 +33,7 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
       flurm plan --days 3
     """
     try:
-        evaluate_and_print(
-            read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, formatter=_format_forecast
-        )
+        ask_and_print(read_config(config_path), admin.GetForecast(days), as_json, _format_forecast)
     except NoControlAccessError as denied:
         from flurm.cli import user_view
 
@@ -54,7 +54,7 @@ def _format_forecast(forecast: dict[str, Any]) -> str:
     lines = [format_table(rows) or "No jobs or reservations are scheduled."]
     if forecast["is_cut"]:
         lines.append(f"The forecast stops at {until} because it took too long to compute.")
-    if too_late := forecast.get("too_late"):  # Older controllers omit this key.
+    if too_late := forecast["too_late"]:
         lines.append(f"Jobs expected to miss their deadlines: {', '.join(too_late)}")
     if forecast.get("user_view"):
         if forecast["waiting"]:

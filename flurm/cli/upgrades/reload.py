@@ -6,8 +6,10 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, read_config
+from flurm.cli.common import read_config
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from protocol import admin_requests as admin
 
 
 @click.command(name="reload")
@@ -23,4 +25,4 @@ def command(config_path: Path | None, module: str) -> None:
     Example:
       flurm reload actors.job_manager
     """
-    evaluate_and_print(read_config(config_path), f"releases.reload({module!r})", False, timeout_s=60)
+    ask_and_print(read_config(config_path), admin.ReloadModule(module))

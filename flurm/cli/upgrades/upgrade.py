@@ -11,27 +11,24 @@ import click
 
 from flurm.cli.common import (
     SECONDS,
+    ControlPermissionError,
     NoResponseError,
     NoSocketError,
-    NotRunningError,
-    evaluate,
-    evaluate_and_print,
     read_config,
 )
+from flurm.cli.control import ask, ask_and_print
 from flurm.cli.group import config_option
 from flurm.cli.upgrades.local_node import local_node, node_options
 from flurm.cli.upgrades.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
 from flurm.console.fleet import REJECTED
 from flurm.console.formatting import format_value
-from flurm.console.refused import CallRefusedError
 from flurm.node import upgrade_requests as node_requests
 from flurm.node.upgrade_requests import NodeRequest
 from flurm.upgrade import requests
 from flurm.upgrade.catalog import DIRECTORY
-
-TIMEOUT_S = 60.0
-TRANSFER_TIMEOUT_S = 40.0
+from protocol import admin_requests as admin
+from protocol.extensions import Reply
 
 
 @click.command(name="upgrade")
@@ -46,13 +43,14 @@ TRANSFER_TIMEOUT_S = 40.0
     "--timeout",
     "timeout_s",
     type=SECONDS,
+    default=requests.TIMEOUT_S,
     help=f"Roll back if the release is not healthy after this many seconds (default: {requests.TIMEOUT_S:g}).",
 )
 @node_options
 @click.argument("release", required=False)
 def command(
     config_path: Path | None, whole_cluster: bool, rollback: bool, dry_run: bool, release: str | None,
-    node: bool, spool_dir: Path | None, **options: Any,
+    node: bool, spool_dir: Path | None, restart: bool, timeout_s: float,
 ) -> None:  # fmt: skip
     """Upgrade the running controller or node daemon to RELEASE without interrupting jobs or clients.
 
@@ -77,24 +75,24 @@ def command(
         raise click.UsageError("--rollback has no --dry-run; run `flurm versions` to see the previous release")
     if whole_cluster and (node or spool_dir):
         raise click.UsageError("--cluster upgrades the controllers; run `flurm upgrade --node` on each node")
-    options = {name: value for name, value in options.items() if value}  # Earlier releases accept none.
     if node or spool_dir:
         with local_node(config_path, spool_dir) as spool:
             action = "dry_run" if dry_run else "rollback" if rollback else "upgrade"
-            _change_node(spool, NodeRequest(action, resolve_release(release or "", spool / DIRECTORY), **options))
+            _change_node(
+                spool, NodeRequest(action, resolve_release(release or "", spool / DIRECTORY), restart, timeout_s)
+            )
     else:
         config = read_config(config_path)
         location = resolve_release(release or "", Path(config.state_dir) / DIRECTORY)
         if whole_cluster:
-            rolling = RollingUpgrade(_ControlSocketClient(config, **options), click.echo)
+            rolling = RollingUpgrade(_ControlSocketClient(config, restart, timeout_s), click.echo)
             _run_rolling_upgrade(rolling, location, rollback, dry_run)
         elif dry_run:
-            call = f"releases.dry_run({location!r}, {'restart' in options})"
-            older_call = f"dict(method='hot upgrade', steps=releases.plan({location!r}))"
-            source = f"{call} if hasattr(releases, 'dry_run') else {older_call}"
-            evaluate_and_print(config, source, False, timeout_s=requests.MARGIN_S, formatter=_format_plan)
+            ask_and_print(config, admin.PlanUpgrade(location, restart), formatter=_format_plan)
+        elif rollback:
+            _switch_local(config, admin.Rollback(restart, timeout_s))
         else:
-            _switch_local(config, "rollback" if rollback else "upgrade", location, options)
+            _switch_local(config, admin.Upgrade(location, restart, timeout_s))
     if not (dry_run or rollback):
         click.echo(
             "An ordinary restart runs the installed package, so install this release once you want to keep it.",
@@ -115,36 +113,26 @@ def _change_node(spool_dir: Path, request: NodeRequest) -> None:
         click.echo(node_requests.change_release(spool_dir, request, click.echo))
 
 
-def _switch_local(config: Config, action: str, location: str, options: dict[str, Any]) -> None:
+def _switch_local(config: Config, request: admin.Upgrade | admin.Rollback) -> None:
     """Upgrade or roll back the local controller, and print the progress and the result.
 
     A timeout ends only the wait, not the change of release.
     """
 
-    def call(source: str) -> str:
-        """Evaluate a console call and return its value."""
-        response = evaluate(config, source, timeout_s=TIMEOUT_S, json=True)
-        if response["error"]:
-            raise click.ClickException(response["error"])
-        return str(response["value"])
-
-    def ask() -> str | None:
+    def poll() -> str | None:
         """Return the outcome so far, or None if the restart has interrupted the request."""
         with contextlib.suppress(NoResponseError, NoSocketError):
-            return call("releases.outcome()")
+            return ask(config, admin.GetUpgradeOutcome())
         return None
 
-    positional = [location] if location else []
-    polled_call = f"releases.{action}({_format_arguments(positional, options | {'wait': False})})"
-    older_call = f"releases.{action}({_format_arguments(positional, options)})"
     try:
         try:
-            reply = call(f"{polled_call} if hasattr(releases, 'outcome') else {older_call}")
+            reply = ask(config, request)
         except NoResponseError as error:
             if not isinstance(error.__cause__, ConnectionError | ValueError):
                 raise
             reply = f"{requests.IN_PROGRESS}the controller closed the connection; waiting for the outcome"
-        click.echo(requests.await_outcome(reply, ask, click.echo, options.get("timeout_s", requests.TIMEOUT_S)))
+        click.echo(requests.await_outcome(reply, poll, click.echo, request.timeout_s))
     except TimeoutError as error:
         raise click.ClickException(str(error)) from error
     except click.ClickException as error:
@@ -152,11 +140,6 @@ def _switch_local(config: Config, action: str, location: str, options: dict[str,
             reason = error.message.removesuffix("; it was stopped")
             raise click.ClickException(f"{reason}; the release may still change: check `flurm versions`") from error
         raise
-
-
-def _format_arguments(positional: list[str], keywords: dict[str, Any]) -> str:
-    """Return the source of a console call's arguments."""
-    return ", ".join([*map(repr, positional), *(f"{name}={value!r}" for name, value in keywords.items())])
 
 
 def resolve_release(release: str, releases_dir: Path) -> str:
@@ -191,14 +174,13 @@ def _run_rolling_upgrade(rolling: RollingUpgrade, location: str, rollback: bool,
 class _ControlSocketClient:
     """An `UpgradeClient` that works through the local controller's control socket."""
 
-    def __init__(self, config: Config, **options: Any) -> None:
+    def __init__(self, config: Config, restart: bool = False, timeout_s: float = requests.TIMEOUT_S) -> None:
         """Keep the configuration that locates the local controller's socket, and the options of each step."""
-        self._config, self._options = config, options
+        self._config, self._restart, self._timeout_s = config, restart, timeout_s
 
     def status(self) -> dict[str, Any]:
         """Return the data of `flurm cluster status --json`. Raises MemberError."""
-        result: dict[str, Any] = self._evaluate("consensus.cluster_status()", TIMEOUT_S)
-        return result
+        return self._ask(admin.GetClusterStatus())
 
     def run(self, member: str, action: str, location: str = "") -> str:
         """Run an upgrade step on the controller `member` and return its reply.
@@ -207,23 +189,22 @@ class _ControlSocketClient:
         where the new release is. Raises MemberError for a rejection, and OutcomeUnknownError for any other failure.
         """
 
-        def ask() -> str | None:
+        def poll() -> str | None:
             """Return the outcome so far, or None while the controller is restarting."""
             with contextlib.suppress(OutcomeUnknownError):
                 return self._request(member, "outcome", "")
             return None
 
-        reply, timeout_s = self._request(member, action, location), self._options.get("timeout_s", requests.TIMEOUT_S)
+        reply = self._request(member, action, location)
         try:
-            return requests.await_outcome(reply, ask, lambda text: click.echo(f"{member}: {text}"), timeout_s)
+            return requests.await_outcome(reply, poll, lambda text: click.echo(f"{member}: {text}"), self._timeout_s)
         except TimeoutError as error:
             raise OutcomeUnknownError(f"{member}: {error}") from error
 
     def _request(self, member: str, action: str, location: str) -> str:
         """Send one request to a controller and return its reply. Raises MemberError."""
-        arguments = _format_arguments([member, action, location], self._options)
         try:
-            return str(self._evaluate(f"getattr(fleet, 'start', fleet.run)({arguments})", TIMEOUT_S))
+            return self._ask(admin.RunUpgradeStep(member, action, location, self._restart, self._timeout_s))
         except MemberError as error:
             reason = str(error).removeprefix(f"{member}: ")
             error_class = MemberError if reason.startswith(REJECTED) else OutcomeUnknownError
@@ -231,14 +212,13 @@ class _ControlSocketClient:
 
     def transfer(self, to: str) -> str:
         """Transfer Raft leadership to the controller `to` and return the reply. Raises MemberError."""
-        return str(self._evaluate(f"consensus.transfer_leadership({to!r})", TRANSFER_TIMEOUT_S))
+        return self._ask(admin.TransferLeadership(to))
 
-    def _evaluate(self, source: str, timeout_s: float) -> Any:
-        """Evaluate an expression in the controller and return its value. Raises MemberError."""
+    def _ask(self, request: admin.AdminRequest[Reply]) -> Reply:
+        """Send a request to the local controller and return its reply. Raises MemberError."""
         try:
-            response = evaluate(self._config, source, timeout_s=timeout_s, json=True)
-        except NotRunningError as error:
+            return ask(self._config, request)
+        except ControlPermissionError:
+            raise
+        except click.ClickException as error:
             raise MemberError(error.message) from error
-        if response["error"]:
-            raise MemberError(response["error"].removeprefix(f"{CallRefusedError.__module__}.Refused: "))
-        return response["value"]

@@ -7,11 +7,13 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import evaluate_and_print, read_config, to_local_time
+from flurm.cli.common import read_config, to_local_time
+from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
 from flurm.cli.upgrades.local_node import local_node, node_options
 from flurm.console.formatting import format_value
 from flurm.node.upgrade_requests import NodeRequest, send_request
+from protocol import admin_requests as admin
 
 
 @click.command(name="versions")
@@ -33,7 +35,7 @@ def command(config_path: Path | None, as_json: bool, node: bool, spool_dir: Path
             rows = send_request(spool, NodeRequest("versions"))
         click.echo(json.dumps(rows, indent=2) if as_json else _format_releases(rows))
         return
-    evaluate_and_print(read_config(config_path), "versions()", as_json, formatter=_format_releases)
+    ask_and_print(read_config(config_path), admin.ListReleases(), as_json, _format_releases)
 
 
 def _format_releases(rows: list[dict[str, str]]) -> str:

@@ -147,11 +147,3 @@ def test_demo_stops_its_cluster_on_broken_pipe(workdir):
     result = subprocess.run(["sh", "-c", script], capture_output=True, text=True, timeout=100, check=False)
     assert (result.stdout, result.stderr) == ("$ flurm start\n", "")
     assert flurm("status", config=workdir / ".demo" / "flurm.toml").returncode == FAILED
-
-
-@pytest.mark.parametrize(("args", "expects_hint"), [(["audit"], True), (["eval", "accounting"], False)])
-def test_command_unknown_to_older_controller_is_explained(monkeypatch, capsys, args, expects_hint):
-    response = {"error": "NameError: name 'accounting' is not defined"}
-    monkeypatch.setattr("flurm.cli.common.evaluate", lambda *_, **__: response)
-    assert main(args) == FAILED
-    assert ("older release" in capsys.readouterr().err) == expects_hint

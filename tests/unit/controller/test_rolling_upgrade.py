@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-from types import SimpleNamespace
 
+import click
 import pytest
 
+from flurm.cli import control
 from flurm.cli.common import NoResponseError
 from flurm.cli.upgrades import upgrade
 from flurm.cli.upgrades.rolling_upgrade import MemberError, RollingUpgrade, RollingUpgradeError
 from flurm.upgrade.requests import NODE_RETRY
+from protocol import admin_requests as admin
 
 
 class FakeCluster:
@@ -181,25 +183,28 @@ def test_interrupted_upgrade_prints_advice_and_can_be_repeated():
 
 @pytest.mark.parametrize("error", ["c3: nobody there", "nobody there"])
 def test_error_names_failing_member_once(monkeypatch, error):
-    monkeypatch.setattr(upgrade, "evaluate", lambda *_, **__: {"error": error})
+    monkeypatch.setattr(control, "control_request", lambda *_, **__: {"error": error})
     with pytest.raises(MemberError, match=r"^c3: nobody there$"):
         upgrade._ControlSocketClient(None).run("c3", "check")
 
 
 def make_console_client(monkeypatch, cluster):
-    """Return the command's own cluster client, with its console expressions evaluated against `cluster`."""
-    names = {
-        "fleet": cluster,
-        "consensus": SimpleNamespace(cluster_status=cluster.status, transfer_leadership=cluster.transfer),
-    }
+    """Return the command's own cluster client, with its requests served by `cluster`."""
 
-    def evaluate(_config, source, **_):
+    def ask(_config, request):
         try:
-            return {"error": None, "value": eval(source, names)}
+            match request:
+                case admin.GetClusterStatus():
+                    return cluster.status()
+                case admin.TransferLeadership(to):
+                    return cluster.transfer(to)
+                case admin.RunUpgradeStep(member, what, where):
+                    return cluster.run(member, what, where)
         except TimeoutError as error:
-            return {"error": str(error)}
+            raise click.ClickException(str(error)) from error
+        raise AssertionError(request)
 
-    monkeypatch.setattr(upgrade, "evaluate", evaluate)
+    monkeypatch.setattr(upgrade, "ask", ask)
     return upgrade._ControlSocketClient(None)
 
 

@@ -13,8 +13,9 @@ from msgspec.structs import replace
 
 from flurm import tls
 from flurm.app import client_conf
-from flurm.cli.cluster.hosts import files, network, requests
+from flurm.cli.cluster.hosts import files, network
 from flurm.cli.cluster.hosts.service import Service
+from flurm.cli.control import ask
 from flurm.config import Config, load
 from flurm.config.managed.cache import read_cache
 from flurm.config.managed.editing import set_key
@@ -25,6 +26,7 @@ from flurm.controller.join.messages import JoinRequest, Step
 from flurm.net.ports import listen_on
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
+from protocol import admin_requests as admin
 
 TOKEN_TTL_S = 600
 
@@ -46,7 +48,7 @@ def change_files(path: Path, config: Config, address: str) -> Config:
 
 def announce(config: Config, previous: str) -> None:
     """Tell the cluster the address of this running controller, unless it knows. Raises JoinError."""
-    members = requests.call_console(config, "consensus.status()")["configuration"]["addresses"]
+    members = ask(config, admin.GetRaftStatus())["configuration"]["addresses"]
     # The only member's address is recorded when a second one is added.
     if len(members) > 1 and members.get(config.member_name) not in (None, config.members()[config.member_name]):
         _move_member(config, members)
@@ -91,6 +93,6 @@ def _move_own_node(config: Config, previous: str) -> None:
     if node is None or node.address == config.slurmctld_host:
         return
     if node.address == previous or not _is_own_address(node.address):  # An earlier attempt may have been interrupted.
-        current = requests.call_console(config, "cluster_config.show()")
+        current = ask(config, admin.GetConfig())
         text = set_key(current["text"], f"nodes.{node.name}.address", config.slurmctld_host)
-        requests.call_console(config, f"cluster_config.change{(text, current['revision'], f'{node.name} moved')!r}")
+        ask(config, admin.ChangeConfig(text, current["revision"], f"{node.name} moved"))

@@ -1,24 +1,23 @@
-"""The Slurm RPCs and console calls with which `init`, `join` and `leave` query and change the cluster."""
+"""The Slurm RPCs and administrative requests with which `init`, `join` and `leave` query and change the cluster."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 
-from flurm.cli.common import NotRunningError, control_request, evaluate
+from flurm.cli.common import NotRunningError, control_request
+from flurm.cli.control import ask
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import fetch_node
 from flurm.config import Config, builtin_munge_socket_path
 from flurm.config.auth import create_signer
 from flurm.node.daemon_startup import is_flurmd_running
+from protocol import admin_requests as admin
 from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.messages import NodeInfo, NodeUpdate
-
-CONSOLE_TIMEOUT_S = 60.0
 
 
 def connect(config: Config) -> ControllerClient:
@@ -27,17 +26,9 @@ def connect(config: Config) -> ControllerClient:
     return ControllerClient(addresses, create_signer(config), config.message_timeout, config=config)
 
 
-def call_console(config: Config, source: str) -> Any:
-    """Evaluate a console call in the local controller and return its value. Raises ClickException."""
-    response = evaluate(config, source, timeout_s=CONSOLE_TIMEOUT_S, json=True)
-    if response["error"]:
-        raise click.ClickException(response["error"])
-    return response["value"]
-
-
 def list_voters(config: Config) -> list[str]:
     """Return the names of the voting controllers, as the local one knows them. Raises ClickException."""
-    return list(call_console(config, "consensus.status()")["configuration"]["voters"])
+    return list(ask(config, admin.GetRaftStatus())["configuration"]["voters"])
 
 
 def is_member(config: Config) -> bool:
@@ -97,7 +88,7 @@ def find_obstacle(config: Config) -> str | None:
     """Return why this host cannot fulfil its role yet, or None if it is ready."""
     if config.host_role == "controller":
         # Until a new controller has copied the history, losing the older controllers would lose it.
-        return find_controller_obstacle(config) or call_console(config, "accounting.flush()")
+        return find_controller_obstacle(config) or ask(config, admin.FlushAccounting())
     if not is_flurmd_running(config):
         return "flurmd is starting"
     if not (munge_socket := Path(builtin_munge_socket_path(config))).is_socket():

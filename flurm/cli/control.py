@@ -1,0 +1,74 @@
+"""Administrative requests (`protocol.admin_requests`) and console input, sent to the local controller."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+
+from flurm.cli.common import UnknownRequestError, control_request
+from flurm.config import Config
+from flurm.console.formatting import format_value
+from protocol import admin_requests as admin
+from protocol.extensions import Reply, reply_type
+
+RESPONSE_MARGIN_S = 5.0
+"""How much longer than the controller's time limit a command waits, so that it gets the controller's own error."""
+
+
+def ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
+    """Send a request to the local controller and return its reply.
+
+    Raises NotRunningError, ControlPermissionError, or ClickException if the controller refuses the request.
+    """
+    path, timeout_s = admin.PATH + request.call_name(), request.time_limit_s + RESPONSE_MARGIN_S
+    try:
+        response = control_request(
+            config, path, method="POST", body=msgspec.structs.asdict(request), timeout_s=timeout_s
+        )
+    except UnknownRequestError:
+        if not isinstance(request, _UPGRADE_REQUESTS):
+            raise
+        response = _ask_release_0_3(config, request)
+    if response["error"]:
+        raise click.ClickException(response["error"])
+    return msgspec.convert(response["value"], reply_type(type(request)))
+
+
+def ask_and_print(
+    config: Config,
+    request: admin.AdminRequest[Reply],
+    as_json: bool = False,
+    formatter: Callable[[Reply], str] = format_value,
+) -> None:
+    """Send a request as `ask` does, and print its reply as JSON or with `formatter`."""
+    reply = ask(config, request)
+    click.echo(json.dumps(reply, indent=2) if as_json else formatter(reply))
+
+
+def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options: Any) -> dict[str, Any]:
+    """Evaluate the input of `flurm eval` or the remote console in the controller, and return the response.
+
+    `flurm.web.console` defines the `options` and the response. Raises NotRunningError or ControlPermissionError.
+    """
+    body = {"source": source, "timeout_s": timeout_s, **options}
+    response: dict[str, Any] = control_request(
+        config, "/control/eval", method="POST", body=body, timeout_s=timeout_s + RESPONSE_MARGIN_S
+    )
+    return response
+
+
+# Only for upgrades from release 0.3.0, whose controllers have the console calls but not the requests. Delete the rest
+# of this file once 0.3.0 is no longer the previous release.
+_UPGRADE_REQUESTS = (
+    admin.ListReleases, admin.PlanUpgrade, admin.Upgrade, admin.Rollback, admin.GetUpgradeOutcome,
+    admin.RunUpgradeStep, admin.GetClusterStatus, admin.TransferLeadership,
+)  # fmt: skip
+
+
+def _ask_release_0_3(config: Config, request: admin.AdminRequest[Any]) -> dict[str, Any]:
+    source = f"{request.call_name()}(**{msgspec.structs.asdict(request)!a})"
+    return evaluate(config, source, timeout_s=request.time_limit_s, json=True)
