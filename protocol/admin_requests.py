@@ -9,7 +9,7 @@ from typing import Any, ClassVar, TypedDict
 
 import msgspec
 
-from protocol.extensions import Reply, Request
+from protocol.request import Reply, Request
 
 PATH = "/control/request/"
 MAX_REQUEST_BYTES = 4 << 20

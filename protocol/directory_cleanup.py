@@ -1,18 +1,15 @@
 """FLURM extension for listing and deleting a user's job directories on a node (`flurm clean`).
 
-The request and its reply are REQUEST_FORWARD_DATA messages, as in `protocol.job_files`. The address names the user, and
-the data is a `Request` or a `Reply` in JSON. A node works for a limited time on each request, and the client asks again
-for the rest.
+A `Request` travels in `protocol.extensions.CleanDirectories`. A node works for a limited time on each request, and the
+client asks again for the rest.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Annotated
 
 import msgspec
 
-CLEAN_PREFIX = "/dev/null/flurm-clean/"
 MAX_DIRECTORIES = 500
 """The limit on the directories in one request or reply."""
 
@@ -49,14 +46,3 @@ class Reply(msgspec.Struct, frozen=True):
     directories: list[Directory] = []
     is_last: bool = True
     error: str = ""
-
-
-def format_address(uid: int) -> str:
-    """Return the address for a user's directories."""
-    return f"{CLEAN_PREFIX}{uid}"
-
-
-def parse_address(address: str | None) -> int | None:
-    """Return the uid in an address, or None if it is invalid."""
-    match = re.fullmatch(CLEAN_PREFIX + "([0-9]{1,10})", address or "")
-    return int(match[1]) if match else None

@@ -15,8 +15,6 @@ from protocol.constants import HeaderFlag
 from protocol.frame import Frame, encode_frame
 from protocol.personal_credentials import Label
 
-LOCATION_ADDRESS = "/dev/null/flurm-gateway"
-"""The REQUEST_FORWARD_DATA address that asks a controller for the `GatewayLocation`."""
 DEFAULT_PORT = 6814
 SOCKET_NAME = "gateway.sock"
 """The gateway's socket in the state directory of a controller that has no `gateway_port`."""

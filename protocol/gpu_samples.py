@@ -1,8 +1,6 @@
 """FLURM extensions for the use of GPUs: the samples that nodes send, and the listing that users get.
 
-Both are a REQUEST_FORWARD_DATA to the leader. flurmd sends a `GpuReport` as JSON to `SAMPLES_ADDRESS`, and the reply is
-a `NextReport`. A request to `LISTING_ADDRESS` has no data, and the reply is a list of `GpuInfo`. Replies are JSON in a
-RESPONSE_BATCH_SCRIPT. None means that a value was not measured.
+None means that a value was not measured.
 """
 
 from __future__ import annotations
@@ -12,10 +10,9 @@ from typing import Annotated
 
 import msgspec
 
-SAMPLES_ADDRESS = "/dev/null/flurm-gpusamples"
-LISTING_ADDRESS = "/dev/null/flurm-gpus"
+from protocol.request import Request
+
 MAX_GPUS, MAX_PROCESSES, MAX_NAME_CHARS = 1024, 8, 64
-MAX_REPORT_BYTES = 1 << 20
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
@@ -48,18 +45,18 @@ class GpuSample(msgspec.Struct, frozen=True):
     outside: Annotated[tuple[OutsideProcess, ...], msgspec.Meta(max_length=MAX_PROCESSES)] = ()
 
 
-class GpuReport(msgspec.Struct, frozen=True):
+class NextReport(msgspec.Struct, frozen=True):
+    """The interval at which the leader wants a node's reports."""
+
+    interval_s: Annotated[int, msgspec.Meta(ge=1, le=86400)]
+
+
+class GpuReport(msgspec.Struct, Request[NextReport], frozen=True):
     """The samples of one node. A gap in `sequence` tells the leader that a report is missing."""
 
     node: str
     sequence: _Count
     samples: Annotated[tuple[GpuSample, ...], msgspec.Meta(max_length=MAX_GPUS)]
-
-
-class NextReport(msgspec.Struct, frozen=True):
-    """The interval at which the leader wants a node's reports."""
-
-    interval_s: Annotated[int, msgspec.Meta(ge=1, le=86400)]
 
 
 class GpuState(enum.StrEnum):

@@ -1,34 +1,17 @@
 """FLURM extension with which a node renews the leases of its fenced runs.
 
-The request and its reply are REQUEST_FORWARD_DATA messages to `LEASE_ADDRESS` with JSON data. The leader sends a node
-the same message without data to make it renew at once. `flurm.core.fencing` describes the protocol.
+`flurm.core.fencing` describes the protocol.
 """
 
 from typing import Annotated
 
 import msgspec
 
-from protocol.messages.launch import ForwardData
-
-__all__ = ["LEASE_ADDRESS", "LeaseGrant", "LeaseReply", "LeaseRequest", "to_message"]
-
-LEASE_ADDRESS = "/dev/null/flurm-lease"
+from protocol.request import Request
 
 LeaseId = Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{1,10}\.[0-9]{1,20}\.[0-9]{1,20}\Z")]
 Seconds = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
 Name = Annotated[str, msgspec.Meta(max_length=255)]
-
-
-class LeaseRequest(msgspec.Struct, frozen=True):
-    """A node's request for the leases of all fenced runs that it is allocated to."""
-
-    node: Name
-    holder: Name
-    """The ID of the host's boot, which distinguishes two hosts with one node name."""
-    frozen_s: dict[LeaseId, Seconds] = {}
-    """For how long each run has been frozen on this node in total."""
-    released: tuple[LeaseId, ...] = ()
-    """The revoked leases of which no process is left."""
 
 
 class LeaseGrant(msgspec.Struct, frozen=True):
@@ -45,7 +28,13 @@ class LeaseReply(msgspec.Struct, frozen=True):
     grants: dict[LeaseId, LeaseGrant]
 
 
-def to_message(content: LeaseRequest | LeaseReply | None) -> ForwardData:
-    """Encode a lease request or reply, or for None the leader's prompt to renew."""
-    data = b"" if content is None else msgspec.json.encode(content)
-    return ForwardData(LEASE_ADDRESS, len(data), data)
+class LeaseRequest(msgspec.Struct, Request[LeaseReply], frozen=True):
+    """A node's request for the leases of all fenced runs that it is allocated to."""
+
+    node: Name
+    holder: Name
+    """The ID of the host's boot, which distinguishes two hosts with one node name."""
+    frozen_s: dict[LeaseId, Seconds] = {}
+    """For how long each run has been frozen on this node in total."""
+    released: tuple[LeaseId, ...] = ()
+    """The revoked leases of which no process is left."""

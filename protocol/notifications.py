@@ -1,16 +1,13 @@
-"""The requests of `flurm notify`, a FLURM extension with which users manage their notification destinations.
-
-A request is JSON in a REQUEST_FORWARD_DATA. A listing is JSON in a RESPONSE_BATCH_SCRIPT, and has no secret.
-"""
+"""The requests of `flurm notify`, a FLURM extension with which users manage their notification destinations."""
 
 from __future__ import annotations
 
 import msgspec
 
-NOTIFY_ADDRESS = "/dev/null/flurm-notify"
+from protocol.request import Request
 
 
-class AddRequest(msgspec.Struct, tag="add", forbid_unknown_fields=True):
+class AddRequest(msgspec.Struct, Request[None], tag="add", forbid_unknown_fields=True):
     """A request to store a destination of the caller. `target` is the secret URL, or a mail address."""
 
     name: str
@@ -22,26 +19,17 @@ class AddRequest(msgspec.Struct, tag="add", forbid_unknown_fields=True):
         return f"AddRequest(name={self.name!r}, service={self.service!r})"
 
 
-class RemoveRequest(msgspec.Struct, tag="remove", forbid_unknown_fields=True):
+class RemoveRequest(msgspec.Struct, Request[None], tag="remove", forbid_unknown_fields=True):
     """A request to delete a destination. Only an administrator may name another `owner`."""
 
     name: str
     owner: int | None = None
 
 
-class ProbeRequest(msgspec.Struct, tag="test", forbid_unknown_fields=True):
+class ProbeRequest(msgspec.Struct, Request[None], tag="test", forbid_unknown_fields=True):
     """A request to send a test message to a destination of the caller."""
 
     name: str
-
-
-class ListRequest(msgspec.Struct, tag="list", forbid_unknown_fields=True):
-    """A request for a `Listing`. Only an administrator may name another `owner`."""
-
-    owner: int | None = None
-
-
-NotifyRequest = AddRequest | RemoveRequest | ProbeRequest | ListRequest
 
 
 class DestinationInfo(msgspec.Struct):
@@ -62,3 +50,12 @@ class Listing(msgspec.Struct):
 
     destinations: list[DestinationInfo]
     allowed: list[str]
+
+
+class ListRequest(msgspec.Struct, Request[Listing], tag="list", forbid_unknown_fields=True):
+    """A request for a `Listing`. Only an administrator may name another `owner`."""
+
+    owner: int | None = None
+
+
+NotifyRequest = AddRequest | RemoveRequest | ProbeRequest | ListRequest

@@ -1,7 +1,7 @@
 """The requests that manage personal credentials, with which users outside the cluster reach its gateways.
 
-A request is JSON in a REQUEST_FORWARD_DATA. The client chooses each secret, and the cluster stores only its digest, so
-no secret is in these requests, the Raft log or a backup.
+The client chooses each secret, and the cluster stores only its digest, so no secret is in these requests, the Raft log
+or a backup.
 """
 
 from __future__ import annotations
@@ -11,9 +11,8 @@ from typing import Annotated
 
 import msgspec
 
-ISSUE_ADDRESS = "/dev/null/flurm-code"
-REDEEM_ADDRESS = "/dev/null/flurm-redeem"
-MANAGE_ADDRESS = "/dev/null/flurm-credentials"
+from protocol.request import Request
+
 CODE_LIFETIME_S = 600
 ID_LENGTH = 12
 """A credential's ID is the beginning of its digest."""
@@ -28,14 +27,14 @@ def digest_of(secret: str) -> str:
     return hashlib.sha256(secret.encode(errors="replace")).hexdigest()
 
 
-class IssueRequest(msgspec.Struct, forbid_unknown_fields=True):
+class IssueRequest(msgspec.Struct, Request[None], forbid_unknown_fields=True):
     """A request to accept a one-time code. Only root and SlurmUser may name another `user`."""
 
     digest: Digest
     user: UserName | None = None
 
 
-class RedeemRequest(msgspec.Struct, forbid_unknown_fields=True):
+class RedeemRequest(msgspec.Struct, Request[None], forbid_unknown_fields=True):
     """A controller's request to replace a code, whose secret it has seen, with a credential."""
 
     code_digest: Digest
@@ -43,14 +42,7 @@ class RedeemRequest(msgspec.Struct, forbid_unknown_fields=True):
     label: Label
 
 
-class ListRequest(msgspec.Struct, tag="list", forbid_unknown_fields=True):
-    """A request for a list of `CredentialInfo`. Only an administrator may name another `user`, or `everyone`."""
-
-    user: UserName | None = None
-    everyone: bool = False
-
-
-class RevokeRequest(msgspec.Struct, tag="revoke", forbid_unknown_fields=True):
+class RevokeRequest(msgspec.Struct, Request[None], tag="revoke", forbid_unknown_fields=True):
     """A request to revoke credentials or codes by ID. Only an administrator may revoke another user's."""
 
     ids: Annotated[list[Label], msgspec.Meta(min_length=1, max_length=1000)]
@@ -65,3 +57,13 @@ class CredentialInfo(msgspec.Struct):
     created_s: int
     expires_s: int
     is_code: bool
+
+
+class ListRequest(msgspec.Struct, Request[list[CredentialInfo]], tag="list", forbid_unknown_fields=True):
+    """A request for a list of `CredentialInfo`. Only an administrator may name another `user`, or `everyone`."""
+
+    user: UserName | None = None
+    everyone: bool = False
+
+
+ManageRequest = ListRequest | RevokeRequest

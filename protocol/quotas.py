@@ -1,8 +1,4 @@
-"""The requests of `flurm quota`.
-
-Each is JSON in a REQUEST_FORWARD_DATA, which slurmctld and earlier releases reject. A reply with data is JSON in a
-RESPONSE_BATCH_SCRIPT.
-"""
+"""The requests of `flurm quota`."""
 
 from __future__ import annotations
 
@@ -10,14 +6,15 @@ from typing import Annotated, Literal
 
 import msgspec
 
-SHOW_ADDRESS, SET_ADDRESS = "/dev/null/flurm-quotas", "/dev/null/flurm-setquota"
+from protocol.request import Request
+
 MAX_AMOUNT = 1 << 40
 MAX_NAME_LENGTH = 128
 Scope = Literal["per-user", "user", "account"]
 
 
-class QuotaRequest(msgspec.Struct, frozen=True):
-    """A change of one quota. The reply is a return code, or a list of warnings for a dry run."""
+class QuotaRequest(msgspec.Struct, Request[list[str] | None], frozen=True):
+    """A change of one quota. Only a dry run has a reply, which is a list of warnings."""
 
     scope: Scope
     name: Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]

@@ -1,8 +1,7 @@
 """FLURM extension for tunnels: byte streams from a job's owner to a service inside the job.
 
     client to gateway   a WebSocket to `PATH`. The first message is the greeting. An empty message ends one direction.
-    gateway to flurmd   a REQUEST_FORWARD_DATA to `TUNNEL_PREFIX` + job ID, plus "/batch" if the job has a script.
-                        Its data is the request as JSON.
+    gateway to flurmd   `protocol.extensions.OpenTunnel`, whose data is the request as JSON.
     flurmd to the job   the request and the gateway's connection, passed to the job's tunnel server.
 
 After flurmd's reply, the gateway sends `PROCEED`, and the tunnel server answers with the greeting as a line of JSON.
@@ -15,7 +14,6 @@ import re
 from typing import TypedDict
 
 PATH = "/v1/jobs/{job}/tunnels/{service}"
-TUNNEL_PREFIX = "/dev/null/flurm-tunnel/"
 SSH, JUPYTER = "ssh", "jupyter"
 """The services with a name. Any other is the number of a TCP port on the node's loopback interface."""
 NO_SERVER, STARTING = 0x464C01, 0x464C02

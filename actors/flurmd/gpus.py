@@ -26,8 +26,9 @@ from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.util.linked_pool import LinkedPool
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
-from protocol.gpu_samples import SAMPLES_ADDRESS, GpuReport, NextReport
-from protocol.messages import BatchScript, ForwardData
+from protocol.extensions import decode_reply, encode_request
+from protocol.gpu_samples import GpuReport
+from protocol.messages import BatchScript
 
 DEFAULT_INTERVAL_S = 10
 REGISTRATION_POLL_S = 0.5
@@ -118,17 +119,16 @@ class GpuReporter(GenServer[NodeEnvironment]):
 
     def _send(self, report: GpuReport) -> int | None:
         """Send a report to the first controller that serves it, and return the interval that the leader wants."""
-        controllers, data = self.system.env.controllers, msgspec.json.encode(report)
-        request = ForwardData(SAMPLES_ADDRESS, len(data), data)
+        controllers, request = self.system.env.controllers, encode_request(report)
         # `call` would count as contact, and so keep a node that the leader has set down from registering again.
         for address in controllers.addresses:
             try:
                 response = controllers.call_one(address, MessageType.REQUEST_FORWARD_DATA, request)
                 if isinstance(response.body, BatchScript):
                     controllers.prefer(address)
-                    return msgspec.json.decode(response.body.data or "", type=NextReport).interval_s
+                    return decode_reply(report, response.body).interval_s
                 if return_code(response) not in STANDBY_ERRORS:
                     break
-            except (rpc.UnreachableError, ProtocolError, msgspec.DecodeError) as error:
+            except (rpc.UnreachableError, ProtocolError) as error:
                 log.debug("cannot send GPU samples", address=address, reason=str(error))
         return None

@@ -26,7 +26,8 @@ from flurm.otp import GenServer, NoReply, Ok, TimerRef
 from flurm.util.linked_pool import LinkedPool
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
-from protocol.leases import LeaseGrant, LeaseReply, LeaseRequest, to_message
+from protocol.extensions import decode_reply, encode_request
+from protocol.leases import LeaseGrant, LeaseReply, LeaseRequest
 from protocol.messages import ForwardData
 
 MAX_IN_FLIGHT = 16
@@ -132,15 +133,15 @@ class LeaseRenewer(GenServer[NodeEnvironment]):
         """Exchange one request with a controller. This runs in a sending thread."""
         reply: LeaseReply | str = "unexpected error"
         try:
-            message = to_message(renewal.request)
+            message = encode_request(renewal.request)
             response = self.system.env.controllers.call_one(renewal.address, MessageType.REQUEST_FORWARD_DATA, message)
             if isinstance(response.body, ForwardData):
-                reply = msgspec.json.decode(response.body.data, type=LeaseReply)
+                reply = decode_reply(renewal.request, response.body)
             elif return_code(response) == errno.EINVAL:  # The cluster now has a controller without fencing.
                 reply = LeaseReply({})
             else:
                 reply = describe_controller_error(return_code(response))
-        except (rpc.UnreachableError, ProtocolError, msgspec.DecodeError) as error:
+        except (rpc.UnreachableError, ProtocolError) as error:
             reply = str(error)
         finally:
             self.system.info(self.pid, RenewalResult(renewal, reply))

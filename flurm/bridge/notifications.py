@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-import msgspec
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.config import notifications
@@ -17,28 +15,15 @@ from flurm.core.outcome import is_administrator
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.notifications import Destination, NotifyOptions, Secret
-from protocol.constants import MessageType
+from protocol.extensions import encode_reply
 from protocol.fault_tolerance import ALL_DESTINATIONS, DESTINATION_NAME, NO_DESTINATIONS, NOTIFY_EVENTS
-from protocol.messages import BatchScript, ForwardData
-from protocol.notifications import (
-    AddRequest,
-    DestinationInfo,
-    Listing,
-    ListRequest,
-    NotifyRequest,
-    ProbeRequest,
-)
+from protocol.notifications import AddRequest, DestinationInfo, Listing, ListRequest, NotifyRequest, ProbeRequest
 
 NEEDS_UPGRADE = "notifications need state machine version 7; upgrade all controllers first"
-MAX_REQUEST_BYTES = 32 << 10
 
 
-def handle_request(message: ForwardData, context: Context) -> RpcResponse | Action:
+def handle_request(request: NotifyRequest, context: Context) -> RpcResponse | Action:
     """List, add, test or remove destinations. The caller's credential decides whose they are."""
-    try:
-        request: NotifyRequest = msgspec.json.decode(message.data[:MAX_REQUEST_BYTES], type=NotifyRequest)
-    except (msgspec.DecodeError, UnicodeError):
-        return _invalid("the request is malformed or too long")
     if not capabilities.supports_notifications(context.cluster):
         return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     if isinstance(request, ListRequest):
@@ -107,8 +92,7 @@ def _list(owner: int, context: Context) -> RpcResponse | Rejected:
         )
         for item in destinations.owned_by(context.cluster, owner, context.caller_name if owner == context.uid else None)
     ]  # fmt: skip
-    listing = Listing(rows, list(context.config.notify_allow))
-    return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(listing).decode())
+    return encode_reply(Listing(rows, list(context.config.notify_allow)))
 
 
 def _invalid(text: str) -> Rejected:

@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgspec
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
@@ -17,28 +13,26 @@ from flurm.core.outcome import is_administrator, is_super_user
 from flurm.core.records.enums import Refusal
 from flurm.core.records.personal_credentials import PersonalCredential
 from flurm.slurm import name_service
-from protocol.constants import MessageType
-from protocol.messages import BatchScript, ForwardData
+from protocol.extensions import encode_reply
 from protocol.personal_credentials import (
     CODE_LIFETIME_S,
     ID_LENGTH,
     CredentialInfo,
     IssueRequest,
-    ListRequest,
+    ManageRequest,
     RedeemRequest,
     RevokeRequest,
 )
 
 REMOTE_ACCESS_OFF = "remote access is off; an administrator turns it on with `flurm remote enable` on a controller"
 NEEDS_UPGRADE = "personal credentials need state machine version 7; upgrade all controllers first"
-MAX_REQUEST_BYTES = 32 << 10
 DAY_S = 86_400
 
 
-def issue_code(message: ForwardData, context: Context) -> Action:
+def issue_code(request: IssueRequest, context: Context) -> Action:
     """Accept a one-time code for the caller, or for the user whom root or SlurmUser names."""
-    if isinstance(request := _decode(message, IssueRequest, context), Rejected):
-        return request
+    if not capabilities.supports_personal_credentials(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     is_privileged = is_super_user(context.cluster, context.uid)
     if not context.config.remote_access:
         return _denied(REMOTE_ACCESS_OFF)
@@ -57,10 +51,8 @@ def issue_code(message: ForwardData, context: Context) -> Action:
     return to_job_manager(IssueLoginCode(context.uid, request.digest, code, now_s=context.now_s))
 
 
-def redeem_code(message: ForwardData, context: Context) -> RpcResponse | Action:
+def redeem_code(request: RedeemRequest, context: Context) -> RpcResponse | Action:
     """Exchange a code for a credential. A wrong code writes nothing to the log."""
-    if isinstance(request := _decode(message, RedeemRequest, context), Rejected):
-        return request
     cluster, config, now_s = context.cluster, context.config, context.now_s
     if not config.remote_access:
         return _denied(REMOTE_ACCESS_OFF)
@@ -75,10 +67,8 @@ def redeem_code(message: ForwardData, context: Context) -> RpcResponse | Action:
     )
 
 
-def manage(message: ForwardData, context: Context) -> RpcResponse | Action:
+def manage(request: ManageRequest, context: Context) -> RpcResponse | Action:
     """List or revoke credentials. Other users' exist only for an administrator."""
-    if isinstance(request := _decode(message, ListRequest | RevokeRequest, context), Rejected):
-        return request
     sees_all = is_administrator(context.cluster, context.uid)
     visible = {
         digest: item
@@ -101,17 +91,7 @@ def manage(message: ForwardData, context: Context) -> RpcResponse | Action:
         or (item.user_name == request.user if request.user else context.is_caller(item.user_id, item.user_name))
     ]
     rows.sort(key=lambda row: (row.user, row.created_s, row.id))
-    return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(rows).decode())
-
-
-def _decode(message: ForwardData, kind: Any, context: Context) -> Any:
-    """Return the request in a message, or a rejection."""
-    if not capabilities.supports_personal_credentials(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
-    try:
-        return msgspec.json.decode(message.data[:MAX_REQUEST_BYTES], type=kind)
-    except (msgspec.DecodeError, UnicodeError):
-        return Rejected(Refusal.INVALID_ARGUMENT, "the request is malformed or too long")
+    return encode_reply(rows)
 
 
 def _denied(text: str) -> Rejected:

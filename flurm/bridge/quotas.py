@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 
@@ -11,7 +10,6 @@ import msgspec
 from flurm.bridge.authorization import is_hidden_from_caller
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
-from flurm.bridge.replies import rc_response
 from flurm.core.commands import SetQuota
 from flurm.core.effects import Rejected
 from flurm.core.jobs import fair_sharing
@@ -24,9 +22,8 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association
 from flurm.sched.diagnostics.stranded import MAX_USERS_NAMED, describe_stranded_jobs
 from flurm.slurm import name_service
-from protocol.constants import MessageType, PrivateData
-from protocol.messages import BatchScript
-from protocol.messages.launch import ForwardData
+from protocol.constants import PrivateData
+from protocol.extensions import ListQuotas, encode_reply
 from protocol.quotas import QuotaRequest, QuotaStatus
 
 _NOT_ENFORCED = "quotas have no effect, because AccountingStorageEnforce lacks `limits`; add it, or unset that key"
@@ -57,12 +54,8 @@ def _check_enabled(cluster: Cluster) -> Rejected | None:
     return None if cluster.accounting.enforces_limits else Rejected(Refusal.NOT_SUPPORTED, _NOT_ENFORCED)
 
 
-def set_quota(message: ForwardData, context: Context) -> RpcResponse | Action:
+def set_quota(request: QuotaRequest, context: Context) -> RpcResponse | Action:
     """Change a quota, or return the warnings of a dry run. Stranding queued jobs needs `force`."""
-    try:
-        request = msgspec.json.decode(message.data, type=QuotaRequest)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return rc_response(errno.EBADMSG)
     if request.scope == "user" and request.name.isdecimal() and len(request.name) < 10:
         request = msgspec.structs.replace(request, name=context.user_name(int(request.name)) or request.name)
     command = build_command(context.cluster, request, context.uid, context.now_s, name_service.uid_of)
@@ -75,7 +68,7 @@ def set_quota(message: ForwardData, context: Context) -> RpcResponse | Action:
     if stranded and not request.force:
         return Rejected(Refusal.INVALID_ARGUMENT, f"with this quota, {stranded}; --force allows that")
     if request.dry_run:
-        return _json_response([*filter(None, [stranded]), *_warnings(after, request)])
+        return encode_reply([*filter(None, [stranded]), *_warnings(after, request)])
     return to_job_manager(command)
 
 
@@ -101,7 +94,7 @@ def _warnings(cluster: Cluster, request: QuotaRequest) -> Iterator[str]:
         yield f"these members have another default account, so only their jobs with --account={account} count: {names}"
 
 
-def show_quotas(message: ForwardData, context: Context) -> RpcResponse | Action:
+def show_quotas(request: ListQuotas, context: Context) -> RpcResponse | Action:
     """Return the quotas and their use. PrivateData hides those that do not apply to the caller."""
     if refusal := _check_enabled(context.cluster):
         return refusal
@@ -113,7 +106,7 @@ def show_quotas(message: ForwardData, context: Context) -> RpcResponse | Action:
         rows = [row for row in rows if row.applies_to_caller]
     if is_operator(cluster, context.uid):
         rows = [msgspec.structs.replace(row, applies_to_caller=True) for row in rows]
-    return _json_response(rows)
+    return encode_reply(rows)
 
 
 def _statuses(cluster: Cluster, caller: str) -> list[QuotaStatus]:
@@ -163,7 +156,3 @@ def _held_amounts(cluster: Cluster) -> dict[tuple[str, str, bool], Counter[int]]
                 scope = ("user", row.user) if row.user else ("account", row.account)
                 held[*scope, quotas.is_preemptible(cluster, job.spec)].update(amounts)
     return held
-
-
-def _json_response(value: object) -> RpcResponse:
-    return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(value).decode())

@@ -6,11 +6,6 @@ may request them for any name; as in slurmctld, that user need not exist.
 
 from __future__ import annotations
 
-import errno
-from typing import Annotated
-
-import msgspec
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
@@ -21,22 +16,13 @@ from protocol.auth import CredentialError, make_user_token
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S, MAX_USER_NAME
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.logout import LogoutRequest
-from protocol.messages import ForwardData, TokenRequest, TokenResponse
+from protocol.extensions import LoginAudit, Logout
+from protocol.messages import TokenRequest, TokenResponse
 from protocol.versions import Version
 
-__all__ = ["LOGIN_AUDIT_ADDRESS", "LoginAudit", "audit_login", "end_login", "issue_token"]
+__all__ = ["audit_login", "end_login", "issue_token"]
 
-LOGIN_AUDIT_ADDRESS = "/dev/null/flurm-login"
 _MAX_LIFESPAN_S = 0x7FFFFFFF
-
-
-class LoginAudit(msgspec.Struct, frozen=True):
-    """A controller's report to the leader that an identity provider's user `subject` has logged in as `uid`."""
-
-    uid: Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
-    issuer: str
-    subject: str
 
 
 def issue_token(request: TokenRequest, context: Context) -> RpcResponse:
@@ -69,23 +55,17 @@ def issue_token(request: TokenRequest, context: Context) -> RpcResponse:
     return MessageType.RESPONSE_AUTH_TOKEN, TokenResponse(token=token)
 
 
-def audit_login(request: ForwardData, context: Context) -> RpcResponse | ManagerCall:
+def audit_login(login: LoginAudit, context: Context) -> RpcResponse | ManagerCall:
     """Add a `LoginAudit` to the audit trail."""
-    try:
-        login = msgspec.json.decode(request.data, type=LoginAudit)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return rc_response(errno.EINVAL)
     details: dict[str, object] = {"issuer": login.issuer, "subject": login.subject}
     return to_job_manager(AuditAdminRequest(login.uid, "OpenID", details, now_s=context.now_s))
 
 
-def end_login(request: ForwardData, context: Context) -> RpcResponse | ManagerCall:
-    """Log out one of the caller's sessions. FLURM sends this as REQUEST_FORWARD_DATA (`protocol.logout`)."""
-    if (logout := LogoutRequest.from_address(request.address)) is None:
-        return rc_response(errno.EINVAL)
+def end_login(logout: Logout, context: Context) -> RpcResponse | ManagerCall:
+    """Log out one of the caller's sessions."""
     if not capabilities.supports_logins(context.cluster):
         return rc_response(Errno.ESLURM_NOT_SUPPORTED)
-    return to_job_manager(RevokeLogin(context.uid, *logout, now_s=context.now_s))
+    return to_job_manager(RevokeLogin(context.uid, logout.issued_s, logout.expires_s, now_s=context.now_s))
 
 
 def _check_unprivileged_request(request: TokenRequest, caller_name: str | None, config: Config) -> Errno | None:

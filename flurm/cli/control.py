@@ -13,7 +13,7 @@ from flurm.cli.common import UnknownRequestError, control_request
 from flurm.config import Config
 from flurm.console.formatting import format_value
 from protocol import admin_requests as admin
-from protocol.extensions import Reply, reply_type
+from protocol.request import Reply, reply_type
 
 RESPONSE_MARGIN_S = 5.0
 """How much longer than the controller's time limit a command waits, so that it gets the controller's own error."""

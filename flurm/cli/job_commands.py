@@ -239,11 +239,12 @@ def _may_have_shebang(path: str) -> bool:
 
 def _refuse_destination_as_command(word: str, controller: ControllerClient) -> None:
     """Catch `--notify NAME` and `--notify URL`, whose second word would be run, and stored in the job's record."""
-    from flurm.client.notifications import fetch_destinations
+    from flurm.client.extensions import ask
+    from protocol.notifications import ListRequest
 
     if re.fullmatch(r"\w+://\S*|[^\s/@]+@[^\s/@]+\.\w+", word) and not os.path.exists(word):  # noqa: PTH110
         raise click.UsageError("--notify takes no URL or address; store it with `flurm notify add`")
-    names = {item.name for item in fetch_destinations(controller).destinations}
+    names = {item.name for item in ask(controller.request, ListRequest()).destinations}
     if word.split(",", maxsplit=1)[0] in names | {fault_tolerance.ALL_DESTINATIONS, fault_tolerance.NO_DESTINATIONS}:
         raise click.UsageError(f"write --notify={word} with an equals sign, or --notify=all if {word} is the command")
 

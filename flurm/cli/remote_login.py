@@ -12,11 +12,12 @@ import click
 from flurm.cli import job_commands
 from flurm.client.connection import ControllerClient, client_for_login
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.gateways import fetch_location
 from flurm.client.login_selection import logins_directory, overriding_variable
 from flurm.client.remote import codes, log_in, store
 from protocol.constants import MessageType
-from protocol.personal_credentials import CODE_LIFETIME_S, ID_LENGTH, MANAGE_ADDRESS, RevokeRequest, digest_of
+from protocol.personal_credentials import CODE_LIFETIME_S, ID_LENGTH, RevokeRequest, digest_of
 
 CODE_NOTICE = f"the code works once, for {CODE_LIFETIME_S // 60} minutes; keep it secret"
 
@@ -65,7 +66,7 @@ def credential_id(login: store.StoredLogin) -> str:
 
 def revoke_login(controller: ControllerClient, login: store.StoredLogin) -> None:
     """Revoke a login's credential. Raises RpcError, CommandError or NotConfiguredError."""
-    codes.send_json(controller.request, MANAGE_ADDRESS, RevokeRequest([credential_id(login)]))
+    ask(controller.request, RevokeRequest([credential_id(login)]))
 
 
 def warn_if_overridden() -> None:

@@ -8,15 +8,14 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-import msgspec
-
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.job_directories import NodeEnd, NodeOffError, NoDirectoryError
+from flurm.client.cp.job_directories import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.errors import CommandError
 from flurm.client.job_targets import parse_job_target
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
-from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, format_address
+from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request
+from protocol.extensions import CleanDirectories
 from protocol.job_directory import job_of_directory
 
 MAX_CONCURRENT_NODES = 32
@@ -50,7 +49,7 @@ class Nodes:
         self, controller: ControllerClient, names: Iterable[str], uid: int, fail: Callable[[str], None]
     ) -> None:
         """Prepare to ask the nodes with these names."""
-        self._ends, self._fail = {name: NodeEnd(controller, name, format_address(uid)) for name in names}, fail
+        self._ends, self._uid, self._fail = {name: NodeFiles(controller, name) for name in names}, uid, fail
 
     def find(self, names: Sequence[str] = ()) -> list[Found]:
         """Return the directories in the order of their jobs. Raises RpcError for an invalid name.
@@ -127,10 +126,7 @@ class Nodes:
                 yield outcome
 
     def _ask(self, node: str, request: Request) -> Reply:
-        try:
-            reply = msgspec.json.decode(self._ends[node].send(msgspec.json.encode(request)), type=Reply)
-        except (msgspec.DecodeError, UnicodeError) as error:
-            raise CommandError(f"node {node} sent invalid data: {sanitize_text(str(error))}") from None
+        reply = self._ends[node].ask(CleanDirectories(self._uid, request))
         if reply.error:
             raise CommandError(f"node {node}: {sanitize_text(reply.error[:1000])}")
         return reply

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import errno
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
-from flurm.client.errors import CommandError, RpcError
+from flurm.client.errors import CommandError
+from flurm.client.extensions import SendRequest, ask
 from flurm.config.records import Config
 from flurm.net.gateway_client import (
     AUTHORITIES_FILE,
@@ -21,27 +20,16 @@ from flurm.net.gateway_client import (
     trust_only,
 )
 from protocol.auth.identity import FrameSigner
-from protocol.constants import MessageType
-from protocol.errno import Errno
-from protocol.gateway import LOCATION_ADDRESS, GatewayLocation
-from protocol.messages import BatchScript, ForwardData
-from protocol.schema import Record
+from protocol.extensions import LocateGateways
+from protocol.gateway import GatewayLocation
 
 
-def fetch_location(send_request: Callable[[MessageType, Record], Record], config: Config) -> GatewayLocation:
+def fetch_location(send_request: SendRequest, config: Config) -> GatewayLocation:
     """Return the gateways' addresses and CA. Raises CommandError or RpcError.
 
     A controller's reply is not authenticated, so the CA that this host got when it joined takes precedence.
     """
-    try:
-        reply = send_request(MessageType.REQUEST_FORWARD_DATA, ForwardData(LOCATION_ADDRESS))
-    except RpcError as error:
-        if error.message or error.number not in (Errno.ESLURM_NOT_SUPPORTED, errno.EINVAL):
-            raise
-        raise CommandError("the controller has no gateway; it is Slurm or an older release of FLURM") from error
-    if not isinstance(reply, BatchScript):
-        raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-    location = msgspec.json.decode(reply.data or "", type=GatewayLocation)
+    location = ask(send_request, LocateGateways())
     if location.authority and config.host_role in ("node", "login"):
         with contextlib.suppress(OSError):  # A host that joined under an earlier release may have no such file.
             authority = Path(config.state_dir, AUTHORITIES_FILE).read_text(errors="replace")

@@ -15,14 +15,15 @@ from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand
-from protocol.retained_jobs import format_address
 
 __all__ = ["fetch_finished_history", "fetch_job_history", "fetch_retained_records", "to_job_info"]
 
 
 def fetch_retained_records(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
     """Return the complete records that the cluster keeps of a job for `job_retention`, if any. Raises RpcError."""
-    request = wire.ForwardData(format_address(job_id))
+    from protocol.extensions import GetRetainedJob, encode_request  # Most commands need none of its modules.
+
+    request = encode_request(GetRetainedJob(job_id))
     try:
         return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_FORWARD_DATA, request).jobs
     except RpcError as error:

@@ -1,18 +1,16 @@
 """The encodings of a job's run history, for which Slurm's messages have no fields.
 
-A client asks the controller with a REQUEST_FORWARD_DATA, which slurmctld and earlier releases reject, and gets JSON in
-a RESPONSE_BATCH_SCRIPT. Accounting has a record for each run, and keeps what that lacks in its SystemComment.
+The controller's reply to `protocol.extensions.GetJobRuns` is JSON. Accounting has a record for each run, and keeps what
+that lacks in its SystemComment.
 """
 
 import json
-import re
 
 import msgspec
 
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import IdleGpus, JobRun, RunCause
 
-ADDRESS_PREFIX = "/dev/null/flurm-runs/"
 _COMMENT_PREFIX = "flurm-run:"
 CAUSE_BY_STATE: dict[int, RunCause] = {
     JobState.COMPLETED: RunCause.COMPLETED,
@@ -107,14 +105,3 @@ def decode_comment(text: str | None) -> RunComment | None:
         return msgspec.json.decode(text.removeprefix(_COMMENT_PREFIX), type=RunComment)
     except (msgspec.DecodeError, UnicodeError):  # An operator can change the comment.
         return None
-
-
-def format_address(job_id: int, *, whole_array: bool) -> str:
-    """Return the REQUEST_FORWARD_DATA address that asks for the runs of a job or of an array's tasks."""
-    return f"{ADDRESS_PREFIX}{job_id}{'/array' if whole_array else ''}"
-
-
-def parse_address(address: str | None) -> tuple[int, bool] | None:
-    """Return the arguments of `format_address`, or None for any other address."""
-    match = re.fullmatch(ADDRESS_PREFIX + "([0-9]{1,10})(/array)?", address or "")
-    return (int(match[1]), bool(match[2])) if match else None

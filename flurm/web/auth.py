@@ -25,6 +25,7 @@ import anyio.lowlevel
 import anyio.to_thread
 from starlette.requests import HTTPConnection
 
+from flurm.client.extensions import ask
 from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.rpc import forwarding
@@ -37,12 +38,12 @@ from flurm.slurm.name_service import user_name
 from flurm.web.limits import CallerLimiter
 from flurm.web.rest_api.packed import PackedReply, decode_controller_reply
 from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
+from protocol.auth.jwt import token_times
 from protocol.codec import encode_body
-from protocol.constants import HeaderFlag, MessageType
+from protocol.constants import HeaderFlag
 from protocol.errno import Errno
+from protocol.extensions import Logout
 from protocol.frame import Frame, decode_frame_head, encode_frame
-from protocol.logout import LogoutRequest
-from protocol.messages import ForwardData
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
@@ -199,7 +200,7 @@ class HttpUser:
 
     def log_out(self, token: str) -> None:
         """Revoke one of this user's tokens on all controllers. Raises `PersistentRpcError` or CredentialError."""
-        self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_logout_request(self.system, token).address))
+        ask(self.ask, _logout_request(self.system, token))
 
     def _dispatch(self, data: bytes) -> PackedReply:
         """Pass an encoded request to the controller's RPC handlers and return the reply."""
@@ -234,9 +235,9 @@ def is_system_uid(uid: int) -> bool:
     return any(uid in uid_range for uid_range in SYSTEM_UID_RANGES)
 
 
-def _logout_request(system: ControllerSystem, token: str) -> LogoutRequest:
+def _logout_request(system: ControllerSystem, token: str) -> Logout:
     """Verify a token and build the request that revokes it."""
-    return LogoutRequest.from_claims(system.env.authority.verify_claims(token, system.env.clock.time()))
+    return Logout(*token_times(system.env.authority.verify_claims(token, system.env.clock.time())))
 
 
 def _requested_user_name(request: HTTPConnection) -> str | None:

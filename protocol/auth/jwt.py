@@ -17,7 +17,6 @@ from protocol.auth.tokens import TokenKey, sign_jwt, verify_jwt
 from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_JWT
 from protocol.frame import AuthSection
-from protocol.logout import LogoutRequest
 
 __all__ = [
     "DEFAULT_LIFESPAN_S",
@@ -28,6 +27,7 @@ __all__ = [
     "make_user_token",
     "parse_token_lineage",
     "resolve_effective_user_name",
+    "token_times",
     "verify_user_token",
 ]
 
@@ -81,10 +81,15 @@ def parse_token_lineage(claims: dict[str, Any], uid: int) -> list[TokenId]:
     try:
         return [
             *msgspec.convert(claims.get(_ANCESTORS_CLAIM, []), list[TokenId]),
-            TokenId(uid, *LogoutRequest.from_claims(claims)),
+            TokenId(uid, *token_times(claims)),
         ]
     except (msgspec.ValidationError, ValueError, TypeError, OverflowError) as error:
         raise MalformedCredential(f"the token has an invalid iat or {_ANCESTORS_CLAIM} claim") from error
+
+
+def token_times(claims: dict[str, Any]) -> tuple[int, int]:
+    """Return the issue time (0 if there is none) and expiry time, which identify a token among those of its user."""
+    return int(claims.get("iat") or 0), int(claims["exp"])
 
 
 def verify_user_token(key: TokenKey, text: str | None, now_s: float) -> str:

@@ -6,7 +6,6 @@ A retained job is shown and rebuilt by the same code, and with the same permissi
 from __future__ import annotations
 
 import dataclasses
-import errno
 from collections.abc import Mapping
 
 from immutables import Map
@@ -22,16 +21,14 @@ from flurm.core.effects import Rejected
 from flurm.core.records.jobs import Job
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
-from protocol.messages.launch import ForwardData
-from protocol.retained_jobs import parse_address
+from protocol.extensions import GetRetainedJob
 
 _NO_SUCH_JOB = rc_response(Errno.ESLURM_INVALID_JOB_ID)
 
 
-def handle_request(request: ForwardData, context: Context) -> RpcResponse | RetainedJobQuery:
+def handle_request(request: GetRetainedJob, context: Context) -> RpcResponse | RetainedJobQuery:
     """Handle a request for the records of a purged job."""
-    job_id = parse_address(request.address)
-    return rc_response(errno.EINVAL) if job_id is None else look_up(job_id, context, wants_submission=False)
+    return look_up(request.job_id, context, wants_submission=False)
 
 
 def look_up(job_id: int, context: Context, *, wants_submission: bool) -> RpcResponse | RetainedJobQuery:

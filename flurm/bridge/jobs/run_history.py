@@ -15,16 +15,17 @@ from flurm.core.records.record import UNLIMITED
 from flurm.slurm.run_records import CAUSE_BY_STATE, JobRuns, RunComment, encode_comment, encode_reply_item
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.extensions import GetJobRuns
 from protocol.messages import BatchScript
 
 MAX_REPLY_CHARS = 4 << 20
 """The reply for an array ends with the task that exceeds this size. Accounting supplies the other tasks."""
 
 
-def job_runs(job_id: int, whole_array: bool, context: Context) -> RpcResponse:
+def job_runs(request: GetJobRuns, context: Context) -> RpcResponse:
     """Return the runs of a job or of an array's tasks to the owner, a coordinator or an operator."""
-    cluster, items, size = context.cluster, [], 0
-    for job in iter_array_records(cluster, job_id) if whole_array else filter(None, [cluster.jobs.get(job_id)]):
+    cluster, job_id, items, size = context.cluster, request.job_id, [], 0
+    for job in iter_array_records(cluster, job_id) if request.whole_array else filter(None, [cluster.jobs.get(job_id)]):
         if not may_see_job(context, job):
             continue
         if not context.may_modify(job):

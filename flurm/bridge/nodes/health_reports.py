@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import errno
-
 import msgspec
 
 from flurm.bridge.context import Context
@@ -18,8 +16,8 @@ from flurm.core.records.gres import GPU, NO_INDEX
 from flurm.core.records.nodes import Node
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import ForwardData, ReturnCodeText
-from protocol.node_health import GPU_CHECK, HealthChecks, HealthReport, from_request
+from protocol.messages import ReturnCodeText
+from protocol.node_health import GPU_CHECK, HealthChecks, HealthReport
 
 
 def are_checks_on(cluster: Cluster, config: Config) -> bool:
@@ -57,11 +55,9 @@ def nodes_to_check(cluster: Cluster, interval_s: int, second: int) -> list[str]:
     return [node.name for node in nodes if node.is_up and node.facts is not None and node.facts.supervises_runs]
 
 
-def handle_report(request: ForwardData, context: Context) -> RpcResponse | ManagerCall:
+def handle_report(report: HealthReport, context: Context) -> RpcResponse | ManagerCall:
     """Act on the result of a node's checks, or tell it which to run. A result that changes nothing is not logged."""
     cluster = context.cluster
-    if (report := from_request(request, HealthReport)) is None:
-        return rc_response(errno.EINVAL)
     if (node := cluster.nodes.get(report.node)) is None:
         return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
     if report.problems is None:

@@ -11,26 +11,23 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
-from protocol.constants import MessageType
-from protocol.messages.launch import ForwardData
-from protocol.run_messages import OutputOpened, RunTimedOut, TimeLeft, TimeLeftQuery, decode_run_message
+from protocol.extensions import encode_node_reply
+from protocol.run_messages import OutputOpened, RunReport, RunTimedOut, TimeLeft, TimeLeftQuery
 
 _SPECIFIER = re.compile(r"%[0-9]*(.)")
 
 
-def handle_run_message(record: ForwardData, context: Context) -> RpcResponse | Action:
+def handle_run_message(message: RunReport, context: Context) -> RpcResponse | Action:
     """Answer a node's question about a time limit, or record what it reports about a run."""
     cluster, now_s = context.cluster, context.now_s
     if not capabilities.supports_fault_tolerance(cluster):
         return Rejected(Refusal.NOT_SUPPORTED)
-    if (message := decode_run_message(record)) is None:
-        return Rejected(Refusal.INVALID_ARGUMENT)
     job = cluster.jobs.get(message.job_id)
     is_current = job is not None and job.restarts == message.run and job.id in cluster.active and not job.is_completing
     match message:
         case TimeLeftQuery(job_id, run):
             left_s = time_left_s(job, cluster, now_s) if job and is_current else 0
-            return MessageType.REQUEST_FORWARD_DATA, TimeLeft(job_id, run, left_s).to_wire()
+            return encode_node_reply(message, TimeLeft(job_id, run, left_s))
         case RunTimedOut(job_id, run) if job and is_current and job.is_interactive:  # A batch script reports itself.
             host = job.batch_host or ""
             return to_job_manager(BatchEnded(job_id, host, 0, run=run, cause=RunCause.TIMEOUT, now_s=now_s))

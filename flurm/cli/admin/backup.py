@@ -16,13 +16,7 @@ import click
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.store import AccountingStore
 from flurm.app.client_conf import write_cache
-from flurm.cli.common import (
-    NotRunningError,
-    control_request,
-    json_option,
-    read_config,
-    single_member_configuration,
-)
+from flurm.cli.common import NotRunningError, control_request, json_option, read_config, single_member_configuration
 from flurm.cli.control import ask
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.group import config_option

@@ -13,13 +13,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from flurm.cli.common import (
-    ControlPermissionError,
-    NotRunningError,
-    format_table,
-    preview_option,
-    read_config,
-)
+from flurm.cli.common import ControlPermissionError, NotRunningError, format_table, preview_option, read_config
 from flurm.cli.control import ask
 from flurm.cli.group import config_option
 from flurm.config import Config, ConfigError
@@ -27,7 +21,7 @@ from flurm.config.machine import detect_machine
 from flurm.config.managed.cache import CACHE_FILE, read_cache
 from flurm.config.managed.rules import MAX_TEXT_BYTES, check_cluster_text, describe_exposed_secrets, describe_unmanaged
 from protocol import admin_requests as admin
-from protocol.extensions import Reply
+from protocol.request import Reply
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and show the change without making it.")
 _force_option = click.option("--force", is_flag=True, help="Make the change even if it ends or strands jobs.")

@@ -12,16 +12,14 @@ import msgspec
 from flurm.cli import job_commands, remote_login
 from flurm.cli.common import format_table, json_option, read_config
 from flurm.cli.group import config_option
-from flurm.client.connection import ControllerClient
-from flurm.client.errors import NotConfiguredError, RpcError
+from flurm.client.errors import NotConfiguredError
+from flurm.client.extensions import ask
 from flurm.client.login_selection import LOCAL, logins_directory, selected_login
-from flurm.client.remote import codes, store
+from flurm.client.remote import store
 from flurm.config.records import Config, bracket_ipv6
 from flurm.net.gateway_client import GatewayClient, GatewayError, trust_only
-from protocol.errno import Errno
 from protocol.gateway import DEFAULT_PORT
-from protocol.messages import BatchScript
-from protocol.personal_credentials import MANAGE_ADDRESS, CredentialInfo, ListRequest, RevokeRequest
+from protocol.personal_credentials import ListRequest, RevokeRequest
 
 START_TIMEOUT_S, POLL_INTERVAL_S = 30.0, 0.2
 
@@ -89,7 +87,7 @@ def credentials(config_path: Path | None, as_json: bool, user: str | None, every
       flurm remote credentials
     """
     with job_commands.connect(config_path) as controller:
-        listing = _fetch_credentials(controller, ListRequest(user, everyone))
+        listing = ask(controller.request, ListRequest(user, everyone))
         own_id = controller.session and remote_login.credential_id(controller.session.login)
     if as_json:
         click.echo(json.dumps(msgspec.to_builtins(listing), indent=2))
@@ -125,10 +123,10 @@ def revoke(config_path: Path | None, user: str | None, ids: tuple[str, ...]) -> 
     if bool(ids) == bool(user):
         raise click.UsageError("give either IDs from `flurm remote credentials`, or --user")
     with job_commands.connect(config_path) as controller:
-        ids = ids or tuple(item.id for item in _fetch_credentials(controller, ListRequest(user)))
+        ids = ids or tuple(item.id for item in ask(controller.request, ListRequest(user)))
         if not ids:
             raise click.ClickException(f"user {user} has no credentials")
-        codes.send_json(controller.request, MANAGE_ADDRESS, RevokeRequest([_to_ascii(item) for item in ids]))
+        ask(controller.request, RevokeRequest([_to_ascii(item) for item in ids]))
     click.echo(f"Revoked {', '.join(ids)}.")
 
 
@@ -180,12 +178,6 @@ def use(name: str) -> None:
 
 def _to_ascii(text: str) -> str:
     return text.encode("ascii", errors="replace").decode()
-
-
-def _fetch_credentials(controller: ControllerClient, request: ListRequest) -> list[CredentialInfo]:
-    if not isinstance(reply := codes.send_json(controller.request, MANAGE_ADDRESS, request), BatchScript):
-        raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-    return msgspec.json.decode(reply.data or "", type=list[CredentialInfo])
 
 
 def _read_joined_config(path: Path | None) -> Config:

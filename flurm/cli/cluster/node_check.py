@@ -24,23 +24,18 @@ def command(config_path: Path | None, node_name: str | None, report: bool) -> No
     Example:
       flurm nodes check
     """
-    import msgspec
-
     from flurm.cli.job_commands import connect
+    from flurm.client.extensions import ask
     from flurm.node.health_checks import HealthCheckRunner
-    from protocol.constants import MessageType
-    from protocol.messages.replies import ReturnCodeText
-    from protocol.node_health import HealthChecks, HealthReport, to_request
+    from protocol.node_health import HealthReport
 
-    name, msg_type = node_name or socket.gethostname().partition(".")[0], MessageType.REQUEST_FORWARD_DATA
+    name = node_name or socket.gethostname().partition(".")[0]
     with connect(config_path) as controller:
-        reply = controller.request(msg_type, to_request(HealthReport(name)))
-        if not isinstance(reply, ReturnCodeText) or not reply.err_msg:
+        if (checks := ask(controller.request, HealthReport(name))) is None:
             raise click.ClickException("the controller does not support the built-in health checks")
-        checks = msgspec.json.decode(reply.err_msg, type=HealthChecks)
         problems = HealthCheckRunner().run(checks)
         click.echo("\n".join(problems) or f"{name} passed its health checks")
         if report:
-            controller.request(msg_type, to_request(HealthReport(name, problems, checks.is_in_service)))
+            ask(controller.request, HealthReport(name, problems, checks.is_in_service))
     if problems:
         raise click.exceptions.Exit(1)

@@ -14,12 +14,12 @@ from flurm.cli import job_commands
 from flurm.cli.common import SECONDS, format_table, json_option
 from flurm.cli.group import config_option
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import RpcError
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.formatting import format_duration
-from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.gpu_samples import LISTING_ADDRESS, GpuInfo, total_by_model
-from protocol.messages import BatchScript, ForwardData
+from protocol.extensions import ListGpus
+from protocol.gpu_samples import GpuInfo, total_by_model
 
 
 @click.command("gpus")
@@ -56,17 +56,18 @@ def command(config_path: Path | None, as_json: bool, watch: bool, interval: floa
 def _fetch_gpus(controller: ControllerClient) -> list[GpuInfo]:
     """Return the visible GPUs. Raises RpcError if trying again may help, and otherwise ClickException."""
     try:
-        reply = controller.fetch(BatchScript, MessageType.REQUEST_FORWARD_DATA, ForwardData(LISTING_ADDRESS))
+        return ask(controller.request, ListGpus())
+    except CommandError as error:
+        advice = "`sinfo -O NodeHost,Gres,GresUsed` lists the GPUs"
+        raise click.ClickException(f"{error}. {advice}") from error
     except RpcError as error:
         if error.is_transient:
             raise
         if error.number == Errno.ESLURM_ACCESS_DENIED:
-            problem = "access denied; with PrivateData=nodes, only operators can list the GPUs"
-        else:
-            problem = f"cannot list the GPUs ({error}); slurmctld and FLURM 0.2.0 lack this request, so use `sinfo -O "
-            problem += "NodeHost,Gres,GresUsed` there"
-        raise click.ClickException(problem) from error
-    return msgspec.json.decode(reply.data or "[]", type=list[GpuInfo])
+            raise click.ClickException(
+                "access denied; with PrivateData=nodes, only operators can list the GPUs"
+            ) from error
+        raise click.ClickException(f"cannot list the GPUs: {error}") from error
 
 
 def _print_gpus(gpus: list[GpuInfo], *, as_json: bool, watch: bool) -> None:

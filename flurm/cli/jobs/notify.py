@@ -14,10 +14,10 @@ import msgspec
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.client.connection import ControllerClient
-from flurm.client.notifications import fetch_destinations, send_request
+from flurm.client.extensions import ask
 from flurm.client.users import find_uid
 from flurm.config.notifications import MAIL, MAX_TARGET_CHARS, SERVICE_NAMES, parse_target
-from protocol.notifications import AddRequest, DestinationInfo, ProbeRequest, RemoveRequest
+from protocol.notifications import AddRequest, DestinationInfo, ListRequest, ProbeRequest, RemoveRequest
 
 TEST_TIMEOUT_S, POLL_S = 90.0, 0.25
 _NO_DESTINATIONS = "There are no notification destinations. Add one with `flurm notify add`."
@@ -67,7 +67,7 @@ def add(config_path: Path | None, name: str | None, no_output: bool, service: st
     except ValueError as error:
         raise click.ClickException(str(error)) from None
     with job_commands.connect(config_path) as controller:
-        send_request(controller, AddRequest(_to_ascii(name), service, target, not no_output))
+        ask(controller.request, AddRequest(_to_ascii(name), service, target, not no_output))
     click.echo(f"Added {name} ({origin}). Try it with `flurm notify test {name}`, then submit jobs with --notify.")
 
 
@@ -83,7 +83,7 @@ def list_destinations(config_path: Path | None, user: str | None, as_json: bool)
       flurm notify list
     """
     with job_commands.connect(config_path) as controller:
-        listing = fetch_destinations(controller, _to_uid(user))
+        listing = ask(controller.request, ListRequest(_to_uid(user)))
     if as_json:
         click.echo(json.dumps(msgspec.to_builtins(listing), indent=2))
         return
@@ -109,12 +109,12 @@ def send_test(config_path: Path | None, name: str | None) -> int:
       flurm notify test slack
     """
     with job_commands.connect(config_path) as controller:
-        attempts = {item.name: item.attempts for item in fetch_destinations(controller).destinations}
+        attempts = {item.name: item.attempts for item in ask(controller.request, ListRequest()).destinations}
         if not (names := [_to_ascii(name)] if name else list(attempts)):
             raise click.ClickException(_NO_DESTINATIONS)
         errors = []
         for item in names:
-            send_request(controller, ProbeRequest(item))
+            ask(controller.request, ProbeRequest(item))
             errors.append(_await_attempt(controller, item, attempts.get(item, 0)))
             click.echo(f"{item}: {errors[-1] or 'sent'}")
     return int(any(errors))
@@ -132,7 +132,7 @@ def remove(config_path: Path | None, user: str | None, name: str) -> None:
       flurm notify remove slack
     """
     with job_commands.connect(config_path) as controller:
-        send_request(controller, RemoveRequest(_to_ascii(name), _to_uid(user)))
+        ask(controller.request, RemoveRequest(_to_ascii(name), _to_uid(user)))
     click.echo(f"Removed {name}.")
 
 
@@ -171,7 +171,7 @@ def _await_attempt(controller: ControllerClient, name: str, earlier_attempts: in
     deadline_s = time.monotonic() + TEST_TIMEOUT_S
     while time.monotonic() < deadline_s:
         time.sleep(POLL_S)
-        for item in fetch_destinations(controller).destinations:
+        for item in ask(controller.request, ListRequest()).destinations:
             if item.name == name and item.attempts > earlier_attempts:
                 return item.last_error
     return f"no result after {TEST_TIMEOUT_S:.0f} s; `flurm notify list` will show it"

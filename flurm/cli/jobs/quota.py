@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import json
 import re
 from collections.abc import Callable
@@ -15,17 +14,15 @@ import msgspec
 from flurm.cli import job_commands
 from flurm.cli.common import format_table, preview_option
 from flurm.cli.group import config_option
-from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.extensions import ask
 from flurm.client.formatting import format_memory
 from flurm.config.values import memory_mib
 from flurm.core.policy.quotas import RESOURCES
 from flurm.core.records.name_case import ascii_lower
-from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import BatchScript
-from protocol.messages.launch import ForwardData
-from protocol.quotas import MAX_AMOUNT, MAX_NAME_LENGTH, SET_ADDRESS, SHOW_ADDRESS, QuotaRequest, QuotaStatus, Scope
+from protocol.extensions import ListQuotas
+from protocol.quotas import MAX_AMOUNT, MAX_NAME_LENGTH, QuotaRequest, QuotaStatus, Scope
 
 _ALIASES = {"gpu": "gpus", "cpu": "cpus", "memory": "mem"}
 _Function = TypeVar("_Function", bound=Callable[..., None])
@@ -73,7 +70,7 @@ def show(config_path: Path | None, show_all: bool, as_json: bool, **scope: Any) 
         _parse_scope(**scope) if scope["per_user"] or (scope["user"], scope["account"]) != (None, None) else None
     )
     with job_commands.connect(config_path) as controller:
-        statuses = _fetch_statuses(controller)
+        statuses = ask(controller.request, ListQuotas())
     if selection is None:
         statuses = [status for status in statuses if show_all or status.applies_to_caller]
     elif not (statuses := _select(statuses, *selection)):
@@ -166,31 +163,17 @@ def _change(config_path: Path | None, request: QuotaRequest, preview_s: int | No
         preview_quota(config_path, preview_s, request)
         return
     with job_commands.connect(config_path) as controller:
-        trial = msgspec.json.encode(msgspec.structs.replace(request, dry_run=True))
-        warnings = json.loads(_ask(controller, SET_ADDRESS, trial))
-        data = msgspec.json.encode(request)
-        controller.request(MessageType.REQUEST_FORWARD_DATA, ForwardData(SET_ADDRESS, len(data), data))
-        statuses = _select(_fetch_statuses(controller), request.scope, request.name)
+        try:
+            warnings = ask(controller.request, msgspec.structs.replace(request, dry_run=True)) or []
+        except RpcError as error:
+            if error.number == Errno.ESLURM_ACCESS_DENIED:
+                error.message = "only an administrator may change a quota"
+            raise
+        ask(controller.request, request)
+        statuses = _select(ask(controller.request, ListQuotas()), request.scope, request.name)
     for warning in warnings:
         click.echo(f"Warning: {warning}", err=True)
     click.echo(format_table([_format_status(status) for status in statuses]) or "The change is in force.")
-
-
-def _ask(controller: ControllerClient, address: str, data: bytes = b"") -> str:
-    """Return the JSON reply to a request. Raises RpcError."""
-    try:
-        request = ForwardData(address, len(data), data)
-        return controller.fetch(BatchScript, MessageType.REQUEST_FORWARD_DATA, request).data or ""
-    except RpcError as error:
-        if error.number == Errno.ESLURM_ACCESS_DENIED:
-            error.message = "only an administrator may change a quota"
-        elif error.number == errno.EINVAL and not error.message:
-            error.message = "the controller has no quotas; it is Slurm or an older release of FLURM"
-        raise
-
-
-def _fetch_statuses(controller: ControllerClient) -> list[QuotaStatus]:
-    return msgspec.json.decode(_ask(controller, SHOW_ADDRESS), type=list[QuotaStatus])
 
 
 def _select(statuses: list[QuotaStatus], scope: Scope, name: str) -> list[QuotaStatus]:

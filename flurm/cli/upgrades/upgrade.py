@@ -9,13 +9,7 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import (
-    SECONDS,
-    ControlPermissionError,
-    NoResponseError,
-    NoSocketError,
-    read_config,
-)
+from flurm.cli.common import SECONDS, ControlPermissionError, NoResponseError, NoSocketError, read_config
 from flurm.cli.control import ask, ask_and_print
 from flurm.cli.group import config_option
 from flurm.cli.upgrades.local_node import local_node, node_options
@@ -28,7 +22,7 @@ from flurm.node.upgrade_requests import NodeRequest
 from flurm.upgrade import requests
 from flurm.upgrade.catalog import DIRECTORY
 from protocol import admin_requests as admin
-from protocol.extensions import Reply
+from protocol.request import Reply
 
 
 @click.command(name="upgrade")

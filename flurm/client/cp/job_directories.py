@@ -28,10 +28,14 @@ from flurm.util.file_copy import operations
 from flurm.util.file_copy.operations import Fields, Message
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
-from protocol import hostlist, job_files
+from protocol import hostlist
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.errors import DecodeError
+from protocol.extensions import SLOW_TIMEOUT_S, CopyFiles, decode_reply, encode_request
 from protocol.messages import ForwardData, JobInfo
+from protocol.request import Reply as NodeReply
+from protocol.request import Request
 
 RETRY_S, RETRY_DELAY_S = 60.0, 0.2
 """How long a request is repeated while the gateways, or a node that has answered before, are busy or restarting."""
@@ -51,35 +55,20 @@ class NoDirectoryError(CommandError):
     """A node does not have the job's directory."""
 
 
-class NodeEnd:
-    """A job's directory, or all of a user's, on one node."""
+class NodeFiles:
+    """The connection to a node for requests that work on a user's files."""
 
-    def __init__(self, controller: ControllerClient, node: str, address: str) -> None:
-        """Prepare to send requests with this address of `protocol.job_files` or `protocol.directory_cleanup`."""
-        self.node, self._controller, self._address = node, controller, address
-        self._client = NodeClient(controller, [node], timeout_s=job_files.TIMEOUT_S / 6)
+    def __init__(self, controller: ControllerClient, node: str) -> None:
+        """Prepare to send requests to the node with this name."""
+        self.node, self._controller = node, controller
+        self._client = NodeClient(controller, [node], timeout_s=SLOW_TIMEOUT_S / 6)
         self._has_answered = False
 
-    def execute(self, request: Fields, data: bytes) -> Message:
-        """Have the node perform an operation. Raises CommandError."""
-        # An interrupted command must not wait long for its cleanup.
-        reply = self.send(operations.encode(request, data), 0 if request["do"] == "finish" else RETRY_S)
-        try:
-            fields, data = operations.decode(reply)
-        except ValueError as error:
-            raise CommandError(f"node {self.node} sent invalid data: {error}") from None
-        return ({"error": f"{self.node}: {fields['error']}"} if "error" in fields else fields), data
-
-    def send(self, message: bytes, retry_s: float = RETRY_S) -> bytes:
+    def ask(self, request: Request[NodeReply], retry_s: float = RETRY_S) -> NodeReply:
         """Send a request that may be repeated, and return the reply. Raises CommandError."""
-        deadline_s = time.monotonic() + retry_s
+        record, deadline_s = encode_request(request), time.monotonic() + retry_s
         while True:
-            response = self._client.request(
-                self.node,
-                MessageType.REQUEST_FORWARD_DATA,
-                ForwardData(self._address, len(message), message),
-                job_files.TIMEOUT_S,
-            )
+            response = self._client.request(self.node, MessageType.REQUEST_FORWARD_DATA, record, SLOW_TIMEOUT_S)
             if not (isinstance(response, RpcError) and self._may_recover(response) and time.monotonic() < deadline_s):
                 break
             time.sleep(RETRY_DELAY_S)
@@ -88,7 +77,10 @@ class NodeEnd:
                 response if isinstance(response, RpcError) else RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
             )
         self._has_answered = True
-        return response.data
+        try:
+            return decode_reply(request, response)
+        except DecodeError as error:
+            raise CommandError(f"node {self.node} sent invalid data: {sanitize_text(error.reason)}") from None
 
     def _may_recover(self, error: RpcError) -> bool:
         if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
@@ -103,6 +95,26 @@ class NodeEnd:
         if error.number in (Errno.ESLURM_INVALID_JOB_ID, errno.ENOENT):
             return NoDirectoryError(f"node {self.node} no longer has the job's directory")
         return CommandError(f"node {self.node}: {_NODE_ERRORS.get(error.number, error)}")
+
+
+class NodeEnd(NodeFiles):
+    """A job's directory on one node."""
+
+    def __init__(self, controller: ControllerClient, node: str, job_id: int, directory_name: str) -> None:
+        """Prepare to work on the job's directory with this name, or without one on its working directory."""
+        super().__init__(controller, node)
+        self._job_id, self._directory_name = job_id, directory_name
+
+    def execute(self, request: Fields, data: bytes) -> Message:
+        """Have the node perform an operation. Raises CommandError."""
+        copy = CopyFiles(self._job_id, self._directory_name, operations.encode(request, data))
+        # An interrupted command must not wait long for its cleanup.
+        reply = self.ask(copy, 0 if request["do"] == "finish" else RETRY_S)
+        try:
+            fields, data = operations.decode(reply)
+        except ValueError as error:
+            raise CommandError(f"node {self.node} sent invalid data: {error}") from None
+        return ({"error": f"{self.node}: {fields['error']}"} if "error" in fields else fields), data
 
 
 class JobDirectory:
@@ -125,8 +137,8 @@ class JobDirectory:
         names = list(dict.fromkeys(name for nodes in runs for name in nodes))
         if node is not None and node not in names:
             raise CommandError(f"job {self._name} has a directory on {hostlist.fold_sorted(names)}, not on {node}")
-        address = job_files.format_address(job.job_id, posixpath.basename(own or ""))
-        self._ends = [NodeEnd(controller, name, address) for name in ([node] if node else names)]
+        directory_name = posixpath.basename(own or "")
+        self._ends = [NodeEnd(controller, name, job.job_id, directory_name) for name in ([node] if node else names)]
         self._latest = self._ends[: 1 if node else len(runs[0])]
 
     def download(self, text: str, destination: str, copier: Copier, guard: EditGuard, *, is_directory: bool) -> None:

@@ -14,11 +14,12 @@ from flurm.client.history.report import JobHistory, RunInfo, describe_cause, exi
 from flurm.client.history.source import ClientSource, HistorySource
 from flurm.core.records.fault_tolerance import JobRun
 from flurm.slurm.array_tasks import format_id_ranges
-from flurm.slurm.run_records import JobRuns, decode_reply, format_address
+from flurm.slurm.run_records import JobRuns, decode_reply
 from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.dbd_constants import JobCondFlag
+from protocol.extensions import GetJobRuns, encode_request
 
 MAX_RUNS, MAX_EXAMPLES, MAX_LISTED = 20, 3, 10
 
@@ -81,7 +82,7 @@ def fetch_runs(
     source: HistorySource, job_id: int, task_id: int | None = None, *, whole_array: bool = False
 ) -> dict[int, JobRuns]:
     """Return the runs by job ID, preferring the controller's account of a run to that of accounting."""
-    reply = source.ask_controller(wire.ForwardData(format_address(job_id, whole_array=whole_array)))
+    reply = source.ask_controller(encode_request(GetJobRuns(job_id, whole_array)))
     live = {job.job_id: job for job in decode_reply(reply or "[]")}
     selector = wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL if task_id is None else task_id, NO_VAL)
     flags = JobCondFlag.DUP | JobCondFlag.NO_TRUNC | (JobCondFlag.NO_STEP if whole_array else 0)

@@ -10,26 +10,14 @@ import base64
 import hashlib
 import re
 import secrets
-from collections.abc import Callable
-
-import msgspec
 
 from flurm.client.errors import CommandError
+from flurm.client.extensions import SendRequest, ask
 from flurm.net.gateway_client import split_certificates
-from protocol.constants import MessageType
-from protocol.messages import ForwardData
-from protocol.personal_credentials import ISSUE_ADDRESS, IssueRequest, digest_of
+from protocol.personal_credentials import IssueRequest, digest_of
 
 FINGERPRINT_BYTES, SECRET_BYTES = 16, 14
 _CODE = re.compile(r"[a-z2-7]{48}")
-
-SendRequest = Callable[[MessageType, ForwardData], object]
-
-
-def send_json(send_request: SendRequest, address: str, request: msgspec.Struct) -> object:
-    """Send one of the requests of `protocol.personal_credentials`, and return the response."""
-    data = msgspec.json.encode(request)
-    return send_request(MessageType.REQUEST_FORWARD_DATA, ForwardData(address, len(data), data))
 
 
 def issue_code(send_request: SendRequest, authority: str, user: str | None = None) -> str:
@@ -41,7 +29,7 @@ def issue_code(send_request: SendRequest, authority: str, user: str | None = Non
         raise CommandError("the cluster has no CA certificate for the code to pin")
     raw = _fingerprint(next(iter(certificates))) + secrets.token_bytes(SECRET_BYTES)
     code = base64.b32encode(raw).decode().lower()
-    send_json(send_request, ISSUE_ADDRESS, IssueRequest(digest_of(code), user))
+    ask(send_request, IssueRequest(digest_of(code), user))
     return code
 
 

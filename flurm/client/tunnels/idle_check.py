@@ -13,18 +13,18 @@ import msgspec
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.formatting import format_duration
 from flurm.client.scontrol.update import empty_job_update
 from protocol.constants import MessageType
-from protocol.gpu_samples import LISTING_ADDRESS, GpuInfo
-from protocol.messages import BatchScript, ForwardData, JobInfo
+from protocol.extensions import ListGpus
+from protocol.messages import JobInfo
 from protocol.tunnels import IDLE_COMMENT
 
 
 def are_gpus_idle(job: JobInfo, timeout_s: int, controller: ControllerClient) -> bool:
     """Return whether each GPU of a job has been idle for a time. Raises CommandError if one is not measured."""
-    reply = controller.fetch(BatchScript, MessageType.REQUEST_FORWARD_DATA, ForwardData(LISTING_ADDRESS))
-    gpus = msgspec.json.decode(reply.data or "[]", type=list[GpuInfo])
+    gpus = ask(controller.request, ListGpus())
     times = [gpu.idle_s for gpu in gpus if any(holder.job == jobs.format_job_id(job) for holder in gpu.jobs)]
     if None in times or not times:
         raise CommandError("the use of its GPUs is not measured; see `flurm gpus`")

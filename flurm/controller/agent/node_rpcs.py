@@ -50,10 +50,10 @@ from flurm.slurm.sanitize import sanitize_text
 from flurm.storage.blobs import BlobMissingError
 from flurm.storage.errors import CorruptBlobError, StorageError
 from flurm.util.threads import create_thread_pool
-from protocol import leases, node_health
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
+from protocol.extensions import PromptRenewal, encode_request
 from protocol.messages import AcctGatherNodeResponse, PingResponse, ReturnCode, ShutdownRequest
 from protocol.run_messages import TimeLeft
 from protocol.versions import OLDEST, Version
@@ -508,7 +508,7 @@ def _send_time_limit(
 ) -> TaskCoroutine:
     """Tell a node for how much longer a job may run."""
     message = TimeLeft(task.job_id, task.restarts, time_left_s(cluster.jobs[task.job_id], cluster, _now_s(env)))
-    response = yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, message.to_wire(), env)
+    response = yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, encode_request(message), env)
     # A node without a step of the job gets the limit with its next launch.
     is_done = getattr(response.body, "return_code", None) in (0, Errno.ESLURM_INVALID_JOB_ID)
     return TaskResult(task, attempt, reached=True, done=is_done or node.lacks_supervision)
@@ -677,7 +677,7 @@ def _request_health_check(
         if task.kind is TaskKind.HEALTH:
             yield from _call_node(node, MessageType.REQUEST_HEALTH_CHECK, None, env)
         else:
-            request = node_health.to_request(health_reports.checks_for(node, env.config))
+            request = encode_request(health_reports.checks_for(node, env.config))
             yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, request, env)
     except rpc.UnreachableError as error:
         return TaskResult(task, attempt, reached=False, done=True, error=str(error))
@@ -687,7 +687,7 @@ def _request_health_check(
 def _prompt_renewal(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
     """Ask a node to renew its leases. The next check of the leases is the retry."""
     try:
-        yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, leases.to_message(None), env)
+        yield from _call_node(node, MessageType.REQUEST_FORWARD_DATA, encode_request(PromptRenewal()), env)
     except rpc.UnreachableError as error:
         return TaskResult(task, attempt, reached=False, done=True, error=str(error))
     return TaskResult(task, attempt, reached=True, done=True)

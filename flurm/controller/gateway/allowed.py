@@ -6,14 +6,9 @@ administers the cluster.
 
 from __future__ import annotations
 
-from flurm.slurm import run_records
-from protocol import gpu_samples, job_files, job_output, notifications, personal_credentials, quotas, retained_jobs
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
-from protocol.directory_cleanup import CLEAN_PREFIX
-from protocol.extensions import extension_name
-from protocol.messages import ForwardData
-from protocol.schema import Record
+from protocol.extensions import TO_CONTROLLER, TO_NODE
 
 CONTROLLER_REQUESTS = frozenset({
     MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.REQUEST_JOB_WILL_RUN, MessageType.REQUEST_UPDATE_JOB,
@@ -26,15 +21,6 @@ CONTROLLER_REQUESTS = frozenset({
     MessageType.REQUEST_RESERVATION_INFO, MessageType.REQUEST_LICENSE_INFO, MessageType.REQUEST_FED_INFO,
     MessageType.REQUEST_BUILD_INFO, MessageType.REQUEST_PING,
 })  # fmt: skip
-CONTROLLER_EXTENSIONS = frozenset({
-    gpu_samples.LISTING_ADDRESS, run_records.ADDRESS_PREFIX, quotas.SHOW_ADDRESS, notifications.NOTIFY_ADDRESS,
-    personal_credentials.MANAGE_ADDRESS, retained_jobs.RETAINED_PREFIX,
-})  # fmt: skip
-SLOW_NODE_EXTENSIONS = frozenset({job_files.FILES_PREFIX, CLEAN_PREFIX})
-NODE_EXTENSIONS = SLOW_NODE_EXTENSIONS | {job_output.OUTPUT_PREFIX}
+CONTROLLER_EXTENSIONS = {address: row for address, row in TO_CONTROLLER.items() if row.is_relayed}
+NODE_EXTENSIONS = {address: row for address, row in TO_NODE.items() if row.is_relayed}
 ACCOUNTING_QUERIES = frozenset({Dbd.DBD_GET_JOBS_COND, Dbd.DBD_GET_TRES, Dbd.DBD_GET_QOS, Dbd.DBD_GET_FEDERATIONS})
-
-
-def is_extension(record: Record | None, names: frozenset[str]) -> bool:
-    """Return whether a request is one of FLURM's own with one of these names."""
-    return isinstance(record, ForwardData) and extension_name(record.address) in names

@@ -15,6 +15,7 @@ from protocol import tunnels
 from protocol.codec import decode_body, encode_body, message_name
 from protocol.constants import NO_VAL, NO_VAL16, CpuBind, MessageType, StepFlag, TaskDistribution
 from protocol.errno import errno_text
+from protocol.extensions import OpenTunnel, encode_request
 from protocol.frame import decode_frame
 from protocol.gateway import unsigned_frame
 from protocol.messages.steps import LaunchParams
@@ -39,8 +40,7 @@ class NodeRequest(NamedTuple):
 def sign_tunnel_request(system: ControllerSystem, caller: Caller, job_id: int, request: bytes) -> NodeRequest:
     """Return the request for the node of one of the caller's running jobs. Raises HttpError."""
     job, node = _find_running_job(system, caller, job_id)
-    address = f"{tunnels.TUNNEL_PREFIX}{job_id}{'/batch' * job.is_batch}"
-    record = wire.ForwardData(address, len(request), request)
+    record = encode_request(OpenTunnel(job_id, job.is_batch, request))
     return NodeRequest(node, *on_behalf.sign_for_node(system, caller, node, record))
 
 

@@ -21,10 +21,10 @@ from protocol.codec import decode_body, encode_body
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError
+from protocol.extensions import encode_request
 from protocol.frame import Frame, decode_frame_head, encode_frame
 from protocol.gateway import unsigned_frame
-from protocol.messages import ForwardData
-from protocol.personal_credentials import REDEEM_ADDRESS, RedeemRequest
+from protocol.personal_credentials import RedeemRequest
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST
 
@@ -58,8 +58,8 @@ def ask_controller(system: ControllerSystem, caller: Caller, request: Relayed) -
 
 def redeem_code(system: ControllerSystem, request: RedeemRequest, peer: tuple[str, int]) -> None:
     """Have the leader exchange a code for a credential. Raises HttpError."""
-    data, signer = msgspec.json.encode(request), system.env.authority.signer
-    body = encode_body(MessageType.REQUEST_FORWARD_DATA, ForwardData(REDEEM_ADDRESS, len(data), data), NEWEST)
+    signer = system.env.authority.signer
+    body = encode_body(MessageType.REQUEST_FORWARD_DATA, encode_request(request), NEWEST)
     relayed = Relayed(unsigned_frame(MessageType.REQUEST_FORWARD_DATA, NEWEST, body), "", "", peer)
     msg_type, version, body = _dispatch(system, Identity(signer.uid, signer.gid), relayed)
     reply: Any = decode_body(msg_type, body, version)

@@ -15,11 +15,11 @@ from starlette.responses import Response
 from flurm.controller.gateway import allowed, on_behalf
 from flurm.controller.gateway.handling import Caller, HttpError, in_controller, in_thread, read_body
 from flurm.net import rpc
-from protocol import job_files
 from protocol.auth.k12 import body_digest
 from protocol.codec import decode_body, message_name
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
+from protocol.extensions import SLOW_TIMEOUT_S, find_extension
 from protocol.frame import Frame, decode_frame, encode_frame
 from protocol.gateway import CONTROLLERS_HEADER, REPEATED_HEADER, REQUEST_ID_HEADER, unsigned_frame
 from protocol.schema import Record
@@ -35,7 +35,7 @@ async def to_controller(request: Request, caller: Caller) -> Response:
     if not _REQUEST_ID.fullmatch(request_id := request.headers.get(REQUEST_ID_HEADER, "")):
         raise HttpError(400, f"expected a header {REQUEST_ID_HEADER} of 16 to 64 letters and digits")
     frame = await _read_frame(request, MAX_REQUEST_BYTES)
-    if frame.msg_type not in allowed.CONTROLLER_REQUESTS and not _is_extension(frame, allowed.CONTROLLER_EXTENSIONS):
+    if frame.msg_type not in allowed.CONTROLLER_REQUESTS and not _is_relayed_extension(frame):
         raise _not_relayed(frame)
     relayed = on_behalf.Relayed(
         unsigned_frame(frame.msg_type, frame.version, frame.body),
@@ -52,14 +52,13 @@ async def to_node(request: Request, caller: Caller) -> Response:
     """Send a request to a node as the caller. Neither it nor the response passes through the controller."""
     frame, name = await _read_frame(request, MAX_REQUEST_BYTES), request.path_params["name"]
     record = _decode(frame, MAX_REQUEST_BYTES) if frame.msg_type == MessageType.REQUEST_FORWARD_DATA else None
-    if not allowed.is_extension(record, allowed.NODE_EXTENSIONS):
+    if (extension := find_extension(allowed.NODE_EXTENSIONS, record)) is None:
         raise _not_relayed(frame)
-    is_slow = allowed.is_extension(record, allowed.SLOW_NODE_EXTENSIONS)
     digest = await in_thread(body_digest, frame.msg_type, frame.body)
     address, signed = await in_controller(request, on_behalf.sign_digest_for_node, caller, name, digest)
     signed.body = frame.body
     send = partial(rpc.send, connect_s=NODE_TIMEOUT_S, limit=MAX_NODE_RESPONSE_BYTES)
-    timeout_s = job_files.TIMEOUT_S if is_slow else NODE_TIMEOUT_S
+    timeout_s = SLOW_TIMEOUT_S if extension.is_slow else NODE_TIMEOUT_S
     try:
         reply = await in_thread(lambda: send(address, encode_frame(signed), timeout_s=timeout_s).frame)
     except (rpc.UnreachableError, ProtocolError):
@@ -100,8 +99,9 @@ def _decode(frame: Frame, max_bytes: int = MAX_QUERY_BYTES) -> Record | None:
         raise HttpError(400, f"the request is malformed: {error}") from None
 
 
-def _is_extension(frame: Frame, names: frozenset[str]) -> bool:
-    return frame.msg_type == MessageType.REQUEST_FORWARD_DATA and allowed.is_extension(_decode(frame), names)
+def _is_relayed_extension(frame: Frame) -> bool:
+    record = _decode(frame) if frame.msg_type == MessageType.REQUEST_FORWARD_DATA else None
+    return find_extension(allowed.CONTROLLER_EXTENSIONS, record) is not None
 
 
 def _not_relayed(frame: Frame) -> HttpError:

@@ -76,6 +76,7 @@ from protocol.auth import CredentialError, Identity, credential_id
 from protocol.auth.authenticator import AccessDenied, UserNameConflict, get_forwarded_identity
 from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
+from protocol.extensions import encode_node_reply
 from protocol.frame import Frame, decode_frame
 from protocol.messages import ReturnCodeText, TokenResponse, WillRunResponse
 from protocol.versions import Version, describe_unsupported, is_supported
@@ -331,7 +332,7 @@ class RpcService:
             reply = yield from call_manager(JOB_MANAGER, m.RenewLeases(request, index), system, self._clock)
         if reply is None:
             return self._framer.return_code(rpc_request.frame, errno.EAGAIN)
-        return self._framer.reply(rpc_request.frame, MessageType.REQUEST_FORWARD_DATA, leases.to_message(reply))
+        return self._framer.reply(rpc_request.frame, *encode_node_reply(request, reply))
 
     def _handle_locally(
         self, rpc_request: RpcRequest, system: SystemPort[object]

@@ -7,7 +7,6 @@ another node in the same directory.
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import time
@@ -29,8 +28,9 @@ from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Res
 from flurm.node.daemon.user_file_ops import request_file_op
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
-from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request, parse_address
+from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request
 from protocol.errno import Errno
+from protocol.extensions import CleanDirectories
 from protocol.job_directory import job_of_directory
 from protocol.messages.launch import ForwardData
 
@@ -46,25 +46,19 @@ class CleanupError(Exception):
     """A request cannot be served now."""
 
 
-def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+def serve(request: CleanDirectories, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
     """List or delete a user's job directories in the background."""
-    try:
-        request = msgspec.json.decode(exchange.record.data, type=Request)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return rc_response(errno.EINVAL)
-    if (uid := parse_address(exchange.record.address)) is None:
-        return rc_response(errno.EINVAL)
 
     def clean() -> Response:
         cleaner = Cleaner(
             spool_dir=Path(system.env.settings.spool_dir),
-            uid=uid,
+            uid=request.uid,
             active_ids={key.job_id for key in system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)},
             query_phase=partial(query_job_phase, system=system),
             run_as_user=lambda operation, block: request_file_op(operation, system, block),
             caller=exchange.identity,
         )
-        data = msgspec.json.encode(cleaner.answer(request))
+        data = msgspec.json.encode(cleaner.answer(request.data))
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
 
     return DeferredResponse(clean, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))

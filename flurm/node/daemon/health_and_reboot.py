@@ -23,7 +23,8 @@ from flurm.slurm.site_programs import run_site_program
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
-from protocol.node_health import HealthChecks, HealthReport, to_request
+from protocol.extensions import encode_request
+from protocol.node_health import HealthChecks, HealthReport
 
 log = structlog.get_logger(__name__)
 
@@ -83,7 +84,7 @@ class NodeMaintenance:
                 log.error("node health check failed", problems="; ".join(problems))
             self._logged_problems = problems
             report = HealthReport(settings.node_name, problems, checks.is_in_service)
-            controllers.call(MessageType.REQUEST_FORWARD_DATA, to_request(report))
+            controllers.call(MessageType.REQUEST_FORWARD_DATA, encode_request(report))
             self._runner.gpus.mark_reported()
             if settings.has_gpu_driver_error and _finds_gpus():
                 reconfigure()

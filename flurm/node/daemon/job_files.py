@@ -1,4 +1,4 @@
-"""The handler for the requests of `flurm cp` (`protocol.job_files`).
+"""The handler for the requests of `flurm cp` (`protocol.extensions.CopyFiles`).
 
 The job's owner may make them while the spool has a record of the job's directory or of its output. That record, and
 not the request, determines the directory and the user as whom the files are read and written.
@@ -19,26 +19,26 @@ from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.job_files import parse_address
+from protocol.extensions import CopyFiles
 from protocol.messages.launch import ForwardData
 
 __all__ = ["directory_owner", "serve"]
 
 
-def directory_owner(address: str | None, caller: Identity, system: NodeSystem) -> int | None:
-    """Return the UID of the job whose directory an address names, or None if this node has no record of it."""
-    return recorded_owner(_find_directory(address, system), caller)
+def directory_owner(request: CopyFiles, caller: Identity, system: NodeSystem) -> int | None:
+    """Return the UID of the job whose directory a request names, or None if this node has no record of it."""
+    return recorded_owner(_find_directory(request, system), caller)
 
 
-def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+def serve(request: CopyFiles, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
     """Perform one operation of a copy in the background, as the job's owner."""
-    if (directory := _find_directory(exchange.record.address, system)) is None:
+    if (directory := _find_directory(request, system)) is None:
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
-    if len(exchange.record.data) > MAX_MESSAGE_BYTES:
+    if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
 
     def copy_as_owner() -> Response:
-        error_number, data = request_file_op(directory | {"do": "copy"}, system, exchange.record.data)
+        error_number, data = request_file_op(directory | {"do": "copy"}, system, request.data)
         if error_number:
             return rc_response(error_number)
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
@@ -46,12 +46,10 @@ def serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredRespo
     return DeferredResponse(copy_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
 
 
-def _find_directory(address: str | None, system: NodeSystem) -> dict[str, Any] | None:
-    if (arguments := parse_address(address)) is None:
-        return None
-    (job_id, name), settings = arguments, system.env.settings
-    if name:
-        return job_directory.load_record(Path(settings.spool_dir), name)
-    paths = output_records.load_paths(Path(settings.spool_dir), job_id)
+def _find_directory(request: CopyFiles, system: NodeSystem) -> dict[str, Any] | None:
+    settings = system.env.settings
+    if request.directory_name:
+        return job_directory.load_record(Path(settings.spool_dir), request.directory_name)
+    paths = output_records.load_paths(Path(settings.spool_dir), request.job_id)
     # A site's users cannot write to a node outside their jobs, and the working directory could be any directory.
     return paths and paths | {"path": paths["work_dir"], "is_read_only": settings.has_slurm_conf}

@@ -8,6 +8,7 @@ from flurm.node.step_events import StepEnded
 from flurm.slurm.launch.spec import StepKey
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType, NodeStateFlag
 from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.flurm_extensions import BatchCompletionInfo, encode_run_marker
 from protocol.messages import ResponseUpdateJobMem, UpdateJobMem
 from protocol.messages.common import StepId
@@ -15,7 +16,7 @@ from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
 from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
-from protocol.run_messages import RunMessage
+from protocol.run_messages import RunReport
 
 _SIGKILL = 9
 
@@ -63,10 +64,11 @@ def _ended_s(result: m.StepResult) -> float:
     return result.event.usage.ended_s if isinstance(result.event, StepEnded) else 0.0
 
 
-def run_report(message: RunMessage) -> m.Report:
+def run_report(message: RunReport) -> m.Report:
     """Build a report with one of FLURM's own messages about a run."""
     name = f"{type(message).__name__} {message.run}"
-    return m.Report(message.job_id, name, MessageType.REQUEST_FORWARD_DATA, message.to_wire(), accepts_any_reply=True)
+    record = encode_request(message)
+    return m.Report(message.job_id, name, MessageType.REQUEST_FORWARD_DATA, record, accepts_any_reply=True)
 
 
 def cancel_step(key: StepKey) -> m.Report:

@@ -1,6 +1,6 @@
 """flurmd's RPC dispatch table, `ROUTES`, with the handler and access level of each message type.
 
-FLURM's own requests are in `EXTENSIONS`, by their address.
+FLURM's own requests are in the table of `protocol.extensions`, and their handlers in `EXTENSION_HANDLERS`.
 
 `authorize_request` checks access, and `serve_request` calls the handler. A handler takes the request and the actor
 system and returns a `Response`, or None where Slurm closes the connection without a reply.
@@ -11,7 +11,8 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 import msgspec
 import structlog
@@ -47,23 +48,30 @@ from flurm.slurm.launch.spec import EXTERN_STEP
 from flurm.slurm.step_usage import tres_record
 from flurm.util.log_levels import LEVELS
 from flurm.util.threads import background_thread
+from protocol.auth.identity import Identity
 from protocol.constants import MessageType
-from protocol.directory_cleanup import CLEAN_PREFIX, parse_address
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.extensions import extension_name
-from protocol.job_files import FILES_PREFIX
-from protocol.job_output import OUTPUT_PREFIX, JobOutputRequest
-from protocol.leases import LEASE_ADDRESS
+from protocol.extensions import (
+    TO_NODE,
+    Callers,
+    CleanDirectories,
+    CopyFiles,
+    Extension,
+    OpenTunnel,
+    PromptRenewal,
+    decode_request,
+    find_extension,
+)
+from protocol.job_output import JobOutputRequest
 from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
-from protocol.node_health import HEALTH_ADDRESS, HealthChecks, from_request
-from protocol.run_messages import RUN_ADDRESS
-from protocol.tunnels import TUNNEL_PREFIX
+from protocol.node_health import HealthChecks
+from protocol.run_messages import TimeLeft
 
 log = structlog.get_logger(__name__)
 
@@ -97,9 +105,28 @@ def serve_request(exchange: RpcExchange, system: NodeSystem) -> Response | Defer
 
 def _find_route(exchange: RpcExchange) -> Route | None:
     """Return the route of a request, or None if flurmd does not serve it."""
-    if isinstance(exchange.record, ForwardData) and (name := extension_name(exchange.record.address)) in EXTENSIONS:
-        return EXTENSIONS[name].route
+    if (extension := find_extension(TO_NODE, exchange.record)) is not None:
+        return Route(partial(_serve_extension, extension), EXTENSION_ACCESS[extension.callers])
     return ROUTES.get(exchange.frame.msg_type)
+
+
+def _serve_extension(extension: Extension, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """Decode one of FLURM's own requests and run its handler."""
+    if (request := decode_request(extension, exchange.record)) is None:
+        return rc_response(errno.EINVAL)
+    return EXTENSION_HANDLERS[extension.request](request, exchange, system)
+
+
+def _owner_of_extension(request: object, caller: Identity, system: NodeSystem) -> int | None:
+    """Return the UID that owns what one of FLURM's own requests refers to, or None if that is unknown."""
+    match request:
+        case JobOutputRequest():
+            return job_output.output_owner(request, caller, system)
+        case CopyFiles():
+            return job_files.directory_owner(request, caller, system)
+        case CleanDirectories():
+            return request.uid
+    return None
 
 
 def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
@@ -107,12 +134,8 @@ def _owner_of_job(exchange: RpcExchange, system: NodeSystem) -> int | None:
     record = exchange.record
     step: StepId
     if isinstance(record, ForwardData):
-        if output_request := JobOutputRequest.from_address(record.address):
-            return job_output.output_owner(output_request, exchange.identity, system)
-        if extension_name(record.address) == FILES_PREFIX:
-            return job_files.directory_owner(record.address, exchange.identity, system)
-        if extension_name(record.address) == CLEAN_PREFIX:
-            return parse_address(record.address)
+        if (extension := find_extension(TO_NODE, record)) is not None:
+            return _owner_of_extension(decode_request(extension, record), exchange.identity, system)
         step = mpi.target_step(exchange, system)
     else:
         step = record if isinstance(record, StepId) else record.step_id
@@ -136,16 +159,10 @@ def _acknowledge(exchange: RpcExchange, system: NodeSystem) -> Response:
     return rc_response(0)
 
 
-def _renew_leases(exchange: RpcExchange, system: NodeSystem) -> Response:
+def _renew_leases(request: PromptRenewal, exchange: RpcExchange, system: NodeSystem) -> Response:
     """Make this node ask the leader for its leases now."""
     system.cast(m.LEASES, m.RenewLeases())
     return rc_response(0)
-
-
-def _read_output(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
-    """Return a part of a job's output."""
-    request = JobOutputRequest.from_address(exchange.record.address)
-    return rc_response(errno.EINVAL) if request is None else job_output.read_output(request, system)
 
 
 def _forward_swait(exchange: RpcExchange, system: NodeSystem) -> Response:
@@ -242,10 +259,8 @@ def _check_health(exchange: RpcExchange, system: NodeSystem) -> Response:
     return rc_response(0)
 
 
-def _run_builtin_checks(exchange: RpcExchange, system: NodeSystem) -> Response:
+def _run_builtin_checks(checks: HealthChecks, exchange: RpcExchange, system: NodeSystem) -> Response:
     """Start the built-in health checks. Their result is sent as a separate message."""
-    if (checks := from_request(exchange.record, HealthChecks)) is None:
-        return rc_response(errno.EINVAL)
     system.env.maintenance.start_builtin_checks(checks, system.env.controllers, lambda: system.env.reconfigure(None))
     return rc_response(0)
 
@@ -302,22 +317,20 @@ class Route(NamedTuple):
     error_response: Callable[[int, NodeSystem], Response] = lambda rc, system: rc_response(rc)
 
 
-class Extension(NamedTuple):
-    """The route and purpose of one of FLURM's own requests (`protocol.extensions`)."""
-
-    route: Route
-    purpose: str
-
-
-EXTENSIONS: dict[str | None, Extension] = {
-    HEALTH_ADDRESS: Extension(Route(_run_builtin_checks, RpcAccess.CONTROLLER), "Start the built-in health checks"),
-    LEASE_ADDRESS: Extension(Route(_renew_leases, RpcAccess.DAEMON), "Make the node renew its leases now"),
-    RUN_ADDRESS: Extension(Route(time_limits.serve_update, RpcAccess.CONTROLLER), "Update a run's time left"),
-    OUTPUT_PREFIX: Extension(Route(_read_output, RpcAccess.OWNER), "Read a job's output or resource usage"),
-    # Checks the owner itself.
-    TUNNEL_PREFIX: Extension(Route(tunnels.open_tunnel, RpcAccess.ANYBODY), "Open a tunnel into the caller's job"),
-    FILES_PREFIX: Extension(Route(job_files.serve, RpcAccess.OWNER), "Copy files to or from a job's directory"),
-    CLEAN_PREFIX: Extension(Route(directory_cleanup.serve, RpcAccess.OWNER), "List or delete a user's job directories"),
+EXTENSION_ACCESS = {
+    Callers.ANY_USER: RpcAccess.ANYBODY,
+    Callers.OWNER: RpcAccess.OWNER,
+    Callers.DAEMONS: RpcAccess.DAEMON,
+    Callers.CONTROLLERS: RpcAccess.CONTROLLER,
+}
+EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response | DeferredResponse]] = {
+    HealthChecks: _run_builtin_checks,
+    PromptRenewal: _renew_leases,
+    TimeLeft: time_limits.serve_update,
+    JobOutputRequest: lambda request, exchange, system: job_output.read_output(request, system),
+    OpenTunnel: tunnels.open_tunnel,
+    CopyFiles: job_files.serve,
+    CleanDirectories: directory_cleanup.serve,
 }
 ROUTES: dict[int, Route] = {
     MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import errno
-
 import structlog
 
 from flurm.net import rpc
@@ -18,8 +16,9 @@ from flurm.slurm.launch.spec import StepKey
 from flurm.util.threads import background_thread
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.errors import ProtocolError
-from protocol.run_messages import TimeLeft, TimeLeftQuery, decode_run_message
+from protocol.errors import DecodeError, ProtocolError
+from protocol.extensions import decode_reply, encode_request
+from protocol.run_messages import TimeLeft, TimeLeftQuery
 
 RECHECK_DELAY_S = 60
 """The extra time that a step gets if a controller responds but does not state the limit."""
@@ -27,10 +26,8 @@ RECHECK_DELAY_S = 60
 log = structlog.get_logger(__name__)
 
 
-def serve_update(exchange: RpcExchange, system: NodeSystem) -> Response:
+def serve_update(message: TimeLeft, exchange: RpcExchange, system: NodeSystem) -> Response:
     """Handle the controller's message that a job's time limit has changed. The caller has checked the sender."""
-    if not isinstance(message := decode_run_message(exchange.record), TimeLeft):
-        return rc_response(errno.EINVAL)
     return rc_response(0 if system.call(m.STEPS, message, CALL_TIMEOUT_S) else Errno.ESLURM_INVALID_JOB_ID)
 
 
@@ -56,13 +53,16 @@ def start_query(event: StepOverdue, controllers: ControllerClient, launcher: Lau
 
     def query() -> None:
         result: dict[str, int | None] = {"query": event.query}
+        request = TimeLeftQuery(job_id, event.run)
         try:
-            response = controllers.call(MessageType.REQUEST_FORWARD_DATA, TimeLeftQuery(job_id, event.run).to_wire())
+            response = controllers.call(MessageType.REQUEST_FORWARD_DATA, encode_request(request))
         except (rpc.UnreachableError, ProtocolError) as error:
             log.warning("job is past its time limit and no controller answers", job=job_id, reason=str(error))
         else:
-            answer = decode_run_message(response.body)
-            result["left_s"] = answer.left_s if isinstance(answer, TimeLeft) else RECHECK_DELAY_S
+            try:
+                result["left_s"] = decode_reply(request, response.body).left_s
+            except DecodeError:  # The controller has refused the request.
+                result["left_s"] = RECHECK_DELAY_S
             log.info("checked the time limit of an overdue job", job=job_id, left_s=result["left_s"])
         launcher.update_time_limit(job_id, result, only=lambda key: key == event.key)
 

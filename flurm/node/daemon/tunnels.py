@@ -5,7 +5,6 @@ flurmd keeps no part of the tunnel, so it can restart meanwhile.
 
 from __future__ import annotations
 
-import re
 import socket
 from pathlib import Path
 
@@ -19,21 +18,20 @@ from flurm.portable.sockets import NO_SIGNAL, connect_unix
 from flurm.slurm.launch.spec import StepKey
 from protocol import tunnels
 from protocol.errno import Errno
+from protocol.extensions import OpenTunnel
 
 __all__ = ["open_tunnel"]
 
 
-def open_tunnel(exchange: RpcExchange, system: NodeSystem) -> Response:
+def open_tunnel(request: OpenTunnel, exchange: RpcExchange, system: NodeSystem) -> Response:
     """Pass the request and its connection to the job, if the caller owns it. Root is no exception."""
-    match = re.fullmatch(f"{tunnels.TUNNEL_PREFIX}([0-9]{{1,10}})(/batch)?", exchange.record.address)
-    data = bytes(exchange.record.data or b"")
-    if match is None or not 0 < len(data) <= tunnels.MAX_REQUEST_BYTES:
+    job_id, data = request.job_id, bytes(request.data or b"")
+    if not 0 < len(data) <= tunnels.MAX_REQUEST_BYTES:
         return rc_response(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)
-    job_id, has_script = int(match[1]), bool(match[2])
     if system.call(m.STEPS, m.GetJobOwner(job_id), CALL_TIMEOUT_S) not in (None, exchange.identity.uid):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
     steps: list[StepKey] = [key for key in system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S) if key.job_id == job_id]
-    is_starting = has_script and not any(key.is_batch for key in steps)
+    is_starting = request.has_script and not any(key.is_batch for key in steps)
     for key in sorted(steps):
         directory = Path(system.env.settings.spool_dir, key.name)
         if not (key.is_batch or (directory / SOCKET).exists()):

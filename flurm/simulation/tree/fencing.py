@@ -16,17 +16,12 @@ from flurm.core.fencing.grants import MAX_CLOCK_DRIFT
 from flurm.node.lease_state import REVOKED, LeaseState, Verdict
 from flurm.simulation.tree.clients import SimClient
 from flurm.simulation.tree.cluster import NODE_CPUS, ClusterWorld
-from flurm.simulation.tree.nodes import (
-    POWER_LOSS_STATUS,
-    ControllerUnreachableError,
-    NoResponseError,
-    RunKey,
-    SimNode,
-)
+from flurm.simulation.tree.nodes import POWER_LOSS_STATUS, ControllerUnreachableError, NoResponseError, RunKey, SimNode
 from flurm.simulation.tree.plan import NODES, Plan
 from flurm.slurm.launch.run_options import load_run_options
 from protocol.constants import MessageType, NodeState, NodeStateFlag
-from protocol.leases import LeaseReply, LeaseRequest, to_message
+from protocol.extensions import decode_reply, encode_request
+from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData, NodeRegistration, NodeUpdate
 from protocol.registration_flags import SUPERVISION_FLAG
 
@@ -103,14 +98,14 @@ class FencedNode(SimNode):
         known, sent_s, held = dict(self.leases), self._now_s(), {run.lease_id for run in self.runs.values()}
         released = tuple(name for name, lease in known.items() if lease.is_revoked and name not in held)
         frozen_s = {name: round(lease.total_frozen_s(sent_s)) for name, lease in known.items()}
-        message = to_message(LeaseRequest(self.name, self.name, frozen_s, released))
+        request = LeaseRequest(self.name, self.name, frozen_s, released)
         try:
-            _, response = self._call_controller(MessageType.REQUEST_FORWARD_DATA, message)
+            _, response = self._call_controller(MessageType.REQUEST_FORWARD_DATA, encode_request(request))
         except (ControllerUnreachableError, NoResponseError):
             return
         if not isinstance(response, ForwardData):
             return
-        grants = msgspec.json.decode(response.data, type=LeaseReply).grants
+        grants = decode_reply(request, response).grants
         for name in {**known, **grants}:
             if grant := grants.get(name):
                 lease = self.leases.get(name, LeaseState())

@@ -6,16 +6,15 @@ from collections import Counter
 from typing import Any
 
 import anyio.to_thread
-import msgspec
 
 from flurm.bridge.gpus.listing import list_gpus
+from flurm.client.extensions import ask
 from flurm.controller.environment import ControllerSystem
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.request import PageRequest
 from protocol.auth import Identity
-from protocol.constants import MessageType
-from protocol.gpu_samples import LISTING_ADDRESS, GpuInfo, GpuState, total_by_model
-from protocol.messages import BatchScript, ForwardData
+from protocol.extensions import ListGpus
+from protocol.gpu_samples import GpuInfo, GpuState, total_by_model
 
 __all__ = ["gather", "view"]
 
@@ -74,9 +73,7 @@ def _searchable_text(gpu: GpuInfo) -> str:
 
 
 def _ask_leader(system: ControllerSystem, uid: int) -> list[GpuInfo] | None:
-    user, request = HttpUser(system, Identity(uid, uid)), ForwardData(LISTING_ADDRESS)
     try:
-        reply = user.fetch(BatchScript, MessageType.REQUEST_FORWARD_DATA, request)
+        return ask(HttpUser(system, Identity(uid, uid)).ask, ListGpus())
     except PersistentRpcError:  # The page then shows the allocations alone, and says so.
         return None
-    return msgspec.json.decode(reply.data or "[]", type=list[GpuInfo])

@@ -18,8 +18,8 @@ import structlog
 from starlette.responses import RedirectResponse, Response
 
 from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
-from flurm.bridge.tokens import LOGIN_AUDIT_ADDRESS, LoginAudit
 from flurm.client.errors import CommandError
+from flurm.client.extensions import ask
 from flurm.client.login import JWT_REQUIRED_MESSAGE, NoTokenError
 from flurm.client.remote.codes import issue_code
 from flurm.config.web_access import is_protected_url
@@ -29,9 +29,8 @@ from flurm.web.oidc.users import LoginRefusedError, claimed_user_name, find_loca
 from flurm.web.pages import login, render, sessions
 from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.auth import CredentialError, Identity
-from protocol.constants import MessageType
+from protocol.extensions import LoginAudit
 from protocol.gateway import CODE_PAGE
-from protocol.messages import ForwardData
 from protocol.personal_credentials import CODE_LIFETIME_S
 
 __all__ = ["begin", "finish"]
@@ -129,8 +128,7 @@ def _create_session(page: PageRequest) -> Response:
         sessions.set_session_cookie(system, page.request, response, login.issue_token(user))
     audit = LoginAudit(identity.uid, config.oidc_issuer, str(claims["sub"])[:255])
     controller = HttpUser(system, Identity(os.getuid(), os.getgid()), _peer(page))
-    data = msgspec.json.encode(audit)
-    controller.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(LOGIN_AUDIT_ADDRESS, len(data), data))
+    ask(controller.ask, audit)
     sessions.clear_cookie(page.request, response, _COOKIE)
     return response
 

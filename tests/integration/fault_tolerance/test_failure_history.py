@@ -7,10 +7,9 @@ import re
 import msgspec
 import pytest
 
-from flurm.slurm.run_records import format_address
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import ForwardData
+from protocol.extensions import GetJobRuns, encode_request
 from tests.support.faults.daemons import Daemons, RpcClient, RpcRejectedError
 from tests.support.flurmd.commands import run_command
 from tests.support.waiting import wait_until
@@ -100,7 +99,7 @@ def test_only_the_owner_sees_runs_and_private_failures(tmp_path, is_private):
             assert not re.search("7007|Run 1", client.get(f"/jobs/{job_id}").text)
             assert ("Recent failures" in client.get(node_page).text) != is_private
         stranger = RpcClient(cluster.address, msgspec.structs.replace(cluster.signer, uid=4711, gid=4711))
-        request = MessageType.REQUEST_FORWARD_DATA, ForwardData(format_address(job_id, whole_array=False))
+        request = MessageType.REQUEST_FORWARD_DATA, encode_request(GetJobRuns(job_id))
         if is_private:
             assert stranger.request(*request).data == "[]"
         else:

@@ -13,7 +13,8 @@ from protocol.auth import Signer
 from protocol.constants import JobState, MessageType
 from protocol.credential import make_unsigned_credential
 from protocol.errno import Errno
-from protocol.leases import LEASE_ADDRESS, LeaseReply, LeaseRequest, to_message
+from protocol.extensions import PromptRenewal, encode_request
+from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
 from protocol.versions import Version
 from tests.support.controller.in_process import running_controller
@@ -22,7 +23,7 @@ from tests.support.flurmd.fake_controller import kill_request, launch_request
 from tests.thorough import thorough_only
 
 NOBODY = 65534
-REQUEST = to_message(LeaseRequest("n1", "boot", released=("1.0.1",)))
+REQUEST = encode_request(LeaseRequest("n1", "boot", released=("1.0.1",)))
 
 
 def send(port, key, message, uid):
@@ -37,13 +38,16 @@ def controller(tmp_path_factory):
 
 
 def test_only_node_daemons_may_renew_or_release_leases(controller):
-    assert send(*controller, REQUEST, os.getuid()) == to_message(LeaseReply({}))
+    assert send(*controller, REQUEST, os.getuid()) == ForwardData("/dev/null/flurm-lease", 13, b'{"grants":{}}')
     assert send(*controller, REQUEST, NOBODY).return_code == Errno.ESLURM_USER_ID_MISSING
 
 
 @pytest.mark.parametrize("data", [b"", b'{"node": "\xff"}', b'{"node": "n1", "holder": "", "released": ["x"]}'])
 def test_malformed_request_is_refused(controller, data):
-    assert send(*controller, ForwardData(LEASE_ADDRESS, len(data), data), os.getuid()).return_code == errno.EBADMSG
+    assert (
+        send(*controller, ForwardData("/dev/null/flurm-lease", len(data), data), os.getuid()).return_code
+        == errno.EBADMSG
+    )
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +60,10 @@ def flurmd():
 
 @thorough_only
 def test_users_may_not_prompt_a_node_to_renew(flurmd):
-    codes = [send(flurmd.port, flurmd.signer.key, to_message(None), uid).return_code for uid in (NOBODY, os.getuid())]
+    codes = [
+        send(flurmd.port, flurmd.signer.key, encode_request(PromptRenewal()), uid).return_code
+        for uid in (NOBODY, os.getuid())
+    ]
     assert codes == [Errno.ESLURM_USER_ID_MISSING, 0]
 
 

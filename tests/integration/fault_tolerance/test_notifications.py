@@ -18,7 +18,7 @@ from flurm.controller.rpc.dispatch import RpcService
 from flurm.controller.rpc.forwarding import ForwardedRequest
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
-from protocol.notifications import NOTIFY_ADDRESS, AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
+from protocol.notifications import AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
 from tests.support.controller.in_process import client_of, running_controller
 from tests.support.controller.notification_services import TIMEOUT_S, TOKEN, http_service
 from tests.support.controller.three_controllers import ThreeControllers
@@ -44,7 +44,7 @@ def controller(tmp_path, service):
 
 def ask(client, request):
     data = msgspec.json.encode(request)
-    return client.request(MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(NOTIFY_ADDRESS, len(data), data))
+    return client.request(MessageType.REQUEST_FORWARD_DATA, wire.ForwardData("/dev/null/flurm-notify", len(data), data))
 
 
 def add(client, service, name="phone"):

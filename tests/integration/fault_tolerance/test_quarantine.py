@@ -7,8 +7,9 @@ import pytest
 
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.messages import ForwardData
-from protocol.node_health import HEALTH_ADDRESS, HealthReport, to_request
+from protocol.node_health import HealthReport
 from tests.support.controller.multi_user import ALICE, client_of, shared_controller
 from tests.support.faults.daemons import RpcRejectedError
 from tests.support.faults.ha_cluster import HaCluster, ha_skip_reason
@@ -157,10 +158,10 @@ def test_checks_run_as_health_check_program_of_slurmd(box):
 def test_controller_refuses_health_reports_of_users_and_invalid_ones(tmp_path):
     with shared_controller(tmp_path, "quarantine = true\n") as application:
         for uid, request, code in (
-            (ALICE, to_request(HealthReport("n1", ("bad",))), Errno.ESLURM_USER_ID_MISSING),
-            (ALICE, to_request(HealthReport("n1")), Errno.ESLURM_USER_ID_MISSING),
-            (0, to_request(HealthReport("unknown", ())), Errno.ESLURM_INVALID_NODE_NAME),
-            (0, ForwardData(HEALTH_ADDRESS, 2, b"[]"), errno.EINVAL),
+            (ALICE, encode_request(HealthReport("n1", ("bad",))), Errno.ESLURM_USER_ID_MISSING),
+            (ALICE, encode_request(HealthReport("n1")), Errno.ESLURM_USER_ID_MISSING),
+            (0, encode_request(HealthReport("unknown", ())), Errno.ESLURM_INVALID_NODE_NAME),
+            (0, ForwardData("/dev/null/flurm-health", 2, b"[]"), errno.EBADMSG),
         ):
             with pytest.raises(RpcRejectedError) as refusal:
                 client_of(application, uid).request(MessageType.REQUEST_FORWARD_DATA, request)

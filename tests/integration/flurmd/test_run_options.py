@@ -9,6 +9,7 @@ from flurm.slurm.launch.spec import OpenMode
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.run_messages import TimeLeft
 from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import NodeClient
@@ -52,7 +53,7 @@ def test_owner_cannot_change_the_time_limit_on_the_node():
         owner = NodeClient(
             ("127.0.0.1", cluster.port), Signer(MungeKey(cluster.key.read_bytes()), USER.pw_uid, USER.pw_gid)
         )
-        request = MessageType.REQUEST_FORWARD_DATA, TimeLeft(1, 0, None).to_wire()
+        request = MessageType.REQUEST_FORWARD_DATA, encode_request(TimeLeft(1, 0, None))
         assert (owner.call_rc(*request), cluster.node.call_rc(*request)) == (Errno.ESLURM_USER_ID_MISSING, 0)
     finally:
         cluster.close()

@@ -20,10 +20,9 @@ from flurm.client import job_monitor
 from flurm.client.connection import client_from_config
 from flurm.client.cp.job_directories import NodeEnd
 from flurm.client.cp.transfer import call
-from protocol.job_files import format_address
 controller = client_from_config()
 (job,) = job_monitor.fetch_with_history(sys.argv[1], controller)
-node = NodeEnd(controller, job.batch_host, format_address(job.job_id, job.work_dir.rpartition("/")[2]))
+node = NodeEnd(controller, job.batch_host, job.job_id, job.work_dir.rpartition("/")[2])
 print(call(node, "find", "", pattern="train.py")[0].identity)
 """
 

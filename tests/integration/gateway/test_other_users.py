@@ -19,8 +19,8 @@ from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
 from flurm.net.gateway_client import GatewayError
 from flurm.node import output_records
 from protocol import code_snapshots as code
-from protocol import job_files, tunnels
 from protocol import messages as wire
+from protocol import tunnels
 from protocol.constants import NO_VAL, MessageType
 from tests.support.code_snapshots import snapshot_of, upload
 from tests.support.controller.gateway import USERS, controller_with_remote_access, log_in_as
@@ -42,7 +42,7 @@ def cancel(client, hers):
 
 
 def find_directory(client, hers):
-    node = NodeEnd(client, hers.node, job_files.format_address(hers.job_id, ""))
+    node = NodeEnd(client, hers.node, hers.job_id, "")
     return node.execute({"do": "find", "path": "/", "pattern": "etc"}, b"")[0]["identity"]
 
 

@@ -12,6 +12,7 @@ from flurm.cli.jobs.login import command as login_command
 from flurm.client import connection, main, users
 from flurm.client.connection import client_for_login
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.remote import codes, log_in, store
 from flurm.client.tunnels import websocket
 from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
@@ -23,7 +24,7 @@ from protocol.codec import encode_body
 from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.errno import Errno
 from protocol.gateway import REQUEST_ID_HEADER, SIGN_ON_PATH, Login, unsigned_frame
-from protocol.personal_credentials import ID_LENGTH, ISSUE_ADDRESS, MANAGE_ADDRESS, RevokeRequest, digest_of
+from protocol.personal_credentials import ID_LENGTH, RevokeRequest, digest_of
 from protocol.versions import NEWEST
 from tests.support.controller.gateway import (
     USERS,
@@ -62,7 +63,7 @@ def alice(application):
 def revoked(application):
     login = log_in_as(application, "alice")
     request = RevokeRequest([digest_of(login.secret)[:ID_LENGTH]])
-    codes.send_json(client_on_host(application, USERS["alice"]).request, MANAGE_ADDRESS, request)
+    ask(client_on_host(application, USERS["alice"]).request, request)
     return login
 
 
@@ -190,7 +191,7 @@ def test_reply_carries_no_credential_of_the_cluster(alice):
         lambda session: session.ask_controller(MessageType.REQUEST_AUTH_TOKEN, wire.TokenRequest(), NEWEST),
         lambda session: session.ask_controller(MessageType.REQUEST_RESOURCE_ALLOCATION, JOB, NEWEST),
         lambda session: session.ask_controller(
-            MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(ISSUE_ADDRESS), NEWEST
+            MessageType.REQUEST_FORWARD_DATA, wire.ForwardData("/dev/null/flurm-code"), NEWEST
         ),
         lambda session: session.ask_node("n1", MessageType.REQUEST_FORWARD_DATA, wire.ForwardData("/dev/null/other")),
         lambda session: session.ask_node("n1", MessageType.REQUEST_PING, None),

@@ -6,7 +6,7 @@ import sys
 
 from flurm.bridge.jobs.run_history import accounting_comment
 from flurm.core.records.fault_tolerance import FaultTolerance, JobRun
-from flurm.slurm.run_records import decode_reply, format_address
+from flurm.slurm.run_records import decode_reply
 from tests.support.resources.gpu_world import TIMEOUT_S, GpuWorld, sample
 from tests.support.upgrade.releases import RELEASE_0_2_0, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
@@ -32,7 +32,7 @@ def end_job_for_idle_gpus():
     world = GpuWorld()
     job_id = world.start(tres_per_node="gres/gpu:2", fault_tolerance=FaultTolerance(retries=3))
     world.report(sample(0), sample(1), seconds=2 * TIMEOUT_S)
-    return world, world.ask(format_address(job_id, whole_array=False))[1].data
+    return world, world.ask(f"/dev/null/flurm-runs/{job_id}")[1].data
 
 
 def test_current_client_gets_the_cause_and_the_evidence():

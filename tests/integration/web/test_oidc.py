@@ -12,7 +12,6 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 import msgspec
 import pytest
 
-from flurm.bridge.tokens import LOGIN_AUDIT_ADDRESS, LoginAudit
 from flurm.config import load, munge_key_path
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.oidc import provider as oidc_client
@@ -20,6 +19,7 @@ from flurm.web.pages import oidc_login
 from flurm.web.pages.site import OIDC_THREADS
 from protocol.auth import Identity
 from protocol.constants import MessageType
+from protocol.extensions import LoginAudit
 from protocol.messages import ForwardData
 from tests.support.transcripts import ROOT
 from tests.support.web.harness import WebClient, token_of
@@ -248,7 +248,7 @@ def test_user_cannot_write_login_records(application):
     data = msgspec.json.encode(LoginAudit(USERS["bob"], "issuer", "subject"))
     user = HttpUser(application.system, Identity(USERS["alice"], USERS["alice"]))
     with pytest.raises(PersistentRpcError, match="denied"):
-        user.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(LOGIN_AUDIT_ADDRESS, len(data), data))
+        user.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData("/dev/null/flurm-login", len(data), data))
 
 
 def test_routes_are_absent_without_a_provider(application, client, monkeypatch):

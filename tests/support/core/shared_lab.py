@@ -21,7 +21,7 @@ from flurm.sched.priority.decay import due_priority_commands
 from flurm.sched.queue import queue_order
 from protocol.constants import MessageType
 from protocol.messages import ForwardData
-from protocol.quotas import SET_ADDRESS, SHOW_ADDRESS, QuotaRequest, QuotaStatus
+from protocol.quotas import QuotaRequest, QuotaStatus
 from protocol.versions import NEWEST
 from tests.support.bridge.request_helpers import FakeBlobStore, dispatch_request, make_job_description
 from tests.support.core.world import ALICE, BOB, EMPTY_CLUSTER, ROOT, World
@@ -100,9 +100,11 @@ class SharedLab(World):
         """Change the quota "per-user", "user NAME" or "account NAME", and return the reply."""
         scope, _, name = target.partition(" ")
         data = msgspec.json.encode(QuotaRequest(scope, name, amounts, force, dry_run))
-        return self.send(MessageType.REQUEST_FORWARD_DATA, ForwardData(SET_ADDRESS, len(data), data), uid)
+        return self.send(
+            MessageType.REQUEST_FORWARD_DATA, ForwardData("/dev/null/flurm-setquota", len(data), data), uid
+        )
 
     def quotas(self, uid: int = ROOT) -> dict[str, QuotaStatus]:
         """Return the quotas that a user may see, by user or account name."""
-        _, reply = self.send(MessageType.REQUEST_FORWARD_DATA, ForwardData(SHOW_ADDRESS), uid)
+        _, reply = self.send(MessageType.REQUEST_FORWARD_DATA, ForwardData("/dev/null/flurm-quotas"), uid)
         return {status.name: status for status in msgspec.json.decode(reply.data, type=list[QuotaStatus])}

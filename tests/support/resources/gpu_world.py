@@ -13,7 +13,7 @@ from flurm.core import commands as c
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import NodeFacts
 from protocol.constants import MessageType
-from protocol.gpu_samples import LISTING_ADDRESS, SAMPLES_ADDRESS, GpuInfo, GpuReport, GpuSample, OutsideProcess
+from protocol.gpu_samples import GpuInfo, GpuReport, GpuSample, OutsideProcess
 from protocol.messages import ForwardData
 from tests.support.bridge.request_helpers import CONFIG, dispatch_request, make_request_context
 from tests.support.core.world import World
@@ -62,7 +62,7 @@ class GpuWorld(World):
         """Send one report now."""
         self._sequences[node] += 1
         if not is_lost:
-            self.ask(SAMPLES_ADDRESS, msgspec.json.encode(GpuReport(node, self._sequences[node], samples)))
+            self.ask("/dev/null/flurm-gpusamples", msgspec.json.encode(GpuReport(node, self._sequences[node], samples)))
 
     def decide(self) -> None:
         """Commit the leader's decisions about all nodes."""
@@ -71,6 +71,6 @@ class GpuWorld(World):
 
     def listing(self, uid: int = 0) -> list[GpuInfo]:
         """Return the GPUs as a user gets them."""
-        kind, body = self.ask(LISTING_ADDRESS, uid=uid)
+        kind, body = self.ask("/dev/null/flurm-gpus", uid=uid)
         assert kind is MessageType.RESPONSE_BATCH_SCRIPT
         return msgspec.json.decode(body.data, type=list[GpuInfo])

@@ -1,8 +1,9 @@
-"""Authorization of FLURM's own requests. The cases come from the tables, so new requests are covered."""
+"""Encoding and authorization of FLURM's own requests. The cases come from their table, so new requests are covered."""
 
 from __future__ import annotations
 
 import errno
+from itertools import filterfalse
 from types import SimpleNamespace
 
 import pytest
@@ -11,31 +12,113 @@ from flurm.bridge import extensions
 from flurm.bridge.authorization import Role
 from flurm.bridge.context import Context
 from flurm.bridge.replies import rc_response
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.extensions import ask
+from flurm.controller.gateway import allowed
 from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.versions import NEWEST_VERSION
 from flurm.node.daemon import requests as node_requests
-from flurm.node.daemon.authorization import RpcAccess
+from protocol import extensions as table
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
-from protocol.directory_cleanup import CLEAN_PREFIX
+from protocol.directory_cleanup import Request
 from protocol.errno import Errno
+from protocol.gpu_samples import GpuReport
+from protocol.job_output import JobOutputRequest
+from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
-from protocol.tunnels import TUNNEL_PREFIX
+from protocol.node_health import HealthChecks, HealthReport
+from protocol.notifications import ProbeRequest
+from protocol.personal_credentials import IssueRequest, RedeemRequest, RevokeRequest
+from protocol.quotas import QuotaRequest
+from protocol.run_messages import TimeLeft, TimeLeftQuery
 from protocol.versions import NEWEST
 
 ALICE, SLURM = 1001, 64030
 OPEN_ROLES = (Role.ANY_USER, Role.OWNER)
+DIGEST = "0" * 64
+ON_THE_WIRE = [
+    (HealthReport("n1"), "health", b'{"node":"n1","problems":null,"was_in_service":true}'),
+    (GpuReport("n1", 1, ()), "gpusamples", b'{"node":"n1","sequence":1,"samples":[]}'),
+    (table.ListGpus(), "gpus", b""),
+    (LeaseRequest("n1", "boot"), "lease", b'{"node":"n1","holder":"boot","frozen_s":{},"released":[]}'),
+    (TimeLeftQuery(1, 2), "run", b'{"type":"TimeLeftQuery","job_id":1,"run":2}'),
+    (table.GetJobRuns(7), "runs/7", b""),
+    (table.GetJobRuns(7, whole_array=True), "runs/7/array", b""),
+    (table.GetRetainedJob(7), "retained/7", b""),
+    (table.ListQuotas(), "quotas", b""),
+    (QuotaRequest("user", "a", {}), "setquota",
+        b'{"scope":"user","name":"a","amounts":{},"force":false,"dry_run":false}'),
+    (table.LoginAudit(1, "i", "s"), "login", b'{"uid":1,"issuer":"i","subject":"s"}'),
+    (ProbeRequest("a"), "notify", b'{"type":"test","name":"a"}'),
+    (table.LocateGateways(), "gateway", b""),
+    (IssueRequest(DIGEST), "code", f'{{"digest":"{DIGEST}","user":null}}'.encode()),
+    (RedeemRequest(DIGEST, DIGEST, ""), "redeem",
+        f'{{"code_digest":"{DIGEST}","digest":"{DIGEST}","label":""}}'.encode()),
+    (RevokeRequest(["a"]), "credentials", b'{"type":"revoke","ids":["a"]}'),
+    (table.Logout(1, 2000), "logout/1/2000", b""),
+    (HealthChecks(), "health", b'{"mounts":[],"disks":[],"min_free_mib":0,"gpus":0,"timeout_s":30,"gpu_indexes":[],'
+        b'"is_in_service":true}'),
+    (table.PromptRenewal(), "lease", b""),
+    (TimeLeft(1, 2, None), "run", b'{"type":"TimeLeft","job_id":1,"run":2,"left_s":null}'),
+    (JobOutputRequest(7, "stdout", 0), "output/7/stdout/0", b""),
+    (JobOutputRequest(7, "stderr", 9, True, True), "output/7/stderr/9/third-party/status", b""),
+    (table.OpenTunnel(7, True, b"{}"), "tunnel/7/batch", b"{}"),
+    (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
+    (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
+    (table.CleanDirectories(5, Request()), "clean/5", b'{"after":"","delete":[],"job_ids":[]}'),
+]  # fmt: skip
+"""Each request with the address and data that running daemons and clients of the previous release use."""
+ROWS = [*table.TO_CONTROLLER.values(), *table.TO_NODE.values()]
 
 
-def send(address, uid):
+def example_of(row):
+    return table.encode_request(next(request for request, *_ in ON_THE_WIRE if isinstance(request, row.request)))
+
+
+def send(record, uid):
     cluster = Cluster(settings=Settings(slurm_user_id=SLURM), machine_version=NEWEST_VERSION)
     authority = Authenticator(NoneSigner(0, 0, "host"), privileged_uids=frozenset({0, SLURM}))
-    return extensions.forward_data(ForwardData(address), Context(cluster, NEWEST, uid, uid, 1000, authority=authority))
+    return extensions.forward_data(record, Context(cluster, NEWEST, uid, uid, 1000, authority=authority))
+
+
+def is_open_to_users(row):
+    return extensions.PERMISSIONS[row.callers].role in OPEN_ROLES
+
+
+@pytest.fixture
+def accepting_handlers(monkeypatch):
+    monkeypatch.setattr(extensions, "HANDLERS", dict.fromkeys(extensions.HANDLERS, lambda request, context: Done()))
+
+
+@pytest.mark.parametrize(("message", "address", "data"), ON_THE_WIRE, ids=[row[1] for row in ON_THE_WIRE])
+def test_request_keeps_its_encoding(message, address, data):
+    record = ForwardData(f"/dev/null/flurm-{address}", len(data), data)
+    (row,) = (row for row in ROWS if isinstance(message, row.request))
+    assert table.encode_request(message) == record
+    assert row in (table.find_extension(rows, record) for rows in (table.TO_CONTROLLER, table.TO_NODE))
+    assert table.decode_request(row, record) == message
+
+
+@pytest.mark.parametrize("row", [row for row in ROWS if row.arguments], ids=lambda row: row.name)
+def test_every_field_travels_in_the_address_or_as_data(row):
+    assert {argument.field for argument in row.arguments} == set(row.request.__match_args__) - {"data"}
+
+
+def test_every_request_has_one_handler():
+    assert {row.request for row in table.TO_CONTROLLER.values()} == set(extensions.HANDLERS)
+    assert {row.request for row in table.TO_NODE.values()} == set(node_requests.EXTENSION_HANDLERS)
+
+
+def test_gateway_relays_only_the_expected_extensions():
+    relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
+    names = "gpus runs retained quotas notify credentials output files clean"
+    assert {row.name for row in relayed} == set(names.split())
 
 
 def test_only_the_expected_extensions_are_open_to_users():
-    open_to_users = {name for name, row in extensions.TABLE.items() if row.permission.role in OPEN_ROLES}
+    open_to_users = {name for name, row in table.TO_CONTROLLER.items() if is_open_to_users(row)}
     assert open_to_users == {
         "/dev/null/flurm-gateway",
         "/dev/null/flurm-code",
@@ -49,45 +132,69 @@ def test_only_the_expected_extensions_are_open_to_users():
     }
 
 
-@pytest.mark.parametrize("name", [n for n, row in extensions.TABLE.items() if row.permission.role not in OPEN_ROLES])
-def test_users_do_not_reach_a_restricted_handler(name, monkeypatch):
-    row = extensions.TABLE[name]
-    monkeypatch.setitem(extensions.TABLE, name, row._replace(handler=lambda request, context: Done()))
-    assert [send(name, uid) for uid in (ALICE, SLURM, 0)] == [Rejected(row.permission.error), Done(), Done()]
+@pytest.mark.usefixtures("accepting_handlers")
+@pytest.mark.parametrize("row", list(filterfalse(is_open_to_users, table.TO_CONTROLLER.values())), ids=lambda r: r.name)
+def test_users_do_not_reach_a_restricted_handler(row):
+    refusal = Rejected(extensions.PERMISSIONS[row.callers].error)
+    assert [send(example_of(row), uid) for uid in (ALICE, SLURM, 0)] == [refusal, Done(), Done()]
 
 
+@pytest.mark.usefixtures("accepting_handlers")
+@pytest.mark.parametrize(
+    "record",
+    [
+        ForwardData("/dev/null/flurm-runs/x"),
+        ForwardData("/dev/null/flurm-runs/1/other"),
+        ForwardData("/dev/null/flurm-lease", 1, b"{"),
+        table.encode_request(ProbeRequest("a" * (32 << 10))),
+    ],
+    ids=["not a number", "unknown flag", "not JSON", "too long"],
+)
+def test_malformed_request_reaches_no_handler(record):
+    assert send(record, 0)[1].return_code == errno.EBADMSG
+
+
+def test_command_explains_a_request_that_the_controller_does_not_know():
+    def refuse(msg_type, record):
+        raise RpcError(errno.EINVAL)
+
+    with pytest.raises(CommandError, match="must be upgraded first"):
+        ask(refuse, table.ListQuotas())
+
+
+def test_reply_of_another_type_is_an_rpc_error():
+    with pytest.raises(RpcError):
+        ask(lambda *_: table.encode_reply("text")[1], table.ListQuotas())
+
+
+@pytest.mark.usefixtures("accepting_handlers")
 @pytest.mark.parametrize(
     "address", [None, "", "/tmp/x", "/dev/null/flurm-x", "/dev/null/flurm-run/1", "/dev/null/flurm-run1"]
 )
-def test_unknown_address_reaches_no_handler(address, monkeypatch):
-    for name, row in extensions.TABLE.items():
-        monkeypatch.setitem(extensions.TABLE, name, row._replace(handler=lambda request, context: Done()))
-    assert send(address, 0) == rc_response(errno.EINVAL)
+def test_unknown_address_reaches_no_handler(address):
+    assert send(ForwardData(address), 0) == rc_response(errno.EINVAL)
 
 
 def test_logout_concerns_only_the_caller():
-    assert send("/dev/null/flurm-logout/1/2000", ALICE).command.user_id == ALICE
+    assert send(table.encode_request(table.Logout(1, 2000)), ALICE).command.user_id == ALICE
+
+
+def exchange_of(row, uid):
+    frame = SimpleNamespace(msg_type=MessageType.REQUEST_FORWARD_DATA)
+    return SimpleNamespace(frame=frame, record=example_of(row), identity=SimpleNamespace(uid=uid))
 
 
 @pytest.mark.parametrize("uid", [0, ALICE])
 def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
-    system = SimpleNamespace(call=lambda *_: ALICE + 1)
-    exchange = SimpleNamespace(record=ForwardData(f"{TUNNEL_PREFIX}1", 2, b"{}"), identity=SimpleNamespace(uid=uid))
-    response = node_requests.EXTENSIONS[TUNNEL_PREFIX].route.serve(exchange, system)
+    exchange = exchange_of(table.TO_NODE["/dev/null/flurm-tunnel/"], uid)
+    response = node_requests.serve_request(exchange, SimpleNamespace(call=lambda *_: ALICE + 1))
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-@pytest.mark.parametrize("name", [name for name in node_requests.EXTENSIONS if name != TUNNEL_PREFIX])
-def test_flurmd_refuses_other_users(name, monkeypatch):
+@pytest.mark.parametrize("row", [row for row in table.TO_NODE.values() if row.name != "tunnel"], ids=lambda r: r.name)
+def test_flurmd_refuses_other_users(row, monkeypatch):
     monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, caller, system: ALICE + 1)
-    monkeypatch.setattr(node_requests.job_files, "directory_owner", lambda address, caller, system: ALICE + 1)
+    monkeypatch.setattr(node_requests.job_files, "directory_owner", lambda request, caller, system: ALICE + 1)
     system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(trusted_uids={0})))
-    has_owner = node_requests.EXTENSIONS[name].route.access is RpcAccess.OWNER
-
-    def authorize(uid):
-        frame = SimpleNamespace(msg_type=MessageType.REQUEST_FORWARD_DATA)
-        record = ForwardData(name + ("1" if name == CLEAN_PREFIX else "1/stdout/0") * has_owner)
-        exchange = SimpleNamespace(frame=frame, record=record, identity=SimpleNamespace(uid=uid))
-        return node_requests.authorize_request(exchange, system)
-
-    assert (authorize(ALICE), authorize(0)) == (node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING), None)
+    responses = [node_requests.authorize_request(exchange_of(row, uid), system) for uid in (ALICE, 0)]
+    assert responses == [node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING), None]

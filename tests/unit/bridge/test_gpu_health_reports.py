@@ -9,7 +9,8 @@ from flurm.core import commands as c
 from flurm.core.nodes.health.quarantine import GPU_REASON, quarantined_nodes
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import Node
-from protocol.node_health import HealthChecks, HealthReport, to_request
+from protocol.extensions import encode_request
+from protocol.node_health import HealthChecks, HealthReport
 from tests.support.bridge.node_requests import dispatch
 from tests.support.bridge.request_helpers import CONFIG
 from tests.support.core.quarantine import QuarantineWorld
@@ -20,7 +21,7 @@ GPUS = (Device("gpu", 0, "t4"), Device("gpu", 1, "a100"))
 
 
 def report(world, name, *problems, was_in_service=True):
-    request = to_request(HealthReport(name, problems, was_in_service))
+    request = encode_request(HealthReport(name, problems, was_in_service))
     result = dispatch("REQUEST_FORWARD_DATA", request, state=world.cluster, config=GPU_CONFIG)
     if isinstance(result, ManagerCall):
         world.do(result.command)

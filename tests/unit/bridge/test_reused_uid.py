@@ -2,7 +2,6 @@
 
 import pwd
 
-import msgspec
 import pytest
 
 from flurm.bridge import notifications
@@ -101,8 +100,7 @@ def world():
 
 
 def ask_about_destinations(request, name, world):
-    data = msgspec.json.encode(request)
-    return notifications.handle_request(wire.ForwardData("", len(data), data), context_of(name, world.cluster))
+    return notifications.handle_request(request, context_of(name, world.cluster))
 
 
 def test_notification_destinations_are_neither_listed_nor_probed(world):

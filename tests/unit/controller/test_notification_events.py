@@ -1,5 +1,6 @@
 """The destinations in the cluster state, the notifications that jobs cause, and their text."""
 
+import errno
 from types import SimpleNamespace
 
 import msgspec
@@ -23,9 +24,10 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.notifications import NotifyOptions
 from flurm.raft.records import Entry, EntryKind
 from flurm.storage.dump import describe_entry
+from protocol.extensions import encode_request
 from protocol.fault_tolerance import NOTIFY_EVENTS
 from protocol.messages import ForwardData, JobDescription
-from protocol.notifications import NOTIFY_ADDRESS, AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
+from protocol.notifications import AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
 from protocol.versions import Version
 from tests.support.core.world import ALICE, BOB, ROOT, World
 
@@ -52,8 +54,7 @@ class Site(World):
         return Context(self.cluster, Version.V24_11, user, user, self.now_s, self.config)
 
     def request(self, request, user=ALICE):
-        data = request if isinstance(request, bytes) else msgspec.json.encode(request)
-        result = extensions.forward_data(ForwardData(NOTIFY_ADDRESS, len(data), data), self.context(user))
+        result = extensions.forward_data(encode_request(request), self.context(user))
         if isinstance(result, Rejected):
             return result
         return (
@@ -221,7 +222,10 @@ def test_bad_requests_change_nothing(site):
         site.add(f"d{number}")
     before = site.cluster.destinations
     replies = [site.add(name) for name in ("phone", "more", "all", "a,b", "")]
-    replies += [site.request(item) for item in (b"\xff", b"[" * 30000, b'{"type":"add"}', RemoveRequest("d0", 1 << 70))]
+    replies.append(site.request(RemoveRequest("d0", 1 << 70)))
+    for data in (b"\xff", b"[" * 30000, b'{"type":"add"}'):
+        record = ForwardData("/dev/null/flurm-notify", len(data), data)
+        assert extensions.forward_data(record, site.context(ALICE))[1].return_code == errno.EBADMSG
     assert {reply.code for reply in replies} == {Refusal.INVALID_ARGUMENT} and site.cluster.destinations == before
 
 

@@ -9,7 +9,6 @@ from click.testing import CliRunner
 
 from flurm.api.options import to_sbatch_options
 from flurm.bridge.jobs.fair_sharing import submission_warnings
-from flurm.bridge.replies import rc_response
 from flurm.cli.jobs import quota as quota_command
 from flurm.core import commands as c
 from flurm.core.effects import Done, SignalJob
@@ -18,7 +17,6 @@ from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.registry import Account, Association
 from protocol.constants import MessageType
 from protocol.messages import ForwardData
-from protocol.quotas import SET_ADDRESS
 from tests.support.bridge.request_helpers import make_job_description
 from tests.support.core.shared_lab import CAROL, SharedLab
 from tests.support.core.world import ALICE, BOB, ROOT
@@ -125,8 +123,8 @@ def test_unknown_name_is_refused(lab, target):
 
 @pytest.mark.parametrize("data", [b"", b"\xff", b'{"scope":"per-user","name":"","amounts":{"gpus":-1}}'])
 def test_malformed_request_is_refused(lab, data):
-    reply = lab.send(MessageType.REQUEST_FORWARD_DATA, ForwardData(SET_ADDRESS, len(data), data), ROOT)
-    assert reply == rc_response(errno.EBADMSG)
+    reply = lab.send(MessageType.REQUEST_FORWARD_DATA, ForwardData("/dev/null/flurm-setquota", len(data), data), ROOT)
+    assert reply[1].return_code == errno.EBADMSG
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,7 @@
 """Tests of the placement of jobs that need a current flurmd, and of what the controller and nodes say about runs."""
 
+import errno
+
 import pytest
 
 from flurm.bridge.configure import build_configure_command
@@ -20,8 +22,9 @@ from flurm.core.records.steps import StepSpec
 from flurm.core.select.placement import NEEDS_SUPERVISION
 from flurm.slurm.launch.run_options import load_run_options
 from protocol.constants import OpenMode
+from protocol.extensions import decode_reply, encode_request
 from protocol.messages.launch import ForwardData
-from protocol.run_messages import RUN_ADDRESS, OutputOpened, RunTimedOut, TimeLeftQuery, decode_run_message
+from protocol.run_messages import OutputOpened, RunTimedOut, TimeLeftQuery
 from protocol.versions import NEWEST
 from tests.support.core.world import ALICE, World, start_on_first_core
 
@@ -92,28 +95,29 @@ def test_only_the_current_run_has_time_left(run, left_s):
     world = World()
     job_id = world.start(time_limit_min=1)
     world.now_s += 10
-    assert decode_run_message(send(world, TimeLeftQuery(job_id, run).to_wire())[1]).left_s == left_s
+    query = TimeLeftQuery(job_id, run)
+    assert decode_reply(query, send(world, encode_request(query))[1]).left_s == left_s
 
 
 def test_allocation_times_out_on_the_report_of_a_step():
     world = World()
     job_id = world.start(digest=None, response_port=1, notice_port=1)
-    assert send(world, RunTimedOut(job_id, 1).to_wire()) == Done()
-    world.do(send(world, RunTimedOut(job_id, 0).to_wire()).command)
+    assert send(world, encode_request(RunTimedOut(job_id, 1))) == Done()
+    world.do(send(world, encode_request(RunTimedOut(job_id, 0))).command)
     assert world.state(job_id) is JobState.TIMEOUT
 
 
 def test_run_messages_from_users_and_malformed_ones_are_refused():
     world = World()
-    assert send(world, RunTimedOut(world.start(), 0).to_wire(), ALICE) == Rejected(Refusal.USER_ID_MISSING)
-    assert send(world, ForwardData(RUN_ADDRESS, 1, b"{")) == Rejected(Refusal.INVALID_ARGUMENT)
+    assert send(world, encode_request(RunTimedOut(world.start(), 0)), ALICE) == Rejected(Refusal.USER_ID_MISSING)
+    assert send(world, ForwardData("/dev/null/flurm-run", 1, b"{"))[1].return_code == errno.EBADMSG
 
 
 def test_next_run_marks_the_end_of_earlier_output_in_shared_files():
     world = World()
     job_id = world.start(std_err="err-%r")
     world.requeue(job_id)
-    world.do(send(world, OutputOpened(job_id, 1, 80, 0).to_wire()).command)
+    world.do(send(world, encode_request(OutputOpened(job_id, 1, 80, 0))).command)
     assert [(run.stdout_end, run.stderr_end) for run in world.job(job_id).runs] == [(80, None)]
     assert world.do(c.RecordOutputEnd(99, 0, 1, 1, now_s=world.now_s)) == Done()
 

@@ -8,21 +8,21 @@ import threading
 import time
 from types import SimpleNamespace
 
-import msgspec
 import pytest
 from click.testing import CliRunner
 
 from flurm.cli.jobs import clean
-from flurm.client.cp.job_directories import NodeEnd, NodeOffError, NoDirectoryError
+from flurm.client.cp.job_directories import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.config.records import Config
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
 from flurm.node.daemon import directory_cleanup
+from flurm.node.daemon import requests as node_requests
 from flurm.node.daemon.allocation_check import JobPhase
 from flurm.node.daemon.directory_cleanup import Cleaner
 from flurm.portable.files import open_anonymous_file
 from protocol.auth.identity import Identity
-from protocol.directory_cleanup import Request, format_address, parse_address
+from protocol.directory_cleanup import Request
 from protocol.messages import ForwardData
 from tests.support.code_snapshots import write_tree
 
@@ -63,11 +63,10 @@ class Lab:
             file.seek(len(block))
             return 0, file.read()
 
-    def send(self, end, message):
+    def ask(self, end, request):
         if end.node in self.faults:
             raise self.faults[end.node]
-        cleaner = self.cleaner(end.node, parse_address(end._address))
-        return msgspec.json.encode(cleaner.answer(msgspec.json.decode(message, type=Request)))
+        return self.cleaner(end.node, request.uid).answer(request.data)
 
     def clean(self, line=""):
         result = CliRunner().invoke(clean.command, line.split(), standalone_mode=False)
@@ -83,7 +82,7 @@ def lab(tmp_path, monkeypatch):
     lab = Lab(tmp_path)
     monkeypatch.setattr(clean.job_commands, "connect", lambda _: contextlib.nullcontext(SimpleNamespace(uid=ALICE)))
     monkeypatch.setattr(clean, "load_nodes", lambda _: [SimpleNamespace(name=name) for name in ("n1", "n2")])
-    monkeypatch.setattr(NodeEnd, "send", lambda end, message: lab.send(end, message))
+    monkeypatch.setattr(NodeFiles, "ask", lambda end, request: lab.ask(end, request))
     return lab
 
 
@@ -161,8 +160,9 @@ def test_node_deletes_only_what_it_has_recorded_for_that_user(lab):
     "data", [b"", b"[]", b'{"delete": [1]}', b'{"after": "\xff"}', json.dumps({"delete": [""] * 501})], ids=range(5)
 )
 def test_malformed_request_is_refused(data):
-    exchange = SimpleNamespace(record=ForwardData(format_address(ALICE), len(data), data))
-    assert directory_cleanup.serve(exchange, None).body.return_code == errno.EINVAL
+    record = ForwardData(f"/dev/null/flurm-clean/{ALICE}", len(data), data)
+    exchange = SimpleNamespace(record=record)
+    assert node_requests.serve_request(exchange, None).body.return_code == errno.EINVAL
 
 
 @pytest.mark.parametrize("line", ["1 x", "1 --older-than 30", "1 --user 0"])

@@ -18,7 +18,7 @@ from flurm.util.file_copy import operations, pages
 from flurm.util.file_copy.pages import DIRECTORY, FILE, LINK, Entry
 from protocol.auth.identity import Identity
 from protocol.errno import Errno
-from protocol.job_files import format_address
+from protocol.extensions import TO_NODE, CopyFiles, decode_request, encode_request
 from protocol.messages import ForwardData
 from tests.support.code_snapshots import read_tree, write_tree
 
@@ -218,7 +218,7 @@ def test_request_is_repeated_after_an_outage_of_the_gateways(monkeypatch):
     responses = iter([outage, RpcError(Errno.ESLURMD_TOO_MANY_RPCS), ForwardData(data=b"{}\npage")])
     monkeypatch.setattr(job_directories.NodeClient, "request", lambda *_: next(responses))
     monkeypatch.setattr(job_directories, "RETRY_DELAY_S", 0)
-    assert job_directories.NodeEnd(None, "n1", "").execute({"do": "read"}, b"") == ({}, b"page")
+    assert job_directories.NodeEnd(None, "n1", 1, "").execute({"do": "read"}, b"") == ({}, b"page")
 
 
 def test_node_serves_only_recorded_directories_and_only_reads_a_sites(tmp_path):
@@ -226,10 +226,11 @@ def test_node_serves_only_recorded_directories_and_only_reads_a_sites(tmp_path):
     output_records.record_paths(tmp_path, plan | {"stdout": "out", "stderr": None})
     job_directory.record(tmp_path, plan | {"uid": 1002, "run": {"code": {"directory": "/home/b/job-8-abcdef"}}})
     system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(spool_dir=tmp_path, has_slurm_conf=True)))
-    names = [(7, ""), (8, "job-8-abcdef"), (9, ""), (8, "job-8-000000"), (7, "../outputs/7")]
-    owners = [job_files.directory_owner(format_address(*name), Identity(0, 0), system) for name in names]
-    assert owners == [1001, 1002, None, None, None]
+    names = [(7, ""), (8, "job-8-abcdef"), (9, ""), (8, "job-8-000000")]
+    owners = [job_files.directory_owner(CopyFiles(*name), Identity(0, 0), system) for name in names]
+    assert owners == [1001, 1002, None, None]
+    assert decode_request(TO_NODE["/dev/null/flurm-files/"], encode_request(CopyFiles(7, "../outputs/7"))) is None
     with open_anonymous_file() as block, pytest.raises(OSError) as refusal:
         block.write(operations.encode({"do": "prepare", "path": "x", "marker": "m", "is_directory": True}))
-        job_directory.copy_files(job_files._find_directory(format_address(7, ""), system), block.fileno())
+        job_directory.copy_files(job_files._find_directory(CopyFiles(7, ""), system), block.fileno())
     assert refusal.value.errno == errno.EROFS and not Path(tmp_path, "x").exists()

@@ -29,12 +29,12 @@ class Job:
         (write_tree(self.local, FILES) / "link").symlink_to("train.py")
         LocalSource(snapshot_of(self.local, {})).unpack(self.remote)
         monkeypatch.chdir(self.local)
-        monkeypatch.setattr(job_directories.NodeEnd, "send", self._serve)
+        monkeypatch.setattr(job_directories.NodeEnd, "ask", self._serve)
         monkeypatch.setattr(job_directories, "_nodes_of_runs", lambda *_: [["n1"]])
         monkeypatch.setattr(pages, "PAGE_BYTES", 150)
 
-    def _serve(self, message, retry_s):
-        return operations.encode(*operations.execute(self.remote, *operations.decode(message), OWN_NAMES))
+    def _serve(self, request, retry_s):
+        return operations.encode(*operations.execute(self.remote, *operations.decode(request.data), OWN_NAMES))
 
     def fetch(self, source=".", destination=".", *, force=False):
         """Return the number of failures."""

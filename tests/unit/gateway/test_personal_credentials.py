@@ -22,9 +22,6 @@ from protocol.messages import ForwardData
 from protocol.personal_credentials import (
     CODE_LIFETIME_S,
     ID_LENGTH,
-    ISSUE_ADDRESS,
-    MANAGE_ADDRESS,
-    REDEEM_ADDRESS,
     IssueRequest,
     ListRequest,
     RedeemRequest,
@@ -61,10 +58,10 @@ class Lab:
         return outcome.reply
 
     def issue(self, uid, code="code", user=None, **options):
-        return self.send(uid, ISSUE_ADDRESS, IssueRequest(digest_of(code), user), **options)
+        return self.send(uid, "/dev/null/flurm-code", IssueRequest(digest_of(code), user), **options)
 
     def redeem(self, secret="secret", code="code", uid=ROOT):
-        return self.send(uid, REDEEM_ADDRESS, RedeemRequest(digest_of(code), digest_of(secret), "laptop"))
+        return self.send(uid, "/dev/null/flurm-redeem", RedeemRequest(digest_of(code), digest_of(secret), "laptop"))
 
     def log_in(self, uid, secret="secret"):
         self.issue(uid)
@@ -75,11 +72,11 @@ class Lab:
         return found and found.user_id
 
     def list_users(self, uid, **options):
-        result = self.send(uid, MANAGE_ADDRESS, ListRequest(**options))
+        result = self.send(uid, "/dev/null/flurm-credentials", ListRequest(**options))
         return result if isinstance(result, Rejected) else [row["user"] for row in json.loads(result[1].data)]
 
     def revoke(self, uid, secret="secret"):
-        return self.send(uid, MANAGE_ADDRESS, RevokeRequest([digest_of(secret)[:ID_LENGTH]]))
+        return self.send(uid, "/dev/null/flurm-credentials", RevokeRequest([digest_of(secret)[:ID_LENGTH]]))
 
 
 def test_root_issues_a_code_for_a_named_user():
@@ -111,7 +108,7 @@ def test_nothing_is_proposed_before_version_7():
 
 @pytest.mark.parametrize("data", [b"", b"\xff", b'{"digest": "short"}', b"[]"])
 def test_malformed_request_is_refused(data):
-    assert "malformed" in Lab().send(ALICE, ISSUE_ADDRESS, data).text
+    assert "malformed" in Lab().send(ALICE, "/dev/null/flurm-code", data)[1].err_msg
 
 
 def test_user_who_saw_a_codes_digest_cannot_redeem_it():
