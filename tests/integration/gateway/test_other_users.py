@@ -100,6 +100,7 @@ def hers(application, tmp_path_factory):
     node = config.embedded_node_name
     wait_until(lambda: application.system.env.published.cluster.nodes[node].facts)
     plan = {"name": "", "job_id": job_id, "uid": USERS["alice"], "gid": os.getgid(), "gids": [], "work_dir": "/"}
+    plan["user"] = "alice"
     output_records.record_paths(Path(config.node_spool_dir(node, node)), plan | {"stdout": "out", "stderr": None})
     digests = list(stored.manifest.chunk_sizes())
     return SimpleNamespace(
