@@ -11,7 +11,6 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +26,7 @@ from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
 from flurm.config.records import bracket_ipv6
 from flurm.console import unavailable_nodes
-from flurm.core.records.enums import NodeFlag
+from flurm.console.views import PlanRow, Use, describe_node, describe_plan
 from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from protocol import messages as wire
@@ -121,15 +120,15 @@ def fetch_node_rows(controller: ControllerClient) -> list[dict[str, Any]]:
     active = (job for job in visible_jobs if not jobs.is_pending(job) and not jobs.is_finished(job))
     job_counts = Counter(name for job in active for name in expand(job.nodes))
     return [
-        {
-            "node": node.name,
-            "state": _format_node_state(node.node_state),
-            **({"gpus": f"{_count_gpus(node.gres_used)}/{gpus}"} if (gpus := _count_gpus(node.gres)) else {}),
-            "cpus": f"{node.select_nodeinfo.alloc_cpus}/{node.cpus}",
-            "memory_mib": f"{node.select_nodeinfo.alloc_memory}/{node.real_memory}",
-            "jobs": job_counts[node.name or ""],
-            "reason": node.reason,
-        }
+        describe_node(
+            node.name or "",
+            node.node_state,
+            gpus=Use(_count_gpus(node.gres_used), _count_gpus(node.gres)),
+            cpus=Use(node.select_nodeinfo.alloc_cpus, node.cpus),
+            memory_mib=Use(node.select_nodeinfo.alloc_memory, node.real_memory),
+            jobs=job_counts[node.name or ""],
+            reason=node.reason,
+        )
         for node in nodes
     ]
 
@@ -146,44 +145,23 @@ def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:
         if jobs.is_pending(job) and not 0 < job.start_time < until_s:
             waiting += 1
         elif jobs.base_state(job) <= JobState.SUSPENDED:
-            nodes = job.sched_nodes if jobs.is_pending(job) else job.nodes
-            rows.append(
-                (
-                    job.start_time,
-                    _format_end_time(job),
-                    jobs.format_job_id(job),
-                    job.name,
-                    user_name(job.user_id),
-                    nodes,
-                )
-            )
+            rows.append(_job_row(job))
     request = MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()
-    for reservation in controller.fetch(wire.ReservationInfoResponse, *request).reservation_array:
-        if reservation.start_time < until_s and reservation.end_time > now_s:
-            owners = ",".join(filter(None, (reservation.users, reservation.groups, reservation.accounts)))
-            rows.append(
-                (
-                    reservation.start_time,
-                    _format_timestamp(reservation.end_time),
-                    "reserved",
-                    reservation.name,
-                    owners,
-                    reservation.node_list,
-                )
-            )
-    formatted = [
-        {
-            "start": _format_timestamp(start_s),
-            "end": end,
-            "job": job_id,
-            "name": name,
-            "user": user,
-            "nodes": nodes or "",
-        }
-        for start_s, end, job_id, name, user, nodes in sorted(rows, key=lambda row: row[:3])
-    ]
-    until = _format_timestamp(until_s)
-    return {"rows": formatted, "until": until, "is_cut": False, "waiting": waiting, "too_late": [], "user_view": True}
+    for item in controller.fetch(wire.ReservationInfoResponse, *request).reservation_array:
+        if item.start_time < until_s and item.end_time > now_s:
+            owners = ",".join(filter(None, (item.users, item.groups, item.accounts)))
+            rows.append(PlanRow(item.start_time, item.end_time, "reserved", item.name, owners, item.node_list or ""))
+    return describe_plan(rows, until_s, waiting) | {"user_view": True}
+
+
+def _job_row(job: wire.JobInfo) -> PlanRow:
+    end: int | str = job.start_time + 60 * job.time_limit if jobs.is_pending(job) else job.end_time
+    if jobs.base_state(job) == JobState.SUSPENDED:
+        end = "suspended"
+    elif job.time_limit in (INFINITE, NO_VAL):
+        end = "none"
+    nodes = job.sched_nodes if jobs.is_pending(job) else job.nodes
+    return PlanRow(job.start_time, end, jobs.format_job_id(job), job.name, user_name(job.user_id), nodes or "")
 
 
 def _visible_jobs(controller: ControllerClient) -> list[wire.JobInfo]:
@@ -210,24 +188,3 @@ def _is_down(node: wire.NodeInfo) -> bool:
 def _condition_of(node: wire.NodeInfo) -> unavailable_nodes.NodeCondition:
     is_drained = bool(node.node_state & OUT_OF_SERVICE)
     return unavailable_nodes.NodeCondition(node.name or "", is_drained, _is_down(node), node.reason, node.reason_time)
-
-
-def _format_node_state(state: int) -> str:
-    """Format a Slurm node state with its flags, such as "IDLE+DRAIN"."""
-    flags = [str(flag.name) for flag in NodeFlag if state & flag]
-    is_reserved = state & NodeStateFlag.RES and not state & NodeStateFlag.MAINT
-    return "+".join([NodeState(state & NODE_STATE_BASE).name, *flags, *(["RESERVED"] if is_reserved else [])])
-
-
-def _format_end_time(job: wire.JobInfo) -> str:
-    """Format a job's expected end, or return "suspended", or "none" if it has no time limit."""
-    if jobs.base_state(job) == JobState.SUSPENDED:
-        return "suspended"
-    if job.time_limit in (INFINITE, NO_VAL):
-        return "none"
-    return _format_timestamp(job.start_time + 60 * job.time_limit if jobs.is_pending(job) else job.end_time)
-
-
-def _format_timestamp(time_s: int) -> str:
-    """Format a Unix time as a local ISO timestamp, to the minute and with its UTC offset."""
-    return datetime.fromtimestamp(time_s).astimezone().isoformat(" ", "minutes")

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
-from datetime import datetime
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 
+from flurm.console.views import PlanRow, describe_plan
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
@@ -20,59 +20,35 @@ from flurm.slurm.name_service import groups_of
 
 MAX_COMPUTE_S = 10.0
 """Limits how long a forecast competes with the controller's other work."""
-_ENDLESS_S = NO_END_S - 1
-_END_LABELS = {NO_END_S: "suspended", _ENDLESS_S: "none"}
 
 
 def forecast_schedule(
     cluster: Cluster, now_s: int, days: float, policies: Iterable[Policy], dampening: int = 1
 ) -> dict[str, object]:
-    """Simulate the schedule for the next `days` and return it as JSON-compatible data.
-
-    `rows` lists job runs and reservations by start time, up to `until`. `is_cut` means that the computation timed out.
-    `waiting` counts the jobs still pending then, and `too_late` lists those that would miss their deadlines.
-    """
-    replay, until_s = WhatIfSimulation(cluster, now_s, policies, groups_of, dampening), now_s + int(days * 24 * 3600)
-    deadline_s, is_truncated = time.monotonic() + MAX_COMPUTE_S, False
-    for time_s in replay.iter_event_times(until_s=until_s):
-        if is_truncated := time.monotonic() > deadline_s:
-            until_s = time_s
-            break
-    jobs = (*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active))
-    rows = [
-        (job.start_s, _end_s(job), format_squeue_id(job), job.script.name, job.spec.user_name or "", job.node_names)
-        for job in jobs
-    ]
-    for item in (item.as_of(now_s) for item in cluster.reservations.values()):
-        for window in takewhile(lambda window: window[0] < until_s, local_windows(item, now_s)):
-            rows.append(
-                (*window, "reserved", item.name, ",".join(item.users + item.groups + item.accounts), item.nodes)
-            )
-    formatted = [
-        {"start": _format_timestamp(start_s), "end": _END_LABELS.get(end_s) or _format_timestamp(end_s), "job": job,
-         "name": name, "user": user, "nodes": compress(nodes)}
-        for start_s, end_s, job, name, user, nodes in sorted(rows)
-    ]  # fmt: skip
+    """Simulate the schedule for the next `days`, and return the result of `describe_plan`."""
+    replay, horizon_s = WhatIfSimulation(cluster, now_s, policies, groups_of, dampening), now_s + int(days * 24 * 3600)
+    deadline_s = time.monotonic() + MAX_COMPUTE_S
+    cut_s = replay.run_until(horizon_s, lambda: time.monotonic() > deadline_s)
+    until_s = horizon_s if cut_s is None else cut_s
+    rows = [*map(_job_row, replay.started_runs()), *_reservation_rows(cluster, now_s, until_s)]
     waiting = sum(not replay.cluster.jobs[item].flags & JobFlag.REVOKED for item in replay.cluster.pending)
-    too_late = [format_squeue_id(job) for job in replay.missed_deadline]
-    return {
-        "rows": formatted,
-        "until": _format_timestamp(until_s),
-        "is_cut": is_truncated,
-        "waiting": waiting,
-        "too_late": too_late,
-    }
+    too_late = map(format_squeue_id, replay.missed_deadline)
+    return describe_plan(rows, until_s, waiting, too_late=too_late, is_cut=cut_s is not None)
 
 
-def _end_s(job: Job) -> int:
-    """Return the job's forecast end time, or a sentinel if it is suspended or has no time limit.
+def _job_row(job: Job) -> PlanRow:
+    end: int | str = run_end_s(job)
+    if end == NO_END_S:
+        end = "suspended"
+    elif has_unlimited_time(job):
+        end = "none"
+    user = job.spec.user_name or ""
+    return PlanRow(job.start_s, end, format_squeue_id(job), job.script.name, user, compress(job.node_names))
 
-    The two sentinels are far in the future, and `_END_LABELS` maps them to display text.
-    """
-    end_s = run_end_s(job)
-    return _ENDLESS_S if end_s != NO_END_S and has_unlimited_time(job) else end_s
 
-
-def _format_timestamp(time_s: int) -> str:
-    """Format a time with its UTC offset, because the client may be in another time zone."""
-    return datetime.fromtimestamp(time_s).astimezone().isoformat(" ", "minutes")
+def _reservation_rows(cluster: Cluster, now_s: int, until_s: int) -> Iterator[PlanRow]:
+    """Yield each occurrence of a reservation that starts before `until_s`."""
+    for item in (item.as_of(now_s) for item in cluster.reservations.values()):
+        owners = ",".join(item.users + item.groups + item.accounts)
+        for start_s, end_s in takewhile(lambda window: window[0] < until_s, local_windows(item, now_s)):
+            yield PlanRow(start_s, end_s, "reserved", item.name, owners, compress(item.nodes))

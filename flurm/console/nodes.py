@@ -9,6 +9,7 @@ from typing import Any
 from flurm.bridge.info.nodes import derived_node_flags
 from flurm.console.base import ConsoleObject
 from flurm.console.refused import CallRefusedError
+from flurm.console.views import Use, describe_node, format_node_state
 from flurm.controller.agent import node_rpcs
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
@@ -17,7 +18,6 @@ from flurm.core.records.gres import GPU, gres_totals
 from flurm.core.records.nodes import Node
 from flurm.core.reservations import access
 from flurm.core.select.free_resources import FreeResources
-from protocol.constants import NodeStateFlag
 
 __all__ = ["NodeManagerCalls"]
 
@@ -32,7 +32,7 @@ class NodeManagerCalls(ConsoleObject):
         """List the nodes with their state, allocated CPUs and memory, and down or drain reason."""
         cluster = self._cluster
         extra_flags = derived_node_flags(cluster)
-        return [_node_row(cluster.nodes[name], extra_flags.get(name, 0)) for name in cluster.node_order]
+        return [_node_row(cluster.nodes[name], extra_flags) for name in cluster.node_order]
 
     def available_resources(self) -> dict[str, Any]:
         """Return the free CPUs, memory and GPUs outside reservations, in total and per node."""
@@ -75,7 +75,7 @@ class NodeManagerCalls(ConsoleObject):
             lines.append(f"The node daemon answered the request to register ({results[0].duration_us / 1000:.1f} ms).")
             lines.append(self._await_registration(name, before_s))
             node = self._cluster.nodes.get(name, node)
-            state = _format_state(node, derived_node_flags(self._cluster).get(name, 0))
+            state = format_node_state(_full_state(node, derived_node_flags(self._cluster)))
             lines.append(f"The node's state is {state}{f': {node.reason}' if node.reason else ''}.")
         problem = self._system.env.failures.current_problems().get("nodes", "")
         return "\n".join(
@@ -142,30 +142,18 @@ def _unresponsive_node_advice(node: Node) -> str:
     return f"The node may still be booting. {advice}" if is_booting else advice
 
 
-def _format_state(node: Node, extra_flags: int) -> str:
-    """Format a node's state and flags, such as "IDLE+DRAIN".
+def _full_state(node: Node, extra_flags: dict[str, int]) -> int:
+    """Return a node's state with its own flags and those that `derived_node_flags` has found."""
+    return int(node.display_state) | int(node.flags) | extra_flags.get(node.name, 0)
 
-    `extra_flags` holds Slurm's MAINT, RES and PLANNED bits, which are derived from the cluster state.
-    """
-    reservation = (
-        "MAINT" if extra_flags & NodeStateFlag.MAINT else "RESERVED" if extra_flags & NodeStateFlag.RES else None
+
+def _node_row(node: Node, extra_flags: dict[str, int]) -> dict[str, Any]:
+    return describe_node(
+        node.name,
+        _full_state(node, extra_flags),
+        gpus=Use(gres_totals(node.used_gres)[GPU], gres_totals(node.devices)[GPU]),
+        cpus=Use(node.occupied_cpus, node.cpus),
+        memory_mib=Use(node.used.memory_mib, node.real_memory_mib),
+        jobs=len(node.jobs),
+        reason=node.reason,
     )
-    plan = "PLANNED" if extra_flags & NodeStateFlag.PLANNED else None
-    return "+".join(filter(None, [node.display_state.name, *(flag.name for flag in node.flags), reservation, plan]))
-
-
-def _node_row(node: Node, extra_flags: int) -> dict[str, Any]:
-    """Return a node's row for `flurm nodes list`.
-
-    `extra_flags` holds Slurm's MAINT, RES and PLANNED bits, which are derived from the cluster state.
-    """
-    used_gpus, gpus = (gres_totals(gres)[GPU] for gres in (node.used_gres, node.devices))
-    return {
-        "node": node.name,
-        "state": _format_state(node, extra_flags),
-        **({"gpus": f"{used_gpus}/{gpus}"} if gpus else {}),
-        "cpus": f"{node.occupied_cpus}/{node.cpus}",
-        "memory_mib": f"{node.used.memory_mib}/{node.real_memory_mib}",
-        "jobs": len(node.jobs),
-        "reason": node.reason,
-    }

@@ -7,7 +7,7 @@ this cluster. Jobs that already exist run until their time limits.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
 from flurm.core import commands as c
@@ -106,6 +106,14 @@ class WhatIfSimulation:
             if not later or min(later) > until_s:
                 return
             self.now_s = min(later)
+
+    def run_until(self, until_s: int, is_out_of_time: Callable[[], bool]) -> int | None:
+        """Advance up to `until_s`. If the computation runs out of time first, return the time that it has reached."""
+        return next((time_s for time_s in self.iter_event_times(until_s=until_s) if is_out_of_time()), None)
+
+    def started_runs(self) -> list[Job]:
+        """Return the runs that have ended so far, and then those in progress."""
+        return [*self.runs, *map(self.cluster.jobs.__getitem__, self.cluster.active)]
 
     def execute(self, command: c.AnyCommand) -> Reply:
         """Apply a command and the simulated node responses to its effects, and return its reply."""

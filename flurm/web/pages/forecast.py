@@ -85,8 +85,7 @@ def _forecast_in_replica(view: Any, now_s: int) -> Forecast:
 
 def _forecast(env: ControllerEnvironment, cluster: Cluster, now_s: int) -> Forecast:
     """Predict the job runs of a state, as far as a simulation gets within its CPU time limit."""
-    finished, simulated, until_s = _simulate(env, cluster, now_s, time.thread_time() + MAX_COMPUTE_S)
-    runs = [*finished, *map(simulated.jobs.__getitem__, simulated.active)]
+    runs, simulated, until_s = _simulate(env, cluster, now_s, time.thread_time() + MAX_COMPUTE_S)
     runs += _backfill_runs(cluster, simulated, until_s) if until_s < now_s + HORIZON_S else ()
     return Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
 
@@ -94,15 +93,13 @@ def _forecast(env: ControllerEnvironment, cluster: Cluster, now_s: int) -> Forec
 def _simulate(
     env: ControllerEnvironment, cluster: Cluster, now_s: int, cpu_deadline_s: float
 ) -> tuple[list[Job], Cluster, int]:
-    """Return the finished runs, the last state and the time that the simulation has reached."""
+    """Return the started runs, the last state and the time that the simulation has reached."""
     if len(cluster.pending) > MAX_SIMULATED_PENDING or len(cluster.planned) > MAX_SIMULATED_PLANNED:
-        return [], cluster, now_s
+        return [cluster.jobs[job_id] for job_id in cluster.active], cluster, now_s
     policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
     replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
-    for time_s in replay.iter_event_times(until_s=now_s + HORIZON_S):
-        if time.thread_time() > cpu_deadline_s:
-            return replay.runs, replay.cluster, time_s
-    return replay.runs, replay.cluster, now_s + HORIZON_S
+    cut_s = replay.run_until(now_s + HORIZON_S, lambda: time.thread_time() > cpu_deadline_s)
+    return replay.started_runs(), replay.cluster, now_s + HORIZON_S if cut_s is None else cut_s
 
 
 def _backfill_runs(cluster: Cluster, simulated: Cluster, after_s: int) -> Iterator[Job]:
