@@ -24,13 +24,15 @@ def test_backup_reaches_directory_that_controller_cannot_see(tmp_path, monkeypat
     admin_dir, controller_dir = tmp_path / "ours", tmp_path / "its"
     admin_dir.mkdir()
     controller_dir.mkdir()
-    for name in ("create", "writes_to"):
-        real = getattr(Backups, name)
-        monkeypatch.setattr(
-            Backups,
-            name,
-            lambda self, path, *args, real=real: real(self, path.replace(str(admin_dir), str(controller_dir)), *args),
-        )
+    create, writes_to = Backups.create, Backups.writes_to
+
+    def as_controller_sees(path):
+        return path.replace(str(admin_dir), str(controller_dir))
+
+    monkeypatch.setattr(Backups, "create", lambda self, file: create(self, as_controller_sees(file)))
+    monkeypatch.setattr(
+        Backups, "writes_to", lambda self, directory, **rest: writes_to(self, as_controller_sees(directory), **rest)
+    )
     with running_controller(tmp_path) as controller:
         result = flurm("backup", "create", "--config", controller.config_path, admin_dir / "b.tar.gz")
     assert f"{admin_dir}/b.tar.gz: written\n" in result.output
