@@ -66,6 +66,7 @@ def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options:
 _UPGRADE_REQUESTS = (
     admin.ListReleases, admin.PlanUpgrade, admin.Upgrade, admin.Rollback, admin.GetUpgradeOutcome,
     admin.RunUpgradeStep, admin.GetClusterStatus, admin.TransferLeadership,
+    admin.CheckBackupDirectory, admin.CreateBackup,
 )  # fmt: skip
 
 

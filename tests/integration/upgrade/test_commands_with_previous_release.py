@@ -16,6 +16,7 @@ def test_commands_upgrade_a_controller_of_0_3_0_and_refuse_the_rest_until_then(t
         refused = cluster.run("nodes", "list")
         assert refused.returncode == 1 and "upgrade it first" in refused.stderr
         assert "0.3.0" in cluster.run("versions").stdout
+        assert cluster.run("backup", "create", str(tmp_path / "backup.tar.gz")).returncode == 0
         assert "restart in place" in cluster.run("upgrade", "--dry-run", str(current)).stdout
         upgrade = cluster.run("upgrade", "--cluster", str(current))
         assert upgrade.returncode == 0, upgrade.stderr
