@@ -32,8 +32,7 @@ RUN python3 -c "import tomllib; p = tomllib.load(open('/usr/src/flurm/pyproject.
 # New volumes inherit the ownership of these directories.
 RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash user \
     && install -d -o slurm -g slurm /var/lib/flurm /var/lib/flurm-dbd \
-        /keys/cluster /keys/controllers /keys/database /keys/authority \
-        /join /tokens/controller-tokens /tokens/host-tokens \
+        /keys/database /join /tokens/controller-tokens /tokens/host-tokens \
     && mkdir -p /etc/slurm && ln -s /var/lib/flurm/slurm.conf /etc/slurm/
 
 COPY --from=wheel /made/ /usr/src/flurm/
@@ -43,8 +42,7 @@ RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm/*.whl \
     && install -m 755 /usr/src/flurm/flurm-* /usr/local/bin/ \
     && rm -r /usr/src/flurm
 
-# The manifests of earlier releases rely on this default. The current ones set a path that controllers can write.
-ENV FLURM_CONF=/etc/slurm/flurm.toml
+ENV FLURM_CONF=/var/lib/flurm/etc/flurm.toml
 USER 64030:64030
 ENTRYPOINT ["flurm-service"]
 CMD ["controller"]

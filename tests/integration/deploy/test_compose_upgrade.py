@@ -1,4 +1,4 @@
-"""The documented ways to upgrade a Compose deployment that was configured with slurm.conf and key volumes."""
+"""The documented way to upgrade a Compose deployment that was configured with slurm.conf and key volumes."""
 
 from __future__ import annotations
 
@@ -43,40 +43,10 @@ def machine(old_project, tmp_path) -> Iterator[DockerHost]:
         yield host
 
 
-def test_new_image_with_old_manifests_keeps_keys_rest_tokens_and_data(machine, old_project):
-    key_volumes = [machine.volume(name) for name in ("authority", "cluster-key", "controller-keys", "database-key")]
-
-    def read_keys():
-        return {path: path.read_bytes() for volume in key_volumes for path in volume.rglob("*") if path.is_file()}
-
-    machine.exec_in("login", "sacctmgr -i add account physics")
-    machine.exec_in("login", "sbatch --wait -o first --wrap 'echo before'", "user")
-    held = machine.exec_in("login", "sbatch --parsable --hold -N2 -o second --wrap 'flurm srun echo after'", "user")
-    token = machine.exec_in("login", "scontrol token lifespan=3600", "user").strip().removeprefix("SLURM_JWT=")
-    keys = read_keys()
-
-    machine.set_project(old_project)
-    services = "keys dbd-1 dbd-2 ctl-1 ctl-2 ctl-3 node-1 node-2 login"
-    machine.check_shell(f"sh /mnt/old/deploy/compose/update --restart {services}")
-
-    assert read_keys() == keys
-    for name in ("ctl-1", "ctl-2", "ctl-3"):
-        machine.exec_in(name, "command -v flurm-legacy-service")
-        machine.exec_in("login", f"curl -fsS -H X-SLURM-USER-TOKEN:{token} {name}:9090/slurm/v0.0.41/jobs", "user")
-    machine.exec_in("login", f"flurm scontrol release {held}", "user")
-    wait_until(lambda: machine.exec_in("login", "sacct -aS now-1day -nXPo state") == "COMPLETED\n" * 2, 300)
-    assert machine.exec_in("login", "cat first second", "user").split() == ["before", "after", "after"]
-    assert "physics" in machine.exec_in("login", "sacctmgr -nP list account")
-    assert machine.exec_in("ctl-3", "flurm cluster status").count("voter") == 2
-    assert "this deployment uses slurm.conf" in machine.try_shell("./update").stderr
-
-
-def test_new_image_with_old_manifests_creates_keys_in_new_volumes(old_project, tmp_path):
+def test_new_image_refuses_old_manifests(old_project, tmp_path):
     with DockerHost(old_project) as host:
         shutil.copytree(tmp_path / "deploy", host.host_path("/mnt/old/deploy"))
-        host.check_shell("docker compose run keys")
-        assert (host.volume("cluster-key") / "jwt.key").exists()
-        assert (host.volume("controller-keys") / "ctl-3.pem").exists()
+        assert "move to the current ones" in host.try_shell("docker compose up ctl-1").stderr
 
 
 def test_upgrade_and_later_restart_keep_jobs_history_accounts_and_homes(machine):
