@@ -32,6 +32,7 @@ from flurm.controller.ha import snapshot_sender
 from flurm.controller.ha.discovery import MembershipInfo
 from flurm.controller.ha.step_down import DiskStallDetector
 from flurm.controller.names import STATE_MANAGER
+from flurm.core.versions import OLDEST_LIVE_VERSION
 from flurm.otp import GenServer, NoReply, Ok, Pid, Reply, Sender
 from flurm.raft import effects as e
 from flurm.raft import events as v
@@ -176,6 +177,9 @@ class Consensus(GenServer[ControllerEnvironment]):
         Raises StoragePoisonedError if the log must be reopened, which the actor's restart does.
         """
         if isinstance(message, m.Propose):
+            if not self.system.env.published.has_live_version:
+                self._execute_effects(state, (e.Reject(message.token, e.RejectReason.NOT_LEADER),))
+                return NoReply(state)
             state.proposals.append(v.Propose(message.data, message.token))
             state.proposed_bytes += len(message.data)
             if len(state.proposals) >= MAX_BATCH_PROPOSALS or state.proposed_bytes >= MAX_BATCH_BYTES:
@@ -272,7 +276,7 @@ class Consensus(GenServer[ControllerEnvironment]):
         offered = self.system.env.offered_machine_versions or self.system.env.machine_versions
         versions = cluster.machine_version if cluster else 0, offered()
         if versions != (state.server.machine_version, state.server.supported_versions):
-            self._execute_effects(state, state.server.handle(v.MachineKnown(*versions)))
+            self._execute_effects(state, state.server.handle(v.MachineKnown(*versions, OLDEST_LIVE_VERSION)))
 
     def _execute_effects(self, state: State, effects: tuple[e.Effect, ...]) -> None:
         """Route Raft effects to the log writer, the peers, the state manager and waiting callers."""

@@ -19,7 +19,6 @@ from flurm.core.nodes.gres_validation import count_unconfined_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
-from flurm.util.health_keys import KEY_BY_TASK
 
 FIRST_CHECK_DELAY_S = 0.2
 INTERVAL_S = 5.0
@@ -101,6 +100,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         return (
             published.has_vote(self.system.env.config.member_name)
             and (role != "leader" or published.is_active_leader)
+            and published.has_live_version
             and not published.is_diverged
         )
 
@@ -130,7 +130,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             "clocks": published.clocks.warning,
             "unconfined": count_unconfined_nodes(published.known_cluster),
             "scheduler_failure": cycles.trouble if cycles is not None else None,
-            "failing": {KEY_BY_TASK.get(task, task): reason for task, reason in failing.items()},
+            "failing": failing,
         }
         return {key: problem for key, problem in problems.items() if problem}
 

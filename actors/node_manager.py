@@ -34,7 +34,6 @@ from flurm.controller.names import CONSENSUS, JOB_RECONCILER, NODE_AGENT
 from flurm.controller.worker import Worker
 from flurm.core import commands as c
 from flurm.core import failover_grace
-from flurm.core.compat import capabilities
 from flurm.core.effects import Done, PingNodes, RequestRegistrationLater, TerminateJob
 from flurm.core.nodes import dynamic
 from flurm.core.nodes.heartbeats import effects as liveness_effects
@@ -249,8 +248,6 @@ class NodeManager(Worker[Message, State]):
         """Return when a node's jobs last ran, if it has not registered since an outage of the controllers, or 0."""
         published, node = self.published, self.cluster.nodes.get(name)
         if node is None or published.registered_s.get(name, 0) >= published.active_since_s:
-            return 0
-        if not capabilities.supports_outage_recovery(self.cluster):
             return 0
         return failover_grace.last_alive_s(self.cluster, node, published.active_since_s, int(self.now_s()))
 

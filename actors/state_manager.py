@@ -270,7 +270,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         """
         if state.is_active_leader or not state.leading_term or state.term != state.leading_term:
             return
-        if self.system.env.published.is_diverged:
+        if self.system.env.published.is_diverged or not self.system.env.published.has_live_version:
             return
         state.is_active_leader = True
         self.system.env.published.active_since_s = int(self.now_s())
@@ -381,7 +381,7 @@ class StateManager(GenServer[ControllerEnvironment]):
                     now=cluster.machine_version,
                     index=entry.index,
                 )
-                if state.is_active_leader:  # The old version did not store all that nodes reported, such as GPUs.
+                if state.is_active_leader:  # The new version may store more of what nodes report.
                     effects.extend(
                         RequestRegistrationLater(name, 1) for name, node in cluster.nodes.items() if node.facts
                     )

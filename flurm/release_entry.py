@@ -30,7 +30,7 @@ _CONTROLLER_MODULES = (
 
 def check(program: str) -> handover.CheckResult:
     """Import the code and dependencies of a daemon, and return what this release supports."""
-    from flurm.core.versions import supported_range
+    from flurm.core.versions import NEWEST_VERSION, OLDEST_LIVE_VERSION
     from protocol import native
 
     for name in _NODE_MODULES if program in ("flurmd", "slurmd") else _CONTROLLER_MODULES:
@@ -38,7 +38,8 @@ def check(program: str) -> handover.CheckResult:
         for child in pkgutil.walk_packages(getattr(module, "__path__", []), f"{module.__name__}."):
             importlib.import_module(child.name)
     is_missing = native.core is None and os.environ.get("FLURM_NATIVE") != "0"
-    return handover.CheckResult(supported_range(), (f"C extension: {native.native_status()}",) * is_missing)
+    warnings = (f"C extension: {native.native_status()}",) * is_missing
+    return handover.CheckResult((OLDEST_LIVE_VERSION, NEWEST_VERSION), warnings)
 
 
 def main() -> None:

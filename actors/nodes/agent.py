@@ -40,7 +40,6 @@ from flurm.controller.ha.blob_sync import repair_blobs
 from flurm.controller.names import FAILURE_PROBER, JOB_RECONCILER, NODE_MANAGER, STEP_WAKER
 from flurm.controller.tracing.spans import Span
 from flurm.controller.worker import Worker
-from flurm.core.compat import capabilities
 from flurm.core.effects import Effect, ProbeJobNodes, RequestRegistrationLater, SendTimeLimit, WakeMoreSruns
 from flurm.core.nodes.heartbeats.liveness import is_monitored
 from flurm.core.recovery import outstanding_effects
@@ -317,7 +316,7 @@ class NodeAgent(Worker[Message, State]):
     def _persist_signal_queue(self, task: AgentTask, state: State) -> None:
         """Propose an update of a job's undelivered signals, if they have changed."""
         command = state.signals.persist_command(task, int(self.now_s()))
-        if command and self.published.is_active_leader and capabilities.supports_pending_signals(self.cluster):
+        if command and self.published.is_active_leader:
             self.propose(command)
 
     def terminate(self, reason: Any, state: State) -> None:

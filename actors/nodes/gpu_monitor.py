@@ -13,7 +13,6 @@ from flurm.bridge.gpus.decisions import Decision, GpuJudge
 from flurm.controller import messages as m
 from flurm.controller.worker import Worker
 from flurm.core.commands import EndIdleJob, SetOccupiedGpus
-from flurm.core.compat import capabilities
 
 SWEEP_TICKS = 30
 """How often all nodes with GPUs are examined, including those that have stopped reporting."""
@@ -47,7 +46,7 @@ class GpuMonitor(Worker[m.Tick, State]):
         names, state.ticks = env.gpu_samples.take_changed(), state.ticks + 1
         if is_sweep := state.ticks % SWEEP_TICKS == 0:
             env.gpu_samples.drop_expired(now_s)
-        if not (self.can_propose_periodic and capabilities.supports_gpu_use(cluster)):
+        if not self.can_propose_periodic:
             return
         if state.judge is None or state.term != self.published.applied.term:
             state.judge, state.term = GpuJudge(env.gpu_samples, now_s), self.published.applied.term

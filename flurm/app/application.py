@@ -75,6 +75,7 @@ HTTP_TIMEOUT_S = 60.0
 SERVICE_TIMEOUT_S = 3.0
 """The time allowed for discovering the leader and catching up with its commits."""
 SERVICE_POLL_S = 0.01
+VERSION_POLL_S = 0.002
 SUPERVISOR_EXIT_REASON = "the root supervisor exited after too many process crashes"
 
 log = structlog.get_logger(__name__)
@@ -281,6 +282,7 @@ class Application:
         """Apply the configuration of a single controller before it serves clients."""
         assert self.system is not None
         published = self.system.env.published
+        self._await_live_version()
         # The cache is behind the replicated state after a crash between the two writes, or after a restore.
         if published.cluster.config_history and self._managed.sync():
             return  # Serve with the stored settings, so that an administrator can roll back.
@@ -292,6 +294,16 @@ class Application:
             self._commit_configuration(command)
         if self._managed.has_uncommitted_defaults:
             self._managed.sync()
+
+    def _await_live_version(self) -> None:
+        """Wait until a single controller has left the machine version of new or old state. Raises StartupError."""
+        assert self.system is not None
+        published, deadline_s = self.system.env.published, time.monotonic() + READY_TIMEOUT_S
+        while not published.has_live_version:
+            self._check_single_member_state()
+            if published.written.failure or time.monotonic() > deadline_s:
+                raise StartupError(f"the configuration could not be stored: {published.written.failure or 'timed out'}")
+            time.sleep(VERSION_POLL_S)
 
     def _commit_configuration(self, command: Configure) -> Reply:
         """Commit a Configure command and return the reply. Raises StartupError if that fails."""

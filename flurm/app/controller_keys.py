@@ -18,7 +18,6 @@ from flurm.controller.ha import proposals
 from flurm.controller.join.credential import HostCredential
 from flurm.controller.join.tokens import CONTROLLER
 from flurm.core.commands import EnrolHost
-from flurm.core.compat import capabilities
 from flurm.core.nodes.host_credentials import is_rotating
 from flurm.core.records.cluster import EnrolledHost, format_host_id
 
@@ -35,7 +34,7 @@ class ControllerKeys(KeySync):
         """Keep a controller's credential enrolled, and its keys current."""
         config, cluster, now_s = system.env.config, system.env.published.cluster, time.time()
         key = system.env.join_server and system.env.join_server.munge_key
-        if not (key and capabilities.supports_host_credentials(cluster)):
+        if not key:
             return
         current, rotation = key_id(key), cluster.key_rotation
         host = cluster.hosts.get(format_host_id(CONTROLLER, config.member_name))

@@ -49,7 +49,7 @@ class ControllerUpgrades(ReleaseManager):
         published = self._system.env.published
         active = cluster.machine_version if (cluster := published.known_cluster) is not None else oldest
         if active < newest and (self.is_unconfirmed or (self.previous and not self._is_ready())):
-            return oldest, max(oldest, active)
+            return oldest, max(versions.OLDEST_LIVE_VERSION, active)
         return oldest, newest
 
     def _is_ready(self) -> bool:

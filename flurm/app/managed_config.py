@@ -27,7 +27,6 @@ from flurm.config import Config, ConfigError, load
 from flurm.config.load import reload_with
 from flurm.config.managed import rules
 from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig, read_cache
-from flurm.config.managed.newer_keys import find_version_7_settings
 from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.toml_source import TomlSource
 from flurm.controller.environment import ControllerSystem
@@ -35,7 +34,6 @@ from flurm.controller.ha import proposals
 from flurm.controller.ha.config_sync import is_config_stale
 from flurm.core import configuration
 from flurm.core.commands import Configure
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
@@ -111,8 +109,6 @@ class ManagedConfig:
         `force` allows a change that ends or strands jobs. Raises ConfigError.
         """
         cluster, current = self._env.published.cluster, self._current()
-        if not capabilities.supports_managed_config(cluster):
-            raise _refusal("changes need state machine version 5; finish upgrading all controllers first")
         if conflict := configuration.check_base_revision(cluster, revision.number - 1):
             raise _refusal(conflict.text)
         if current.is_seed:
@@ -125,11 +121,6 @@ class ManagedConfig:
         for key in rules.FIXED_KEYS if running.host_role else ("cluster_name", "slurm_user"):
             if getattr(before, key) != getattr(after, key):
                 raise _refusal(f"{key} cannot be changed after the cluster was created")
-        if after.topologies and not capabilities.supports_named_topologies(cluster):
-            raise _refusal("topology_yaml needs state machine version 6; finish upgrading all controllers first")
-        added = find_version_7_settings(revision.text) - find_version_7_settings(current.text)
-        if added and not capabilities.supports_new_cluster_settings(cluster):
-            raise _refusal(f"{min(added)} needs state machine version 7; finish upgrading all controllers first")
         _check_declared_nodes(running, config, cluster)
         command, warnings = self._build_command(config, revision, cluster)
         warnings += _check_outcome(cluster, command, force=force)
@@ -192,7 +183,7 @@ class ManagedConfig:
     def _commit_seed(self) -> ClusterConfig | None:
         """Commit the settings with which the cluster was created, if necessary, and return the new cache."""
         config, cluster = self._env.config, self._env.published.cluster
-        if not ((config.is_seed or self.has_uncommitted_defaults) and capabilities.supports_managed_config(cluster)):
+        if not ((config.is_seed or self.has_uncommitted_defaults) and self._env.published.has_live_version):
             return None
         if not config.is_seed and self._env.peers is not None and (reading := self._env.reading) is not None:
             if cluster.fingerprint and not configure.is_same_config(reading.fingerprint, cluster.fingerprint):

@@ -7,6 +7,7 @@ Membership requests go to `flurm.controller.ha.membership`.
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from pathlib import Path
 
 import structlog
@@ -25,6 +26,7 @@ from flurm.controller.ha.config_sync import ConfigSync
 from flurm.controller.ha.discovery import PeerDiscovery
 from flurm.controller.ha.key_mismatch import KeyMismatchMonitor
 from flurm.controller.ha.membership import Membership
+from flurm.controller.ha.old_releases import OldReleaseMonitor
 from flurm.controller.ha.readiness import ReadinessGate
 from flurm.controller.ha.staleness import StalenessTracker
 from flurm.controller.join.certificates import keep_renewing
@@ -102,24 +104,21 @@ class Peering:
             readiness,
             discovery,
             KeyMismatchMonitor(system),
+            OldReleaseMonitor(system),
             ClockSkewMonitor(system),
             MembershipBootstrap(system, self.peers),
         )
         readiness.tick()
         ServiceThread(
-            "monitors whether this controller is ready for clients", lambda: self._run_monitors(monitors)
+            "monitors whether this controller is ready for clients",
+            lambda: self._run_monitors([monitor.tick for monitor in monitors]),
         ).start()
 
-    def _run_monitors(
-        self,
-        monitors: tuple[
-            StalenessTracker, ReadinessGate, PeerDiscovery, KeyMismatchMonitor, ClockSkewMonitor, MembershipBootstrap
-        ],
-    ) -> None:
+    def _run_monitors(self, ticks: list[Callable[[], None]]) -> None:
         """Poll each monitor periodically until `close` is called."""
         while not self._closed.wait(MONITOR_INTERVAL_S if self._listener.is_open else NOT_READY_INTERVAL_S):
-            for monitor in monitors:
-                monitor.tick()
+            for tick in ticks:
+                tick()
 
     def close(self) -> None:
         """Stop the monitors and close the peer connections."""

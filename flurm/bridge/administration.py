@@ -27,7 +27,6 @@ from flurm.core.commands import (
     UpdateNode,
     UpdatePartition,
 )
-from flurm.core.compat import capabilities
 from flurm.core.effects import Done, Rejected
 from flurm.core.nodes import gres_validation
 from flurm.core.nodes.partitions import SIGNS
@@ -177,9 +176,7 @@ def reboot_nodes(record: wire.RebootRequest, context: Context) -> Action:
 
 
 def _check_power_action(action: PowerActionConfig, names: str, cluster: Cluster) -> Rejected | None:
-    """Reject a reboot action that an older controller or node daemon would replace with RebootProgram."""
-    if not capabilities.supports_power_actions(cluster):
-        return Rejected(Refusal.INVALID_POWER_ACTION, "power actions need machine version 6; upgrade all controllers")
+    """Reject a reboot action that an older slurmd would replace with RebootProgram."""
     for name in known_nodes(cluster, names) or ():
         facts = cluster.nodes[name].facts
         if action.runs_on_node and facts and not facts.is_flurm and 0 < facts.protocol_version < Version.V26_05:
@@ -251,8 +248,6 @@ def create_nodes(record: wire.NodeUpdate, context: Context) -> Action:
     if any(node_config.state.upper() not in ("FUTURE", "CLOUD") for node_config in node_configs):
         return invalid_state
     nodes = tuple(_build_dynamic_node(node_config, context.now_s) for node_config in node_configs)
-    if nodes and nodes[0].suspend_time_s is not None and not capabilities.supports_node_suspend_times(context.cluster):
-        return Rejected(Refusal.INVALID_ARGUMENT, "SuspendTime needs machine version 6; upgrade all controllers")
     if isinstance(topology := resolve_node_topology(context.cluster, nodes[0].topology if nodes else None), Rejected):
         return topology
     nodes = tuple(node.with_(topology=topology, configured_topology=None) for node in nodes)
@@ -359,9 +354,6 @@ def _validate_partition(record: wire.PartitionUpdate, context: Context) -> Rejec
         return _CONFLICTING_CPU_BIND
     if refusal := check_partition_topology(context.cluster, record.topology_name):
         return refusal
-    if record.flags & PartitionFlag.EXCLUSIVE_TOPO and not capabilities.supports_block_options(context.cluster):
-        text = "ExclusiveTopo needs state machine version 6; upgrade all controllers first"
-        return Rejected(Refusal.NOT_SUPPORTED, text)
     defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
     if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
         return Rejected(Refusal.INVALID_JOB_DEFAULTS)
@@ -382,7 +374,7 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
         number = getattr(record, name)
         if number != unset:
             changes[field] = number
-    changes |= _partition_flag_changes(record, context)
+    changes |= _partition_flag_changes(record)
     if record.over_time_limit != NO_VAL16:
         changes["over_time_limit_min"] = UNLIMITED if record.over_time_limit == INFINITE16 else record.over_time_limit
     if record.preempt_mode != NO_VAL16:
@@ -402,15 +394,12 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
     return changes
 
 
-def _partition_flag_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, bool]:
+def _partition_flag_changes(record: wire.PartitionUpdate) -> dict[str, bool]:
     """Return the boolean fields that a request's flags set or clear."""
     flags = record.flags
     if record.max_share == 0 and flags & PartitionFlag.EXC_USER_CLR:  # Exclusive=NODE in an older protocol version.
         flags |= PartitionFlag.EXC_TOPO_CLR
-    changes = {field: bool(flags & on) for field, (on, off) in _PARTITION_FLAGS.items() if flags & (on | off)}
-    if not capabilities.supports_block_options(context.cluster):
-        changes.pop("exclusive_topo", None)  # Exclusive=NO clears it, but older controllers do not know the field.
-    return changes
+    return {field: bool(flags & on) for field, (on, off) in _PARTITION_FLAGS.items() if flags & (on | off)}
 
 
 def _partition_string_changes(record: wire.PartitionUpdate) -> dict[str, object]:

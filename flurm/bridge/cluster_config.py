@@ -46,7 +46,7 @@ class ConfigUpdate(msgspec.Struct, frozen=True):
     issued_s: int
     interval_s: float
     hosts_digest: str = ""
-    """The digest of the address table. A leader that runs 0.2.0 sends none."""
+    """The digest of the address table."""
     hosts: tuple[HostAddress, ...] = ()
     has_new_keys: bool = False
     """Whether the host should ask the join server for new keys."""

@@ -19,13 +19,9 @@ from protocol.extensions import encode_reply
 from protocol.fault_tolerance import ALL_DESTINATIONS, DESTINATION_NAME, NO_DESTINATIONS, NOTIFY_EVENTS
 from protocol.notifications import AddRequest, DestinationInfo, Listing, ListRequest, NotifyRequest, ProbeRequest
 
-NEEDS_UPGRADE = "notifications need state machine version 7; upgrade all controllers first"
-
 
 def handle_request(request: NotifyRequest, context: Context) -> RpcResponse | Action:
     """List, add, test or remove destinations. The caller's credential decides whose they are."""
-    if not capabilities.supports_notifications(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     if isinstance(request, ListRequest):
         return _list(context.uid if request.owner is None else request.owner, context)
     if not re.fullmatch(DESTINATION_NAME, request.name) or request.name in (ALL_DESTINATIONS, NO_DESTINATIONS):
@@ -52,8 +48,6 @@ def with_notifications(
         return _invalid("--notify-on needs --notify") if events else spec
     if names == (NO_DESTINATIONS,):
         return spec
-    if not capabilities.supports_notifications(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     owned = {item.name: item for item in destinations.owned_by(context.cluster, spec.user_id, spec.user_name)}
     if not owned:
         return _invalid("--notify needs a destination; add one with `flurm notify add`")

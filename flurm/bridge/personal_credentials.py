@@ -7,7 +7,6 @@ from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
 from flurm.core import personal_credentials as rules
 from flurm.core.commands import IssueLoginCode, RedeemLoginCode, RevokeCredentials
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_administrator, is_super_user
 from flurm.core.records.enums import Refusal
@@ -25,7 +24,6 @@ from protocol.personal_credentials import (
 )
 
 REMOTE_ACCESS_OFF = "remote access is off; an administrator turns it on with `flurm remote enable` on a controller"
-NEEDS_UPGRADE = "personal credentials need state machine version 7; upgrade all controllers first"
 DAY_S = 86_400
 
 

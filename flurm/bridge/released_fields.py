@@ -1,7 +1,7 @@
 """The configuration fields that older machine versions know.
 
-These tables are frozen. A field that is added to one of their records stays out of the portable digest, and out of
-`Configure` until the newest version is active. Adding a machine version requires a table for its predecessor.
+These tables are frozen. That of version 2 defines the portable digest in stored fingerprints. That of version 7 keeps
+newer fields out of `Configure` during a rolling upgrade. Adding a machine version requires a table for its predecessor.
 """
 
 from __future__ import annotations
@@ -84,33 +84,22 @@ _VERSION_2: dict[type, str] = {
         tres_billing_weights""",
 }
 """The stored field names of each record, in the order in which that release encodes them."""
-_VERSION_3 = _VERSION_2 | {Settings: f"{_VERSION_2[Settings]} mcs", Mcs: "plugin enforced select private_data groups"}
-_VERSION_4 = _VERSION_3 | {
-    BackfillSettings: f"""
-        {_VERSION_3[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
-        max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority"""
-}
-_VERSION_5 = _VERSION_4 | {
-    Configure: f"{_VERSION_4[Configure]} revision",
+_VERSION_7 = _VERSION_2 | {
+    Configure: f"{_VERSION_2[Configure]} revision",
     ConfigRevision: "number text user_id author time_s summary",
-    Settings: f"{_VERSION_4[Settings]} nodes_enforce_time_limits accounts_output_positions quarantine fence_lease_s",
-    QuarantineSettings: "min_users max_fraction hold_s",
-}
-_VERSION_6 = _VERSION_5 | {
     Settings: f"""
-        {_VERSION_5[Settings]} newer_fields shared_gres_least_loaded shared_gres_spans_gpus packs_serial_at_end
-        has_extra_constraints can_reboot feature_helpers topologies""",
-    Node: f"{_VERSION_5[Node]} job_boot topology configured_topology suspend_time_s",
-    Partition: f"{_VERSION_5[Partition]} topology exclusive_topo",
-    PreemptSettings: f"{_VERSION_5[PreemptSettings]} min_exempt_priority",
-    NodeConfig: f"{_VERSION_5[NodeConfig]} topology suspend_time",
-}
-_VERSION_7 = _VERSION_6 | {
-    Settings: f"""
-        {_VERSION_6[Settings]} proportional_defaults architecture_features max_job_share retries_keeping_priority
-        fair_sharing job_retention_s""",
-    Node: f"{_VERSION_6[Node]} displaced_from occupied_gpus",
-    QuarantineSettings: f"{_VERSION_6[QuarantineSettings]} weighs_successes",
+        {_VERSION_2[Settings]} mcs nodes_enforce_time_limits accounts_output_positions quarantine fence_lease_s
+        newer_fields shared_gres_least_loaded shared_gres_spans_gpus packs_serial_at_end has_extra_constraints
+        can_reboot feature_helpers topologies proportional_defaults architecture_features max_job_share
+        retries_keeping_priority fair_sharing job_retention_s""",
+    Mcs: "plugin enforced select private_data groups",
+    QuarantineSettings: "min_users max_fraction hold_s weighs_successes",
+    Node: f"{_VERSION_2[Node]} job_boot topology configured_topology suspend_time_s displaced_from occupied_gpus",
+    Partition: f"{_VERSION_2[Partition]} topology exclusive_topo",
+    PreemptSettings: f"{_VERSION_2[PreemptSettings]} min_exempt_priority",
+    BackfillSettings: f"""
+        {_VERSION_2[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
+        max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority""",
 }
 
 
@@ -120,14 +109,9 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
     return {stored: attribute_of[stored] for stored in stored_fields.split()}
 
 
-KNOWN_FIELDS = {
-    version: {record: _attributes(record, names) for record, names in table.items()}
-    # Only controllers that also support version 2 share a log of version 1.
-    for version, table in enumerate(
-        (_VERSION_2, _VERSION_2, _VERSION_3, _VERSION_4, _VERSION_5, _VERSION_6, _VERSION_7), 1
-    )
-}
-"""For each machine version except the newest, the attribute names of each record by stored name."""
+_VERSION_2_FIELDS = {record: _attributes(record, names) for record, names in _VERSION_2.items()}
+KNOWN_FIELDS = {7: {record: _attributes(record, names) for record, names in _VERSION_7.items()}}
+"""For each live machine version except the newest, the attribute names of each record by stored name."""
 
 
 def for_machine_version(command: Configure, version: int) -> Configure:
@@ -138,17 +122,14 @@ def for_machine_version(command: Configure, version: int) -> Configure:
     if version not in KNOWN_FIELDS:
         return command
     known: Configure = _without_later_fields(command, KNOWN_FIELDS[version])
-    if command.settings.fair_sharing and not known.settings.fair_sharing:
-        # Until users are added automatically, enforcement would lock them out.
-        return known.with_(accounting=known.accounting.with_(enforced=()))
     return known
 
 
 def newer_fields_in(records: tuple[Node, ...] | tuple[Partition, ...]) -> set[str]:
-    """Return the fields that are set in some of these records, and that version 5 does not know."""
+    """Return the fields that are set in some of these records, and that versions 2 to 5 did not store."""
     if not records:
         return set()
-    known = KNOWN_FIELDS[5][type(records[0])].values()
+    known = _VERSION_2_FIELDS[type(records[0])].values()
     newer = [field for field in msgspec.structs.fields(records[0]) if field.name not in known]
     return {field.name for field in newer if any(getattr(record, field.name) != field.default for record in records)}
 
@@ -173,7 +154,7 @@ def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
     if (record := type(value)) in _VERSION_2:
         return {
             stored: _keep_version_2_fields(getattr(value, name), encoded[stored])
-            for stored, name in KNOWN_FIELDS[2][record].items()
+            for stored, name in _VERSION_2_FIELDS[record].items()
             if stored in encoded
         }
     return list(map(_keep_version_2_fields, value, encoded)) if record is tuple else encoded

@@ -10,7 +10,6 @@ from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.info.resources import node_bits, node_list
 from flurm.bridge.nodes.node_sets import expand_node_sets
 from flurm.core.commands import DeleteReservation, SetReservation
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import format_tasks
 from flurm.core.records.cluster import Cluster
@@ -69,8 +68,6 @@ def create(record: wire.ReservationUpdate, context: Context) -> Action:
 
 def update(record: wire.ReservationUpdate, context: Context, *, is_new: bool = False) -> Action:
     """Handle REQUEST_UPDATE_RESERVATION, or create the reservation if `is_new` is set."""
-    if not capabilities.supports_reservations(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED)
     if record.start_time == INFINITE or any(
         not 0 <= time_s < 1 << 36 for time_s in (record.start_time, record.end_time)
     ):

@@ -16,7 +16,6 @@ from flurm.bridge.fingerprints import Fingerprint, portable_digest
 from flurm.config.reconfigure import config_mtime_s
 from flurm.config.records import Config, PartitionConfig
 from flurm.core.commands import Configure
-from flurm.core.compat import capabilities
 from flurm.core.configuration import CONFIGURED_NODE_FIELDS
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Node, Partition
@@ -46,13 +45,6 @@ def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
         # The portable digest does not cover an edit of a newer key.
         return command.with_(keep_changes=new.generation != stored.generation)
     fingerprint = str(new._replace(generation=stored.generation))
-    if (
-        not capabilities.supports_definition_digests(cluster)
-        and not stored.definitions
-        and new.portable == stored.portable
-    ):
-        # A leader of 95a7e4d2 that finds any other fingerprint than its own brings deleted partitions back.
-        fingerprint = cluster.fingerprint
     not_deleted = tuple(partition for partition in command.partitions if partition.name in cluster.partitions)
     return command.with_(fingerprint=fingerprint, partitions=not_deleted)
 

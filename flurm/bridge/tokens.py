@@ -11,7 +11,6 @@ from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manage
 from flurm.bridge.replies import rc_response
 from flurm.config import Config
 from flurm.core.commands import AuditAdminRequest, RevokeLogin
-from flurm.core.compat import capabilities
 from protocol.auth import CredentialError, make_user_token
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S, MAX_USER_NAME
 from protocol.constants import MessageType
@@ -63,8 +62,6 @@ def audit_login(login: LoginAudit, context: Context) -> RpcResponse | ManagerCal
 
 def end_login(logout: Logout, context: Context) -> RpcResponse | ManagerCall:
     """Log out one of the caller's sessions."""
-    if not capabilities.supports_logins(context.cluster):
-        return rc_response(Errno.ESLURM_NOT_SUPPORTED)
     return to_job_manager(RevokeLogin(context.uid, logout.issued_s, logout.expires_s, now_s=context.now_s))
 
 

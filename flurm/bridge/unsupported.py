@@ -48,7 +48,7 @@ UNSUPPORTED_OPTIONS: dict[type[Record], tuple[UnsupportedOption, ...]] = {
         UnsupportedOption("mem_update_delay", "--mem-update"),
         UnsupportedOption(
             "reboot",
-            "--reboot without RebootProgram or before machine version 6",
+            "--reboot without RebootProgram",
             is_requested=_is_set,
             applies=lambda settings: not settings.can_reboot,
         ),

@@ -127,7 +127,7 @@ class ClockSkewMonitor:
         before_s = time.monotonic()
         info, after_s = Fleet(self._system).about(member), time.monotonic()
         # A long round trip means that this process was stalled.
-        if info is None or info.time_s is None or after_s - before_s > MAX_SKEW_S / 2:
+        if info is None or after_s - before_s > MAX_SKEW_S / 2:
             return None
         return info.time_s - (before_s + after_s) / 2
 

@@ -40,7 +40,7 @@ class ReleaseRequest(msgspec.Struct, frozen=True):
     restart: bool = False
     timeout_s: float = TIMEOUT_S
     wait: bool = True
-    """Whether the sender needs the final result. Earlier releases omit this field and never ask for the outcome."""
+    """Whether the sender needs the final result."""
 
 
 class ControllerInfo(msgspec.Struct, frozen=True):
@@ -54,8 +54,8 @@ class ControllerInfo(msgspec.Struct, frozen=True):
     newest: int
     in_force: int
     applied_index: int
-    time_s: float | None = None
-    """The controller's wall-clock time, or None from older releases."""
+    time_s: float
+    """The controller's wall-clock time."""
     storage_damage: str = ""
     storage_repaired: str = ""
 
@@ -87,7 +87,7 @@ class Fleet:
 
     def __repr__(self) -> str:
         """List the available calls, for display in the admin console."""
-        return "<Fleet: about_all, run>"
+        return "<Fleet: about_all, start>"
 
     def about_all(self, names: Iterable[str]) -> dict[str, ControllerInfo | None]:
         """Return release information for each named controller, or None for those that time out."""
@@ -119,17 +119,16 @@ class Fleet:
             raise CallRefusedError(REJECTED + reply.error)
         return reply
 
-    def run(self, member: str, what: str, where: str = "") -> str:
-        """Run "check", "upgrade", "rollback" or "before" (get the previous release) on a controller, to its end."""
-        return self.ask(member, ReleaseRequest(what, where)).said
-
     def start(
         self, member: str, what: str, where: str = "", restart: bool = False, timeout_s: float = TIMEOUT_S
     ) -> str:
-        """Do the same as `run` for a caller that requests the "outcome" while a change is in progress."""
+        """Send a `ReleaseRequest` to a controller. While a change is in progress, request its "outcome"."""
         request = ReleaseRequest(what, where, restart, timeout_s, wait=False)
         reply = self.ask(member, request, OUTCOME_TIMEOUT_S if what == "outcome" else UPGRADE_TIMEOUT_S)
         return f"{reply.said}\n{reply.method}".strip()
+
+    run = start
+    """Only for `flurm upgrade --cluster` of 0.3.0, which looks this name up before it calls `start`."""
 
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
         """Handle another controller's upgrade request in a background thread (internal)."""

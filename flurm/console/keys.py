@@ -15,7 +15,6 @@ from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.controller.join import rotation
 from flurm.controller.join.tokens import CONTROLLER, NODE
 from flurm.core import commands as c
-from flurm.core.compat import capabilities
 from flurm.core.jobs.arrays import target_of
 from flurm.core.records.cluster import EnrolledHost
 from flurm.core.records.jobs import Job
@@ -119,8 +118,6 @@ class Keys(ConsoleObject):
 
     def _find_recipients(self, exclude: Sequence[str]) -> list[EnrolledHost]:
         cluster, members, key = self._cluster, self._system.env.published.members.members, self._munge_key()
-        if not capabilities.supports_host_credentials(cluster):
-            raise CallRefusedError("this needs state machine version 7; finish upgrading all controllers first")
         if unknown := set(exclude) - {host.name for host in cluster.hosts.values()} - {*cluster.nodes, *members}:
             raise CallRefusedError(f"the cluster has no host named {', '.join(sorted(unknown))}")
         if controllers := sorted(set(exclude) & set(members)):

@@ -68,7 +68,7 @@ def format_counts(status: dict[str, Any]) -> str:
 
 def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield (label, text) for each group of drained or down nodes in a status report, and then advice."""
-    summary = status.get("unavailable_nodes", {})  # Earlier releases do not report it.
+    summary = status.get("unavailable_nodes", {})
     for group in summary.get("groups", ()):
         others = group["count"] - len(group["nodes"])
         names = compress(group["nodes"]) + (f" and {others} more" if others else "")

@@ -18,6 +18,7 @@ from flurm.controller.ha.replica_comparison import Agreement, Comparison
 from flurm.controller.job_counts import JobCountCache
 from flurm.controller.messages import SnapshotStats
 from flurm.core.records.cluster import Cluster
+from flurm.core.versions import OLDEST_LIVE_VERSION
 from flurm.raft.records import Configuration, Status
 from flurm.sched.budget import OverBudget
 from flurm.sched.results import PendingReason
@@ -216,10 +217,28 @@ class Published:
         return member in self.members.voters or member in self.members.outgoing
 
     def not_ready_reason(self, member: str) -> str:
-        """Return what this controller is waiting for: "to be added", "a majority", or an empty string."""
+        """Return what this controller is waiting for: "to be added", "a majority", "an upgrade" or an empty string."""
         if not self.has_vote(member):
             return "to be added"
-        return "a majority" if self.leader is None else ""
+        if self.leader is None:
+            return "a majority"
+        return "an upgrade" if self.is_held_at_old_version else ""
+
+    @property
+    def has_live_version(self) -> bool:
+        """Whether the active state machine version is one under which this release proposes and serves.
+
+        A new cluster and the state of an old release begin below it. Everything else in the controller relies on this
+        check, and so may use all commands and fields of `OLDEST_LIVE_VERSION`.
+        """
+        return (cluster := self.known_cluster) is not None and cluster.machine_version >= OLDEST_LIVE_VERSION
+
+    @property
+    def is_held_at_old_version(self) -> bool:
+        """Whether this controller has applied all that its leader has committed, and still has no live version."""
+        if self.has_live_version or self.leader is None or self.consensus is None:
+            return False
+        return self.cluster_index >= self.consensus.known_commit > 0
 
     @property
     def is_configured_leader(self) -> bool:

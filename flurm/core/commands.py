@@ -140,7 +140,7 @@ class RequeueJob(Command, frozen=True):
     launch_failed: bool = False
     """Whether the request comes from a node daemon that could not launch the job."""
     is_forced: bool = False
-    """Whether --no-requeue is overridden (PrologFlags=ForceRequeueOnFail). It requires version 5."""
+    """Whether --no-requeue is overridden (PrologFlags=ForceRequeueOnFail)."""
     stops_waiting: bool = False
     """Only let a requeued job start without word from the nodes that it has lost. It requires version 8."""
 
@@ -279,7 +279,7 @@ class PendingUpdate(Record, frozen=True):
     awaits_preemption: bool = msgspec.field(default=False, name="is_heir")
     """Whether other jobs are being preempted to free `nodes` for this job."""
     hold_revision: int | None = None
-    """If set, the job is held, unless it was updated since this revision. Used from machine version 3."""
+    """If set, the job is held, unless it was updated since this revision."""
 
     def __post_init__(self) -> None:
         """Convert `nodes` to a `Mask` if it was given as a plain integer."""
@@ -430,9 +430,9 @@ class BatchEnded(Command, frozen=True):
     run: int | None = None
     """The job's restart count when the script started, if the node reports it."""
     cause: RunCause | None = None
-    """STALL or TIMEOUT if the node itself ended the run. It requires `capabilities.supports_fault_tolerance`."""
+    """STALL or TIMEOUT if the node itself ended the run."""
     probe_nodes: bool = False
-    """Whether a failure takes effect only after `NodesProbed`. It requires version 5."""
+    """Whether a failure takes effect only after `NodesProbed`."""
     ended_s: int = 0
     """When the script ended, if the report was delayed. It requires version 8."""
 
@@ -552,7 +552,7 @@ class RegisterNode(Command, frozen=True):
     topology_fault: str | None = None
     """Set instead if that option is invalid. The node is then drained with INVALID_REG."""
     last_alive_s: int = 0
-    """After an outage, when the runs that the node has lost are taken to have ended. It requires version 7."""
+    """After an outage, when the runs that the node has lost are taken to have ended."""
     load: tuple[int, int, int, int] | None = None
     """The fields of the node's `NodeLoad`, for the node manager to publish. Never written to the log."""
 

@@ -8,7 +8,7 @@ and the new version applies from the next entry, also on replay.
 The rules in `flurm.core` are those of the newest version. `flurm.core.compat` holds and documents what each older
 version does differently. docs/internals/contributing.md lists the steps for adding a version.
 
-Controllers of the first release never run beside later ones, but their logs are read as version 1.
+Versions before `OLDEST_LIVE_VERSION` exist only to replay stored logs. The first release's logs are read as version 1:
 `flurm.core.legacy_format` converts their format, and `tests/integration/upgrade/test_replay.py` compares the results.
 
 Decisions outside `apply` (in the scheduler, the wire protocol and the actors) can change without a new version, because
@@ -54,6 +54,12 @@ VERSIONS: dict[int, MachineVersion] = {
 }
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)
+OLDEST_LIVE_VERSION = 7
+"""The version of release 0.3.0. Under older ones, a controller replays its log but proposes and serves nothing."""
+OLD_PEERS_ADVICE = (
+    "other controllers run a release older than 0.3.0, which cannot work with this one. Upgrade all of them to 0.3.0 "
+    "first, or stop all daemons and then start them with this release"
+)
 
 
 class UnsupportedVersionError(msgspec.DecodeError):

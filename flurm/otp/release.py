@@ -43,11 +43,7 @@ _READ_BYTES = 1 << 16
 
 
 class Release(msgspec.Struct, frozen=True):
-    """A directory of code for a hot upgrade; `modules` maps module names to digests of their sources.
-
-    Keep this class in this module. Release 95a7e4d2 does not detect moved modules, but it refuses a hot upgrade in
-    which the source of a record differs, as this one does. That stops it from loading any later release.
-    """
+    """A directory of code for a hot upgrade; `modules` maps module names to digests of their sources."""
 
     name: str
     version: str

@@ -152,6 +152,8 @@ class MachineKnown(msgspec.Struct, frozen=True):
 
     in_force: int
     supported: tuple[int, int]
+    required: int = 0
+    """The oldest version under which this member's owner can work."""
 
 
 class SnapshotTaken(msgspec.Struct, frozen=True):

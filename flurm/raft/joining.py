@@ -16,8 +16,6 @@ vote has timed out, probes again, and accepts replies that overlap every majorit
 
 A member whose last log entry is damaged is JOINING too, but it knows its term and the position of what it lost. It
 follows the leader without asking other peers, and votes for a candidate whose log reaches that position.
-
-A probe is a pre-vote for term 0, which a release without storage identities refuses, stating its term.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from msgspec.structs import replace
 
 from flurm.raft import quorum, replication
 from flurm.raft.member import JoinState, Member
-from flurm.raft.messages import AppendEntries, InstallSnapshot, Message, ProbeReply, RequestVote, VoteReply
+from flurm.raft.messages import AppendEntries, InstallSnapshot, Message, ProbeReply, RequestVote
 from flurm.raft.records import Configuration, HardState, StorageIdentity, StorageState
 
 
@@ -95,8 +93,6 @@ def admit(me: Member, joining: JoinState, message: Message) -> bool:
         case ProbeReply() if message.probe == joining.nonce:
             joining.replies[message.sender] = message
             _learn_term(me, message)
-        case VoteReply(pre=True, granted=False):
-            _record_legacy_reply(me, joining, message)
         case RequestVote():
             joining.contacts.add(message.sender)
             return _has_lost_entry(me, message) or _is_only_other_voter(me, joining, message.sender)
@@ -192,16 +188,6 @@ def _learn_term(me: Member, reply: ProbeReply) -> None:
         me.adopt_term(reply.term)
 
 
-def _record_legacy_reply(me: Member, joining: JoinState, refusal: VoteReply) -> None:
-    """Treat an older release's pre-vote refusal as its state report to a Raft member with new storage."""
-    state = StorageState.MEMBER if refusal.term else StorageState.BOOTSTRAP
-    reply = ProbeReply(refusal.sender, refusal.term, "", state, 0, me.configuration)
-    _learn_term(me, reply)
-    # The refusal has no nonce, so only the time that has passed shows that it was sent after the disk was lost.
-    if joining.timed_out:
-        joining.replies[reply.sender] = reply
-
-
 def _confirm_leader(me: Member, joining: JoinState, message: AppendEntries) -> None:
     """Set the log index that a Raft member with new storage must reach before it votes.
 
@@ -213,7 +199,6 @@ def _confirm_leader(me: Member, joining: JoinState, message: AppendEntries) -> N
     if reply is None or reply.term != me.term or any(other.term > me.term for other in joining.replies.values()):
         return
     if knows_current_term(me, joining):
-        # An earlier release reports no last index, but it resumes sending after the entries that were acknowledged.
         joining.target_index = max(reply.last_index, message.previous_index, message.commit_index)
         joining.target_term = me.term
 

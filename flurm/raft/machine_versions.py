@@ -4,11 +4,14 @@ Each member reports its supported versions in every append reply. The active ver
 owner reports it to the server. The leader appends a MACHINE_VERSION entry once every member, including learners, has
 recently reported support for a newer version. All members switch at that entry. A new member that does not support the
 active version cannot become a voter.
+
+Below the version that the owner requires, nothing works. That one is therefore activated as soon as a majority supports
+it, so that a cluster can start while some of its members are down.
 """
 
 from __future__ import annotations
 
-from flurm.raft import replication
+from flurm.raft import quorum, replication
 from flurm.raft.events import MachineKnown
 from flurm.raft.member import Member
 from flurm.raft.records import EntryKind
@@ -27,6 +30,7 @@ def decode(payload: bytes) -> int:
 def record_versions(me: Member, event: MachineKnown) -> None:
     """Record the active state machine version and the range that this Raft member supports."""
     me.machine_version, me.supported_versions = event.in_force, event.supported
+    me.required_version = event.required
 
 
 def effective_version(me: Member) -> int:
@@ -43,16 +47,26 @@ def advance(me: Member) -> None:
         return
     if me.transfer is not None or me.change is not None or me.outgoing or not replication.has_committed_in_term(me):
         return
-    ranges = [_recently_reported_range(me, name) for name in me.others]
-    supported = [me.supported_versions, *(versions for versions in ranges if versions is not None)]
-    version = min(newest for _, newest in supported)
-    if (
-        len(supported) > len(ranges)
-        and version > effective_version(me)
-        and all(oldest <= version for oldest, _ in supported)
-    ):
+    ranges = {name: reported for name in me.others if (reported := _recently_reported_range(me, name))}
+    ranges[me.member] = me.supported_versions
+    version = max(_newest_common_version(me, ranges), _required_version_if_majority(me, ranges))
+    if version > effective_version(me):
         me.machine_proposed = version
         me.append([me.next_entry(EntryKind.MACHINE_VERSION, encode(version))])
+
+
+def _newest_common_version(me: Member, ranges: dict[str, tuple[int, int]]) -> int:
+    """Return the newest version that every member supports, or 0 if there is none or a member has not reported."""
+    if any(name not in ranges for name in me.others):
+        return 0
+    version = min(newest for _, newest in ranges.values())
+    return version if all(oldest <= version for oldest, _ in ranges.values()) else 0
+
+
+def _required_version_if_majority(me: Member, ranges: dict[str, tuple[int, int]]) -> int:
+    """Return the required version if a majority of the voters supports it, or else 0."""
+    votes = {name: oldest <= me.required_version <= newest for name, (oldest, newest) in ranges.items()}
+    return me.required_version if quorum.tally(me.voters, votes) is quorum.Vote.WON else 0
 
 
 def _recently_reported_range(me: Member, name: str) -> tuple[int, int] | None:

@@ -201,6 +201,7 @@ class Member:
         self.state_lags = False
         self.machine_version = 0
         self.supported_versions = (1, 1)
+        self.required_version = 0
         self.machine_proposed = 0
         self.following = FollowerState(0)
         self.progress: dict[str, Progress] = {}

@@ -39,10 +39,7 @@ class RequestVote(Message, frozen=True, tag=True):
 
 
 class ProbeReply(Message, frozen=True, tag=True):
-    """A Raft member's storage state, last index and membership, for a peer with new storage that asked.
-
-    Earlier releases never ask, so they never receive this message.
-    """
+    """A Raft member's storage state, last index and membership, for a peer with new storage that asked."""
 
     probe: str
     state: StorageState

@@ -8,7 +8,7 @@ Such storage is consistent in itself, so only other members can tell. They do so
 - If no such peer was running, a leader may be elected that lacks committed entries. A member that knows them to be
   committed keeps them and stops: it answers no message until an operator has chosen one of the two histories.
 
-``Hints`` carry this knowledge across a restart. Earlier releases send none of it and ignore what they receive.
+``Hints`` carry this knowledge across a restart.
 """
 
 from __future__ import annotations

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from flurm.core.commands import PendingUpdate
-from flurm.core.compat import capabilities
 from flurm.core.jobs.budget import HOLD_REASON, SCHEDULING_BUDGET
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -32,10 +31,7 @@ class OverBudget(NamedTuple):
     def pending_updates(self, cluster: Cluster) -> Iterator[PendingUpdate]:
         """Yield the updates that hold jobs too expensive to schedule, or set their pending reason."""
         for job in filter(None, map(cluster.jobs.get, self.to_hold)):
-            if capabilities.supports_holds_in_plans(cluster):
-                yield PendingUpdate(job.id, Reason.HELD_USER, HOLD_REASON, hold_revision=job.revision)
-            elif job.reason_text != HOLD_REASON:
-                yield PendingUpdate(job.id, Reason.BAD_CONSTRAINTS, HOLD_REASON)
+            yield PendingUpdate(job.id, Reason.HELD_USER, HOLD_REASON, hold_revision=job.revision)
         for job in filter(None, map(cluster.jobs.get, self.deferred)):
             if job.reason_text != DEFERRED_REASON:
                 yield PendingUpdate(job.id, Reason.PRIORITY, DEFERRED_REASON)

@@ -7,7 +7,6 @@ from copy import copy
 from msgspec.structs import replace
 
 from flurm.core.burst_buffer.pools import StageInAdmission
-from flurm.core.compat import capabilities
 from flurm.core.nodes.power.max_powered import PoweredNodeLimit
 from flurm.core.policy import quotas
 from flurm.core.policy.effective_limits import MAX_CACHED_LIMITS
@@ -269,7 +268,5 @@ class EligibilityChecker:
         )
         shape.duration_s = job_shapes.max_duration_s(request, partition)
         shape.demand = job_shapes.restrict_demand(shape, self._layout, context.max_nodes, max_switches)
-        shape.is_user_exclusive = needs_user_exclusive(
-            request, partition
-        ) and capabilities.supports_user_exclusive_nodes(self._cluster)
+        shape.is_user_exclusive = needs_user_exclusive(request, partition)
         return shape

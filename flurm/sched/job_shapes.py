@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from flurm.core.compat import capabilities
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of
 from flurm.core.policy.limit_usage import JobUsage
 from flurm.core.records.cluster import Cluster
@@ -173,11 +172,7 @@ def unavailable_nodes_reason(
 def limit_to_deadline(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> JobSpec:
     """Return a job's spec with an implicit time limit cut so that a start now would meet its deadline."""
     spec = job.spec
-    if (
-        not spec.deadline_s
-        or not spec.has_implicit_time_limit
-        or not capabilities.supports_deadline_time_limits(cluster)
-    ):
+    if not spec.deadline_s or not spec.has_implicit_time_limit:
         return spec
     minutes = time_limit_at(job, partition, now_s)
     return spec.with_(time_limit_min=minutes) if minutes < time_limit_of(job, partition) else spec

@@ -11,7 +11,6 @@ from datetime import date, timedelta
 from itertools import product
 
 from flurm.core.commands import GangTick, ReservationTick, ScheduleCronJobs
-from flurm.core.compat import capabilities
 from flurm.core.failover_grace import job_may_have_ended
 from flurm.core.jobs import scrontab, suspend_gang
 from flurm.core.records.bits import bit_indexes
@@ -43,7 +42,7 @@ def due_calendar_commands(
     begins = ((job.id, _new_begin_s(cluster, job, schedule, now_s)) for job, schedule in entries)
     if new_begins := {job_id: begin_s for job_id, begin_s in begins if begin_s is not None}:
         yield ScheduleCronJobs(new_begins, now_s=now_s)
-    if capabilities.supports_suspend(cluster) and suspend_gang.jobs_to_switch(cluster, now_s):
+    if suspend_gang.jobs_to_switch(cluster, now_s):
         yield GangTick(now_s=now_s)
 
 

@@ -50,7 +50,7 @@ class JobRuns(msgspec.Struct, kw_only=True):
     gpu_usage: dict[int, tuple[int, int]] = {}
     """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
     idle_runs: dict[int, IdleGpus | None] = {}
-    """In a reply only: the evidence of the runs whose cause is IDLE_GPUS, by run number."""
+    """Only from a 0.3.0 controller: the evidence, by run number, of IDLE_GPUS runs that it lists as failed."""
 
     @property
     def display_id(self) -> str:
@@ -70,14 +70,8 @@ class RunComment(msgspec.Struct, omit_defaults=True):
 
 
 def encode_reply_item(job: JobRuns) -> str:
-    """Return one element of the controller's JSON reply.
-
-    Clients of release 0.2.0 fail on a cause or a field of `JobRun` that they do not know, but ignore new fields of
-    `JobRuns`. They see a run that was ended for idle GPUs as failed, as they do in accounting.
-    """
-    idle_runs = {run.number: run.idle_gpus for run in job.runs if run.cause is RunCause.IDLE_GPUS}
-    runs = tuple(run.with_(cause=RunCause.EXIT, idle_gpus=None) if run.number in idle_runs else run for run in job.runs)
-    return json.dumps(msgspec.to_builtins(msgspec.structs.replace(job, runs=runs, idle_runs=idle_runs)))
+    """Return one element of the controller's JSON reply."""
+    return json.dumps(msgspec.to_builtins(job))
 
 
 def decode_reply(text: str) -> list[JobRuns]:

@@ -59,6 +59,7 @@ class CheckResult(msgspec.Struct, frozen=True):
     """A release's answer to the check that precedes a restart in place."""
 
     machine_versions: tuple[int, int]
+    """The oldest and newest state machine versions under which the release can take over a running cluster."""
     warnings: tuple[str, ...] = ()
 
 

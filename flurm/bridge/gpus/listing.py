@@ -11,7 +11,6 @@ from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.gpus.decisions import is_occupied
 from flurm.bridge.gpus.samples import NodeSamples
-from flurm.core.compat import capabilities
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import GPU, GPU_NAMES, NO_INDEX, Device, Grant
@@ -70,10 +69,9 @@ def _describe_gpu(node: Node, device: Device, jobs: list[Job], latest: NodeSampl
     gpu = latest and latest.gpus.get(device.index)
     outside = gpu.sample.outside if gpu and is_occupied(node, gpu.sample) else ()
     # Where occupied GPUs are avoided, one is called so only from the moment at which no job can get it.
-    is_avoided = context.config.avoid_occupied_gpus and capabilities.supports_gpu_use(context.cluster)
     if jobs:
         state = GpuState.ALLOCATED
-    elif device.index in node.occupied_gpus or (outside and not is_avoided):
+    elif device.index in node.occupied_gpus or (outside and not context.config.avoid_occupied_gpus):
         state = GpuState.OCCUPIED
     else:
         state = GpuState.FREE if node.is_schedulable and node.has_valid_gres else GpuState.UNAVAILABLE

@@ -11,7 +11,6 @@ import secrets
 
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.identities import job_user_identity
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
@@ -19,8 +18,6 @@ from flurm.slurm.sanitize import sanitize_text
 from protocol.code_snapshots import InvalidSnapshotError, requested_snapshot
 from protocol.job_directory import job_directory_name
 from protocol.messages import JobDescription
-
-NEEDS_UPGRADE = "--sync needs state machine version 7; upgrade all controllers first"
 
 
 def with_code_snapshot(
@@ -33,8 +30,6 @@ def with_code_snapshot(
         return Rejected(Refusal.INVALID_ARGUMENT, str(error))
     if requested is None:
         return spec, script
-    if not capabilities.supports_code_snapshots(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     if not record.script:
         return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have a code snapshot")
     nodes = context.cluster.nodes

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from flurm.bridge.context import Context
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
@@ -13,7 +12,6 @@ from protocol.container_images import NO_IMAGE
 from protocol.fault_tolerance import MAX_TEXT_CHARS, OptionValues, format_arguments
 from protocol.messages import JobDescription
 
-NEEDS_UPGRADE = "--container-image needs state machine version 7; upgrade all controllers first"
 _OPTION = "--container-image"
 
 
@@ -23,8 +21,6 @@ def with_image(spec: JobSpec, options: OptionValues, record: JobDescription, con
         return spec
     if not options:
         return spec.with_(image_options="") if _starts_containers(record.script, context) else spec
-    if not capabilities.supports_container_images(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     if not options.keys() & {"container_image", "container_name"}:
         return Rejected(Refusal.INVALID_ARGUMENT, f"{format_arguments(options)[:100]} needs --container-image")
     if spec.container:

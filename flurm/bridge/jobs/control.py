@@ -17,7 +17,6 @@ from flurm.bridge.jobs.partition_access import filter_allowed_partitions
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, resolve_target, task_id_limit
 from flurm.core.jobs.budget import RequestBudget, excess_work
@@ -90,7 +89,7 @@ def update(record: wire.JobDescription, context: Context) -> Action:
         array_limit=parse_array_throttle(record),
         resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
         strict=bool(dependencies) and slurm_versions.rejects_unsatisfiable_jobs(context.version),
-        end_s=record.end_time if capabilities.supports_exact_end_time(context.cluster) else 0,
+        end_s=record.end_time,
     )
     checks = _check_budget, _check_move, _check_gres, _check_task_licenses, _check_group_label
     return next(filter(None, (check(context.cluster, command) for check in checks)), None) or to_job_manager(command)
@@ -517,11 +516,7 @@ def requeue(record: wire.RequeueJob, context: Context) -> Action:
     failed = bool(record.flags & JobStateFlag.LAUNCH_FAILED) and is_operator(context.cluster, context.uid)
     job = _first_job(target, context) if context.version < Version.V24_11 else None
     is_unflagged = job is not None and _is_unflagged_launch_failure(record, job, context)
-    is_forced = (
-        (failed or is_unflagged)
-        and "forcerequeueonfail" in context.config.prolog_flags
-        and capabilities.supports_fault_tolerance(context.cluster)
-    )
+    is_forced = (failed or is_unflagged) and "forcerequeueonfail" in context.config.prolog_flags
     if (
         job
         and job.array
@@ -557,8 +552,8 @@ def _is_unflagged_launch_failure(record: wire.RequeueJob, job: Job, context: Con
 def suspend(record: wire.SuspendJob, context: Context) -> Action:
     """Handle REQUEST_SUSPEND (`scontrol suspend` and `resume`)."""
     target = _exact_target(record.job_id_str, record.job_id or record.step_id.job_id, context)
-    if target is None or not capabilities.supports_suspend(context.cluster):
-        return Rejected(Refusal.INVALID_JOB_ID if target is None else Refusal.NOT_SUPPORTED)
+    if target is None:
+        return Rejected(Refusal.INVALID_JOB_ID)
     return to_job_manager(SuspendJob(context.uid, target, record.op == SuspendOp.RESUME, now_s=context.now_s))
 
 

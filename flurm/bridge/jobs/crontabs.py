@@ -52,7 +52,7 @@ def job_descriptions(request: wire.CrontabUpdateRequest) -> list[wire.JobDescrip
 
 def update_crontab(request: wire.CrontabUpdateRequest, context: Context) -> RpcResponse | Action:
     """Handle REQUEST_UPDATE_CRONTAB."""
-    if not context.config.scron_enable or not capabilities.supports_crontabs(context.cluster):
+    if not context.config.scron_enable:
         return Rejected(Refusal.UNSPECIFIED)
     if request.uid != context.uid and not is_super_user(context.cluster, context.uid):
         return Rejected(Refusal.USER_ID_MISSING)

@@ -11,7 +11,6 @@ from flurm.bridge.jobs.container_images import with_image
 from flurm.bridge.jobs.fair_sharing import make_preemptible
 from flurm.bridge.notifications import with_notifications
 from flurm.core.commands import SubmitJob
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import partition_names
 from flurm.core.jobs.passed_checks import NODE_TABLES
@@ -30,7 +29,6 @@ from protocol.fault_tolerance import (
 )
 from protocol.messages import JobDescription, JobDescriptionList
 
-NEEDS_UPGRADE = "fault tolerance options need state machine version 5; upgrade all controllers first"
 MIN_VOTERS_TO_FENCE = 3
 _CAN_ALL_FENCE = StateCache[None, bool](NODE_TABLES)
 
@@ -60,8 +58,6 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
     declines_fence = "fence" in values and record.script and context.cluster.settings.has_lab_defaults
     if not (any(values.values()) or declines_fence):
         return spec
-    if not capabilities.supports_fault_tolerance(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     options = FaultTolerance(**values)
     if conflict := _find_conflict(options, requested, record):
         return Rejected(Refusal.NOT_SUPPORTED, conflict)

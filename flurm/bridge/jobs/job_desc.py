@@ -15,12 +15,10 @@ from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import tres_per_task
 from flurm.bridge.jobs.fields import Changes, fields_from_desc
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.records.bits import bit_indexes
-from flurm.core.records.cluster import Cluster
 from flurm.core.records.dependency_index import SINGLETON
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
@@ -28,7 +26,6 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.select import gres_request
 from flurm.core.select.features import has_zero_count, is_expression
 from flurm.core.select.licenses import may_request
-from flurm.core.select.topology_block import CONSOLIDATE_SEGMENTS, EXCLUSIVE_TOPO, SPREAD_SEGMENTS, hierarchies_of
 from flurm.core.steps.distribution import ARBITRARY, distribution_method
 from protocol.constants import NO_VAL16
 from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
@@ -83,12 +80,8 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
     if refusal is None and record.job_size_str:
         refusal = _add_node_counts(fields, record.job_size_str)
     if refusal is None:
-        refusal = _validate_requirements(record, fields, context) or _check_block_options(
-            record, fields, context.cluster
-        )
+        refusal = _validate_requirements(record, fields, context)
     if refusal is not None:
-        return refusal
-    if "," in (record.qos or "") and (refusal := _check_qos_list(context.cluster)):
         return refusal
     if record.account:  # Slurm's scancel lowers its -A option, and then compares exactly.
         fields["account"] = ascii_lower(record.account)
@@ -96,28 +89,6 @@ def parse_job_desc(record: JobDescription, context: Context) -> Changes | Reject
         fields["begin_s"] = _MAX_BEGIN_S
     cap_switch_wait(fields, context.config.max_switch_wait)
     return fields
-
-
-def _check_block_options(record: JobDescription, fields: Changes, cluster: Cluster) -> Rejected | None:
-    """Reject the options of topology/block while the active state machine version cannot honor them.
-
-    Without blocks they have no effect, so only the field that older controllers cannot decode is dropped.
-    """
-    if capabilities.supports_block_options(cluster):
-        return None
-    has_segments = fields.pop("segment_size", 0) or record.bitflags & (SPREAD_SEGMENTS | CONSOLIDATE_SEGMENTS)
-    if (has_segments or record.shared == EXCLUSIVE_TOPO) and hierarchies_of(cluster):
-        text = "--segment and --exclusive=topo need state machine version 6; upgrade all controllers first"
-        return Rejected(Refusal.NOT_SUPPORTED, text)
-    return None
-
-
-def _check_qos_list(cluster: Cluster) -> Rejected | None:
-    """Reject a list of QOS while the active state machine version would take it for one name."""
-    if capabilities.supports_qos_lists(cluster) or not cluster.accounting.is_configured:
-        return None
-    text = "a list of QOS needs state machine version 4; specify a single QOS until all controllers are upgraded"
-    return Rejected(Refusal.INVALID_QOS, text)
 
 
 def _validate_requirements(record: JobDescription, fields: Changes, context: Context) -> Rejected | None:

@@ -7,7 +7,6 @@ the request is converted to a command.
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import Refusal
@@ -51,11 +50,7 @@ def grants_priority(record: JobDescription, context: Context) -> bool:
     Such a priority applies even if the owner is not an operator.
     """
     has_priority = record.priority not in (0, NO_VAL)
-    return (
-        has_priority
-        and bool(context.config.job_submit_plugins)
-        and capabilities.supports_granted_priority(context.cluster)
-    )
+    return has_priority and bool(context.config.job_submit_plugins)
 
 
 def _check_submission_fields(record: JobDescription, context: Context) -> Rejected | None:

@@ -265,7 +265,7 @@ def _allocation_error(job: Job | None) -> RpcResponse | None:
 def batch_script(request: wire.JobIdRequest, context: Context) -> RpcResponse | Rejected | RetainedJobQuery:
     """Handle REQUEST_BATCH_SCRIPT: return a job's script, byte for byte, to its owner or an operator."""
     if request.show_flags == ShowFlag.FAULT_TOLERANCE:
-        return resubmission.confirm_fault_tolerance(context)
+        return resubmission.confirm_fault_tolerance()
     records = _find_records(context.cluster, _job_id(request))
     if not records and request.show_flags == ShowFlag.SUBMISSION:
         return retained_jobs.look_up(_job_id(request), context, wants_submission=True)

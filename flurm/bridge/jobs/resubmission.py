@@ -10,8 +10,6 @@ import json
 from flurm.bridge.context import Context
 from flurm.bridge.federation.descriptions import rebuild_request
 from flurm.bridge.handler_results import RpcResponse
-from flurm.bridge.jobs.fault_tolerance import NEEDS_UPGRADE
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import restore_requested_cpus
 from flurm.core.outcome import is_super_user
@@ -22,10 +20,8 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.fault_tolerance import DIRECTIVE
 
 
-def confirm_fault_tolerance(context: Context) -> RpcResponse | Rejected:
-    """Tell a client whether every controller honours fault tolerance options."""
-    if not capabilities.supports_fault_tolerance(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
+def confirm_fault_tolerance() -> RpcResponse:
+    """Tell a client that this controller honours fault tolerance options, which slurmctld would ignore."""
     return MessageType.RESPONSE_BATCH_SCRIPT, wire.BatchScript(DIRECTIVE)
 
 

@@ -20,7 +20,6 @@ from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import rc_response
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
@@ -96,8 +95,6 @@ def _with_ports(spec: StepSpec, record: wire.StepCreateRequest, context: Context
         return spec
     if config.mpi_ports is None:
         return Rejected(Refusal.PORTS_INVALID) if count else spec
-    if not capabilities.supports_reserved_ports(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, "--resv-ports needs machine version 6") if count else spec
     return spec.with_(port_range=config.mpi_ports, port_count=count)
 
 
@@ -224,7 +221,7 @@ def _check_step_limits(record: wire.StepCreateRequest, job: Job, context: Contex
 
 def _check_step_supported(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
     """Return the error if FLURM cannot run the requested step, otherwise None."""
-    if not capabilities.supports_steps(context.cluster) or signer_for(job.node_names, context) is None:
+    if signer_for(job.node_names, context) is None:
         return Refusal.NOT_SUPPORTED
     if any(len(text) > _MAX_DISPLAY_LEN for text in _gres_fields(record, context.version).values()):
         return Refusal.INVALID_GRES

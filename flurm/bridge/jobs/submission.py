@@ -29,7 +29,6 @@ from flurm.bridge.nodes.identities import login_from_token
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.core.commands import SubmitJob
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import RequestBudget
@@ -126,7 +125,7 @@ def build_het_submit(
 
     `leader` converts the first description and `follower` converts the others.
     """
-    if not 0 < len(record.job_req_list) <= MAX_HET_COMPONENTS or not capabilities.supports_hetjobs(context.cluster):
+    if not 0 < len(record.job_req_list) <= MAX_HET_COMPONENTS:
         return Rejected(Refusal.NOT_SUPPORTED)
     components: list[SubmitJob] = []
     budget = RequestBudget(context.cluster)
@@ -221,9 +220,7 @@ def _build_spec(record: JobDescription, context: Context) -> JobSpec | Rejected:
         group_id=owner.gid,
         group_proven=True,
         user_name=context.user_name(owner.uid),
-        login=login_from_token(context.client_identity_for(owner.uid))
-        if capabilities.supports_logins(context.cluster)
-        else None,
+        login=login_from_token(context.client_identity_for(owner.uid)),
         submit_host=client_host_for_display(context) or record.alloc_node,
         submit_sid=0 if record.alloc_sid == NO_VAL else record.alloc_sid,
         spank_environment=tuple(item for item in record.spank_job_env if item is not None),
@@ -276,10 +273,6 @@ def _check_expedited_requeue(context: Context) -> Rejected | None:
     """Return a rejection unless the cluster allows --requeue=expedite."""
     if not context.config.enable_expedited_requeue:
         return Rejected(Refusal.NOT_SUPPORTED, "--requeue=expedite needs SlurmctldParameters=enable_expedited_requeue")
-    if not capabilities.supports_fault_tolerance(context.cluster):
-        return Rejected(
-            Refusal.NOT_SUPPORTED, "--requeue=expedite needs state machine version 5; upgrade all controllers first"
-        )
     return None
 
 

@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterable
 
 from flurm.bridge.context import Context
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs import task_licenses
 from flurm.core.records.cluster import Cluster
@@ -44,9 +43,6 @@ def check_job_request(text: str, context: Context) -> Rejected | None:
     """Reject a job's --tres-per-task if it is malformed or names a license that cannot be requested per task."""
     if (refusal := check_syntax(text)) or not (names := task_licenses.parse(text)):
         return refusal
-    if not capabilities.supports_task_licenses(context.cluster):
-        reason = "licenses in --tres-per-task need state machine version 6; upgrade all controllers or use --licenses"
-        return Rejected(Refusal.NOT_SUPPORTED, reason)
     if not may_request(context.cluster, ",".join(names)):
         return Rejected(Refusal.INVALID_LICENSES)
     return _check_tracked(names, context)

@@ -27,9 +27,7 @@ MAX_DEVICES = 1024
 """The maximum number of devices with one GRES name on a node."""
 
 
-def parse_registered_devices(
-    gres_info: bytes, version: int, *, is_flurmd: bool = True, with_sharing_modes: bool = True, known: Devices = ()
-) -> Devices:
+def parse_registered_devices(gres_info: bytes, version: int, *, is_flurmd: bool = True, known: Devices = ()) -> Devices:
     """Return the devices that a node reports in its registration, or none if the data is malformed.
 
     A device that is `known` under its former type keeps that type, by which jobs and limits refer to it.
@@ -52,7 +50,7 @@ def parse_registered_devices(
             continue
         links = tuple(int(item[:4]) if item.isdecimal() else 0 for item in line.links.split(",")) if line.links else ()
         device = device.with_(cores=parse_tasks(line.cpus or "", 1 << 16) or 0, links=links)
-        if with_sharing_modes and name in SHARED_GRES:
+        if name in SHARED_GRES:
             device = device.with_(one_sharing=_one_sharing(name, flags, is_flurmd=is_flurmd))
         for count in [line.count] if name in SHARED_GRES else [1] * min(line.count, MAX_DEVICES - numbered[name]):
             devices.append(device.with_(index=numbered[name], count=count))

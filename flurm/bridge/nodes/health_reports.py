@@ -9,7 +9,6 @@ from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manage
 from flurm.bridge.replies import rc_response
 from flurm.config import Config
 from flurm.core.commands import AnyCommand
-from flurm.core.compat import capabilities
 from flurm.core.nodes.health.evidence import decide_on_gpus, decide_on_health
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU, NO_INDEX
@@ -22,11 +21,7 @@ from protocol.node_health import GPU_CHECK, HealthChecks, HealthReport
 
 def are_checks_on(cluster: Cluster, config: Config) -> bool:
     """Return whether the nodes run any built-in checks."""
-    return cluster.settings.quarantine is not None or _checks_gpus(cluster, config)
-
-
-def _checks_gpus(cluster: Cluster, config: Config) -> bool:
-    return config.gpu_health_check and capabilities.supports_gpu_health_check(cluster)
+    return cluster.settings.quarantine is not None or config.gpu_health_check
 
 
 def checks_for(node: Node, config: Config) -> HealthChecks:
@@ -75,7 +70,7 @@ def _decide(node: Node, problems: tuple[str, ...], context: Context) -> AnyComma
     cluster, prefix = context.cluster, f"{GPU_CHECK}: "
     gpu_problem = next((text.removeprefix(prefix) for text in problems if text.startswith(prefix)), None)
     has_quarantine = cluster.settings.quarantine is not None
-    if _checks_gpus(cluster, context.config) and (gpu_problem or not (problems and has_quarantine)):
+    if context.config.gpu_health_check and (gpu_problem or not (problems and has_quarantine)):
         command = decide_on_gpus(cluster, node, gpu_problem, context.now_s)
         if command or not has_quarantine:
             return command

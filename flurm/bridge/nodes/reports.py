@@ -103,11 +103,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
         return Rejected(Refusal.INVALID_ARGUMENT)
     name = record.node_name or record.hostname or ""
     cluster, host = context.cluster, record.hostname or name
-    if (
-        record.dynamic_type == DynamicNode.FUTURE
-        and name not in cluster.nodes
-        and capabilities.supports_future_node_claims(cluster)
-    ):
+    if record.dynamic_type == DynamicNode.FUTURE and name not in cluster.nodes:
         facts, address = _parse_registration(name, record, context), context.peer[0] or host
         return to_job_manager(ClaimFutureNode(host, address, facts, record.dynamic_feature, now_s=context.now_s))
     jobs = tuple(sorted({step.job_id for step in record.step_id if _proves_job_present(step, name, context)}))
@@ -122,7 +118,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
             _parse_registration(name, record, context), new_node or context.cluster.nodes.get(name), context
         ),
         jobs=jobs,
-        steps=_reported_steps(record) if capabilities.supports_steps(context.cluster) else (),
+        steps=_reported_steps(record),
         since_s=_lost_job_cutoff_s(name, record, context),
         startup=bool(record.flags & RegistrationFlag.RESP),
         no_controller_contact=lost_contact,
@@ -130,18 +126,15 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
         load=(record.cpu_load, record.free_mem, record.energy.current_watts, record.energy.ave_watts),
         dynamic_node=new_node,
         reached_at=_registered_address(name, record, context),
-        labels=_startup_labels(record) if capabilities.supports_node_labels(cluster) else {},
+        labels=_startup_labels(record),
         drain_reason=reason if record.status in _PROLOG_FAULTS else None,
         min_memory_percent=_min_memory_percent(name, context),
         reported_gres=node_gres.parse_registered_devices(
             record.gres_info,
             context.version,
             is_flurmd=bool(record.flags & FLURMD_FLAG),
-            with_sharing_modes=capabilities.supports_gres_sharing_modes(cluster),
             known=cluster.nodes[name].devices if name in cluster.nodes else (),
-        )
-        if capabilities.supports_reported_gres(context.cluster)
-        else None,
+        ),
     )
     return to_job_manager(with_reported_topology(command, record.dynamic_conf, cluster))
 
@@ -161,8 +154,6 @@ def _runs_jobs_as_deleted_node(
 
 def _min_memory_percent(name: str, context: Context) -> float:
     """Return the percentage of its configured memory that a node must report."""
-    if not capabilities.supports_memory_tolerance(context.cluster):
-        return 100.0
     node = context.cluster.nodes.get(name)
     return context.config.min_memory_percent(is_cloud=node is not None and NodeFlag.CLOUD in node.flags)
 
@@ -267,8 +258,6 @@ def _dynamic_node(name: str, record: wire.NodeRegistration, context: Context) ->
         # Ignore an invalid definition and use only the hardware.
         configs = parse_node_line("NodeName=unnamed", context.config.slurmd_port, site_defaults, **defaults)
     node = node_from_config(configs[0], 0, context.now_s)
-    if not capabilities.supports_node_suspend_times(context.cluster):
-        node = node.with_(suspend_time_s=None)  # A node must be able to register during a rolling upgrade.
     # An imported node already reflects its definition and any changes by administrators.
     if existing is not None and existing.declared in (UNKNOWN_DEFINITION, f"{CREATED} {UNKNOWN_DEFINITION}"):
         node = node.with_(**{field: getattr(existing, field) for field in dynamic.DECLARED_FIELDS})
@@ -357,12 +346,10 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         helper_features=_changeable_features(record.features_avail, context.cluster),
         active_helper_features=_changeable_features(record.features_active, context.cluster),
         is_flurm=bool(record.flags & FLURMD_FLAG),
-        supervises_runs=bool(record.flags & SUPERVISION_FLAG)
-        and capabilities.supports_fault_tolerance(context.cluster),
-        unpacks_code=bool(record.flags & CODE_FLAG) and capabilities.supports_code_snapshots(context.cluster),
-        runs_images=bool(record.flags & IMAGES_FLAG) and capabilities.supports_container_images(context.cluster),
-        runs_gpu_images=bool(record.flags & GPU_IMAGES_FLAG)
-        and capabilities.supports_container_images(context.cluster),
+        supervises_runs=bool(record.flags & SUPERVISION_FLAG),
+        unpacks_code=bool(record.flags & CODE_FLAG),
+        runs_images=bool(record.flags & IMAGES_FLAG),
+        runs_gpu_images=bool(record.flags & GPU_IMAGES_FLAG),
         daemon_start_s=record.slurmd_start_time,
     )
 
@@ -390,7 +377,7 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
     if command.exit_status and _is_unknown_fenced_run(command, context.cluster):
         # The refusal of its lease killed that run, so requeue and hold the job instead of failing it.
         return to_job_manager(command.with_(slurm_rc=int(Errno.ESLURMD_CREDENTIAL_REVOKED), is_cleaned_up=False))
-    if script_end.cause and capabilities.supports_fault_tolerance(context.cluster):
+    if script_end.cause:
         command = command.with_(cause=RunCause(script_end.cause))
     if script_end.restart_count is not None and (delay_s := report_delay_s(record.jobacct)):
         command = command.with_(ended_s=_ended_s(delay_s, context))
@@ -415,11 +402,10 @@ def _should_probe_nodes(command: BatchEnded, context: Context) -> bool:
     job = context.cluster.jobs.get(command.job_id)
     if job is None or not (len(job.node_names) > 1 or job.het_components):
         return False
+    has_retries = bool(job.spec.fault_tolerance.retries)
     if not (command.exit_status or command.cause):
-        is_wanted = bool(job.spec.fault_tolerance.retries) and capabilities.supports_outage_recovery(context.cluster)
-        return is_wanted and last_step.may_have_failed_elsewhere(context.cluster, job)
-    is_wanted = context.config.probe_nodes_on_failure or bool(job.spec.fault_tolerance.retries)
-    return is_wanted and capabilities.supports_fault_tolerance(context.cluster)
+        return has_retries and last_step.may_have_failed_elsewhere(context.cluster, job)
+    return has_retries or context.config.probe_nodes_on_failure
 
 
 def _reported_usage(jobacct: wire.JobAccounting, cluster: Cluster) -> StepUsage:
@@ -430,12 +416,7 @@ def _reported_usage(jobacct: wire.JobAccounting, cluster: Cluster) -> StepUsage:
 def supports_fast_completion(cluster: Cluster, name: str) -> bool:
     """Return whether a node may report a job's cleanup together with the end of its script."""
     node = cluster.nodes.get(name)
-    return (
-        capabilities.supports_fast_completion(cluster)
-        and node is not None
-        and node.facts is not None
-        and node.facts.is_flurm
-    )
+    return node is not None and node.facts is not None and node.facts.is_flurm
 
 
 def _drain_reason(slurm_rc: int, node: Node | None) -> str | None:

@@ -1,6 +1,5 @@
 """The options that a job's nodes must enforce during its current run."""
 
-from flurm.core.compat import capabilities
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
@@ -57,7 +56,7 @@ def gpu_usage_tres(cluster: Cluster) -> list[int]:
     """Return the IDs of gres/gpumem and gres/gpuutil, or an empty list unless the cluster tracks both."""
     rows = cluster.registry.tres
     ids = [rows[name].id for name in GPU_USAGE_TRES if name in cluster.accounting.tracked and name in rows]
-    return ids if len(ids) == len(GPU_USAGE_TRES) and capabilities.supports_fault_tolerance(cluster) else []
+    return ids if len(ids) == len(GPU_USAGE_TRES) else []
 
 
 def _has_gpus(job: Job) -> bool:

@@ -6,9 +6,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.nodes.run_options import time_left_s
 from flurm.core.commands import BatchEnded, RecordOutputEnd
-from flurm.core.compat import capabilities
-from flurm.core.effects import Done, Rejected
-from flurm.core.records.enums import Refusal
+from flurm.core.effects import Done
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
 from protocol.extensions import encode_node_reply
@@ -20,8 +18,6 @@ _SPECIFIER = re.compile(r"%[0-9]*(.)")
 def handle_run_message(message: RunReport, context: Context) -> RpcResponse | Action:
     """Answer a node's question about a time limit, or record what it reports about a run."""
     cluster, now_s = context.cluster, context.now_s
-    if not capabilities.supports_fault_tolerance(cluster):
-        return Rejected(Refusal.NOT_SUPPORTED)
     job = cluster.jobs.get(message.job_id)
     is_current = job is not None and job.restarts == message.run and job.id in cluster.active and not job.is_completing
     match message:

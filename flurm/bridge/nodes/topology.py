@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from flurm.core.commands import RegisterNode
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, Refusal
@@ -14,14 +13,11 @@ from flurm.core.select.topology_units import TopologyError
 
 __all__ = ["check_partition_topology", "resolve_node_topology", "with_reported_topology"]
 
-_NEEDS_UPGRADE = Rejected(Refusal.NOT_SUPPORTED, "Topology cannot be set until all controllers have been upgraded")
 _SETTING = re.compile(r'(?i)(?:^|\s)topology\s*=\s*"?([^\s"]+)')
 
 
 def check_partition_topology(cluster: Cluster, name: str | None) -> Rejected | None:
     """Reject a partition's `Topology=` unless it is absent, empty or the name of a topology."""
-    if name is not None and not capabilities.supports_named_topologies(cluster):
-        return _NEEDS_UPGRADE
     if name and name not in effective_topologies(cluster):
         return Rejected(Refusal.REQUESTED_TOPO_CONFIG_UNAVAILABLE, f"topology {name[:64]} is not defined")
     return None
@@ -31,8 +27,6 @@ def resolve_node_topology(cluster: Cluster, setting: str | None) -> str | Reject
     """Return a node's `Topology=` in the form to store, None if it is absent, or a rejection."""
     if setting is None:
         return None
-    if not capabilities.supports_named_topologies(cluster):
-        return _NEEDS_UPGRADE
     try:
         return unit_assignment(cluster).normalize(setting)
     except TopologyError as error:
@@ -52,8 +46,7 @@ def with_reported_topology(command: RegisterNode, conf: str | None, cluster: Clu
         is_new = node is None or node.declared != definition.declared
         setting = setting or (definition.topology if node is None else None)  # NodeName=DEFAULT may set it.
         command = command.with_(dynamic_node=definition.with_(topology=None, configured_topology=None))
-    # A node must be able to register during a rolling upgrade.
-    if setting is None or not capabilities.supports_named_topologies(cluster):
+    if setting is None:
         return command
     if node and not is_new and node.topology != node.configured_topology and not node.flags & NodeFlag.INVALID_REG:
         return command

@@ -7,8 +7,6 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
-from flurm.util.health_keys import TASK_BY_KEY
-
 CGROUP_FALLBACKS = {
     "memory": "memory limits are enforced by polling, and CPUs are bound by affinity",
     "devices": "GPU access is restricted only by environment variables",
@@ -35,9 +33,7 @@ def list_problems(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "restart", f"restart the controller to apply the changes to {', '.join(keys)}"
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
     yield from (("stuck", f"{name}: {reason}") for name, reason in status.get("stuck", {}).items())
-    yield from (
-        ("failing", f"{TASK_BY_KEY.get(key, key)}: {reason}") for key, reason in status.get("failing", {}).items()
-    )
+    yield from (("failing", f"{task}: {reason}") for task, reason in status.get("failing", {}).items())
 
 
 def web_ui_advice(failure: str) -> str:

@@ -6,6 +6,7 @@ import time
 from typing import Any
 
 from flurm.config import Config
+from flurm.core.versions import OLD_PEERS_ADVICE
 
 EXPIRY_WARNING_DAYS, DAY_S = 30, 86400
 _RENEW_ADVICE = (
@@ -25,6 +26,8 @@ def describe_wait(status: dict[str, Any], config: Config) -> str:
         case "to be added" | "a majority" if _certificate_days_left(status) < 0:
             advice = AUTOMATIC_RENEWAL_ADVICE if config.host_role else _RENEW_ADVICE
             return f"for a new TLS certificate, because its certificate has expired: {advice}"
+        case "an upgrade":
+            return f"for an upgrade: {OLD_PEERS_ADVICE}"
         case "to be added":
             return (
                 f"to be added to the cluster: on an existing controller, "

@@ -122,7 +122,7 @@ def _format_process(row: dict[str, Any]) -> str:
     if row["kind"] == "worker":
         fields += [f"mailbox {row['mailbox']}", f"handled {row['handled']}"]
         fields += [f"{row['messages_per_s']:g}/s", format_size(row["memory"])]
-    if description := row.get("description"):  # An older controller sends none.
+    if description := row.get("description"):
         fields.append(f"[italic]({escape(description)})[/italic]")
     label = row["id"] if row["name"] in (None, row["id"]) else row["name"]
     return f"{label}  " + "  ".join(fields)

@@ -103,8 +103,7 @@ class RollingUpgrade:
             raise RollingUpgradeError(f"nothing was changed: release {version} is already running")
         for name, release in releases.items():
             if name not in self._already_on_target:
-                method = replies[name][2] or "hot upgrade"  # Earlier releases know no other method.
-                self._report(f"{name} can be upgraded to release {release} by a {method}")
+                self._report(f"{name} can be upgraded to release {release} by a {replies[name][2]}")
 
     def upgrade(self, location: str) -> None:
         """Upgrade all members. On failure, roll back the upgraded ones and raise RollingUpgradeError."""

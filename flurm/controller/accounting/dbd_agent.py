@@ -361,14 +361,6 @@ class DbdAgent(EmbeddedBackend):
             log.info("no controller has accounting records for these log entries", after=after, upto=step.upto)
         return step if isinstance(step, EventBatch) else EventBatch(self.local_cluster, after, step.upto)
 
-    def _serve_unsent(self, payload: bytes) -> bytes:
-        """Answer a leader of an older release with the first queued records in a range of log entries."""
-        after, upto = msgspec.msgpack.decode(payload, type=tuple[int, int])
-        while (batch := self._dbd_outbox.first_within(after, upto)) and not batch.entries:
-            after = batch.upto
-        entries = batch.entries if batch else []
-        return msgspec.msgpack.encode([(index, event_types.encode_events(records)) for index, _, records in entries])
-
     def _deliver_batch(self, batch: EventBatch) -> bool:
         """Send a batch's unreported events to the daemon if connected, and commit the progress to Raft.
 

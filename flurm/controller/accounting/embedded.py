@@ -284,10 +284,6 @@ class EmbeddedBackend(AccountingBackend):
         ]
         resync_history(database, self.local_cluster, events, list(cluster.jobs), now_s)
 
-    def _serve_unsent(self, payload: bytes) -> bytes:
-        """Reject a peer's request for undelivered events, which only the slurmdbd agent has."""
-        raise AccountingUnavailableError("this controller does not use an external accounting daemon")
-
     def serve(self, kind: str, payload: bytes, reply: Responder) -> None:
         """Handle another controller's accounting call in a background thread."""
         handlers = {
@@ -295,7 +291,6 @@ class EmbeddedBackend(AccountingBackend):
             recovery.COPY: self._recovery.serve_copy,
             recovery.COPY_PARTIAL: self._recovery.serve_partial_copy,
             recovery.INVENTORY: self._recovery.serve_inventory,
-            recovery.UNSENT: self._serve_unsent,
             query_failover.START: self._failover.serve_start,
             query_failover.FETCH: self._failover.serve_fetch,
         }

@@ -13,20 +13,19 @@ from typing import TYPE_CHECKING
 import msgspec
 import structlog
 
-from flurm.accounting import event_types, gaps
+from flurm.accounting import gaps
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.outbox import EventBatch, Outbox
 from flurm.controller.environment import ControllerEnvironment
-from flurm.controller.peers import PeerError, PeerRemoteError
+from flurm.controller.peers import PeerError
 
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "UNSENT", "HistoryRecovery"]
+__all__ = ["CALLS", "HistoryRecovery"]
 
-CALLS = COPY, COPY_PARTIAL, INVENTORY, UNSENT = "history", "partial history", "history inventory", "unsent"
-"""Releases of machine version 2 know only COPY and UNSENT."""
+CALLS = COPY, COPY_PARTIAL, INVENTORY = "history", "partial history", "history inventory"
 INVENTORY_TIMEOUT_S, COPY_TIMEOUT_S = 10.0, 60.0
 MAX_BATCH_BYTES = 4 << 20
 
@@ -124,26 +123,9 @@ class HistoryRecovery:
 
         `queue` names the event queue that lacks them.
         """
-        try:
-            reply = self._call(member, INVENTORY, (queue, after, upto), INVENTORY_TIMEOUT_S)
-        except PeerRemoteError:
-            if queue == self._store.outbox.name:
-                raise
-            return self._fetch_legacy_inventory(member, after, upto)
+        reply = self._call(member, INVENTORY, (queue, after, upto), INVENTORY_TIMEOUT_S)
         delivered_index, batch, is_final = msgspec.msgpack.decode(reply, type=tuple[int, bytes | None, bool])
         return gaps.GapInventory(delivered_index, EventBatch.decode(batch) if batch else None, is_final)
-
-    def _fetch_legacy_inventory(self, member: str, after: int, upto: int) -> gaps.GapInventory:
-        """Ask a controller of an older release for its queued accounting events in `(after, upto]`.
-
-        It uses the UNSENT peer call, because such releases lack INVENTORY.
-        """
-        reply = self._call(member, UNSENT, (after, upto), INVENTORY_TIMEOUT_S)
-        if not (entries := msgspec.msgpack.decode(reply, type=list[tuple[int, bytes]])):
-            return gaps.GapInventory()
-        batch = EventBatch(self._backend.local_cluster, entries[0][0] - 1, entries[-1][0])
-        batch.entries = [(index, 0, event_types.decode_events(records)) for index, records in entries]
-        return gaps.GapInventory(queued=batch)
 
     def _copy(self, database: Database, member: str, kind: str, after: int, upto: int) -> bool:
         """Copy the accounting rows that changed after Raft index `after` from the controller `member`.

@@ -37,7 +37,6 @@ from flurm.controller.agent.tasks import (
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.core import commands as c
 from flurm.core import failover_grace
-from flurm.core.compat import capabilities
 from flurm.core.nodes import gres_validation
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
@@ -530,7 +529,7 @@ def _ping(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: Base
     must_register = gres_validation.needs_gres_report(cluster, node) or _is_unregistered_since_import(
         cluster, node, env
     )
-    must_register = must_register or _needs_revalidation(cluster, node, env) or _may_supervise(cluster, node, env)
+    must_register = must_register or _needs_revalidation(cluster, node, env)
     must_register = must_register or _has_unconfirmed_job(cluster, node, env)
     if node.facts is None or node.state is not NodeState.IDLE or node.sleep or node.job_boot or must_register:
         return (yield from _request_registration(task, attempt, cluster, node, env))
@@ -574,15 +573,6 @@ def _has_unconfirmed_job(cluster: Cluster, node: Node, env: BaseEnvironment) -> 
         any(failover_grace.expired_without_leader(job, since_s, now_s) for job in waiting)
         or failover_grace.last_alive_s(cluster, node, since_s, now_s) > 0
     )
-
-
-def _may_supervise(cluster: Cluster, node: Node, env: BaseEnvironment) -> bool:
-    """Return whether a flurmd may have reported fencing or --sync only to a release that ignored it."""
-    if node.facts is None or not node.facts.is_flurm or node.name in env.published.registered_s:
-        return False
-    if node.lacks_supervision:
-        return capabilities.supports_fault_tolerance(cluster)
-    return not node.facts.unpacks_code and capabilities.supports_code_snapshots(cluster)
 
 
 def _needs_revalidation(cluster: Cluster, node: Node, env: BaseEnvironment) -> bool:

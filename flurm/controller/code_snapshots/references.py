@@ -6,10 +6,8 @@ import socket
 from itertools import chain
 from typing import TYPE_CHECKING
 
-from flurm.bridge.jobs.code_snapshots import NEEDS_UPGRADE
 from flurm.config.addresses import is_loopback
 from flurm.controller.gateway.messages import HttpError
-from flurm.core.compat import capabilities
 from flurm.raft.records import Configuration
 from flurm.storage import code_backup
 from flurm.util.throttle import throttled, yielding
@@ -20,9 +18,9 @@ if TYPE_CHECKING:
 
 
 def check_supported(system: ControllerSystem) -> None:
-    """Raise HttpError if the cluster would reject a job with a snapshot."""
-    if not capabilities.supports_code_snapshots(system.env.published.cluster):
-        raise HttpError(503, NEEDS_UPGRADE)  # This controller may also be one that has not caught up.
+    """Raise HttpError while this controller's state is still empty, or too old to have jobs with snapshots."""
+    if not system.env.published.has_live_version:
+        raise HttpError(503, "this controller has not caught up with the cluster yet; try again")
 
 
 def check_usable(system: ControllerSystem) -> None:

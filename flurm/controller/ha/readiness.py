@@ -57,7 +57,7 @@ class ReadinessGate:
         else:
             self._no_quorum_since_s = None
             self._published.is_alone = False
-            self._is_caught_up = self._is_caught_up or self._has_caught_up()
+            self._is_caught_up = self._is_caught_up or (self._has_caught_up() and self._published.has_live_version)
             if self._is_caught_up and not self._listener.is_open:
                 self._listener.open()
                 log.info("accepting client requests")

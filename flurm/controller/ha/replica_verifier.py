@@ -23,7 +23,7 @@ from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha import replica_repair
 from flurm.controller.ha.replica_comparison import Agreement, Comparison, Sampler, compare
 from flurm.controller.names import STATE_MANAGER
-from flurm.controller.peers import PeerError, PeerRemoteError, Peers, Responder
+from flurm.controller.peers import PeerError, Peers, Responder
 from flurm.core.digest import Digester
 from flurm.core.records.cluster import Cluster
 from flurm.otp import OtpError, SystemPort
@@ -37,8 +37,6 @@ DIGESTS_CALL = "state digests"
 CALLS = DIGESTS_CALL, replica_repair.REPAIR_CALL
 MAX_DIGESTS = 16
 CALL_TIMEOUT_S = 2.0
-OLD_RELEASE_RETRY_S = 600.0
-"""A release without digests logs a warning for each request, so it is rarely asked."""
 IDLE_REST_FACTOR = 20
 """Digests of an idle log are at least this many times their own duration apart."""
 MAX_IDLE_REST_S = 60.0
@@ -75,7 +73,6 @@ class ReplicaVerifier:
         self._digests: dict[int, bytes] = {}
         self._previous_index = 0
         self._next_idle_digest_s = 0.0
-        self._skip_until_s: dict[str, float] = {}
         self._needs_repair = False
         self._repair_delay_s = MIN_REPAIR_DELAY_S
         self._next_repair_s = 0.0
@@ -101,7 +98,6 @@ class ReplicaVerifier:
                 respond.fail(str(error))
 
         if kind == DIGESTS_CALL:
-            self._skip_until_s.pop(peer, None)
             respond(msgspec.msgpack.encode(self._digests))
         else:
             background_thread("sends the state to a diverged controller", send_state).start()
@@ -146,17 +142,11 @@ class ReplicaVerifier:
     def _fetch_digests(self, peer: str) -> dict[int, bytes]:
         """Return the controller `peer`'s recent digests of the cluster state, by Raft log index.
 
-        The result is empty if the call fails. A peer that rejects it, as an older release does, is not asked again for
-        a while.
+        The result is empty if the call fails.
         """
-        now_s = self._env.clock.monotonic()
-        if now_s < self._skip_until_s.get(peer, now_s):
-            return {}
         try:
             response = self._peers.call(peer, DIGESTS_CALL, b"", CALL_TIMEOUT_S)
-        except PeerError as error:
-            if isinstance(error, PeerRemoteError):
-                self._skip_until_s[peer] = now_s + OLD_RELEASE_RETRY_S
+        except PeerError:
             return {}
         return msgspec.msgpack.decode(response, type=dict[int, bytes])
 

@@ -25,7 +25,6 @@ from flurm.controller.join.credential import check_public_key
 from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
 from flurm.controller.join.tokens import CONTROLLER, LOGIN, NODE, JoinClaims, move_id
 from flurm.core.commands import AnyCommand, AuditAdminRequest, EnrolHost, UseJoinToken
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.nodes import dynamic, join_tokens
 from flurm.core.records.cluster import Cluster, EnrolledHost
@@ -196,7 +195,7 @@ class Enrolment:
             own_ports,
             port_range,
             own_srun_ports,
-            enrols_hosts=capabilities.supports_host_credentials(published.cluster),
+            enrols_hosts=True,
             gateway_port=config.gateway_port,
         )
 
@@ -234,9 +233,8 @@ class Enrolment:
 
     def _grant(self, claims: JoinClaims, request: JoinRequest, address: str) -> JoinResponse:
         """Consume one use of the token, enrol the host's credential, and return the MUNGE key or an error."""
-        cluster = self._system.env.published.cluster
         # A controller enrols itself once it is a member.
-        enrols = request.public_key and claims.role != CONTROLLER and capabilities.supports_host_credentials(cluster)
+        enrols = request.public_key and claims.role != CONTROLLER
         if enrols and (problem := check_public_key(request.public_key)):
             return JoinResponse(error=problem)
         response = self._redeem(claims.id, request)

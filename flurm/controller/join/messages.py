@@ -50,9 +50,9 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     srun_ports: tuple[int, ...] = ()
     """The ports of SrunPortRange on which the host listens. Set only if the leader has sent that range."""
     slurmd_port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
-    """A node's port, if its own file sets one. Set only if the leader `enrols_hosts`."""
+    """A node's port, if its own file sets one."""
     public_key: bytes = b""
-    """The credential of a node or login host. Set only if the leader `enrols_hosts`."""
+    """The credential of a node or login host."""
     host_id: str = ""
     signature: bytes = b""
 
@@ -70,6 +70,7 @@ class Inspection(msgspec.Struct, frozen=True):
     leader_srun_ports: tuple[int, ...] = ()
     """The ports of that range on which the leader listens for the check."""
     enrols_hosts: bool = False
+    """Always set. A host that runs 0.3.0 sends no credential without it."""
     gateway_port: int = 0
     """The port of each controller's gateway. If it is closed, the host gets only a warning."""
 

@@ -10,7 +10,6 @@ from collections import defaultdict
 
 from immutables import Map
 
-from flurm.core.compat import capabilities
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.resources import Resources
 from flurm.core.records.steps import INTERACTIVE, JobSteps, Srun, Step, StepShare, StepSpec
@@ -91,7 +90,7 @@ def _convert_step(cluster: Cluster, job: JobInfo, info: StepInfo, record: LoadSt
     tasks, cpus = _distribute_evenly(info.num_tasks, len(names)), _distribute_evenly(info.num_cpus, len(names))
     shares = tuple(StepShare(name, 0, Resources(cpus[index], 0), tasks[index]) for index, name in enumerate(names))
     queued_s = job.resize_time if job.resize_time < info.start_time else 0
-    ports = parse_ports(info.resv_ports) if capabilities.supports_reserved_ports(cluster) else ()
+    ports = parse_ports(info.resv_ports)
     step = Step(step_ids.from_wire(info.step_id), spec, shares, info.start_time, queued_s=queued_s, ports=ports)
     return step if record is None else _with_saved_details(cluster, job, step, record)
 

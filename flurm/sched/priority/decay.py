@@ -13,7 +13,6 @@ from itertools import chain, islice
 from zlib import crc32
 
 from flurm.core.commands import DecayUsage, ExpireJobs, RecalculatePriorities
-from flurm.core.compat import capabilities
 from flurm.core.failover_grace import job_may_have_ended
 from flurm.core.policy import tres, usage
 from flurm.core.policy.assoc_qos_limits import AppliedLimit, Measure
@@ -58,7 +57,7 @@ def due_priority_commands(
     is_time = abs(now_s - (last.calculated_s or cluster.configured_s)) >= settings.period_s
     has_usage = cluster.accounting.backend != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
     is_due = (is_time or basis != last.basis) if settings.weights else is_time and has_usage
-    if not capabilities.supports_usage_decay(cluster) or not (is_due or _is_reset_now(cluster, now_s)):
+    if not (is_due or _is_reset_now(cluster, now_s)):
         return []
     decay = _decay_factor(cluster, now_s)
     updated = usage.charge_and_decay(cluster, now_s, decay).with_(
@@ -78,7 +77,7 @@ def _basis_of(cluster: Cluster, dampening: int) -> str:
     if cluster.settings.fair_sharing and len(cluster.pending) <= MAX_JOBS_RERANKED:
         users = sorted({key.user_id for key in cluster.submitted})
         basis += f" users={crc32(str(users).encode())}" if users[1:] else ""
-    return f"{basis} per-partition" if capabilities.supports_partition_priorities(cluster) else basis
+    return f"{basis} per-partition"  # The suffix is part of the stored basis since machine version 4.
 
 
 def _next_batch(last_id: int, pending: Collection[int], running: Collection[int]) -> tuple[list[int], bool]:

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 import anyio
 from starlette.responses import RedirectResponse, Response
 
-from flurm.bridge.jobs.fault_tolerance import NEEDS_UPGRADE
 from flurm.client import fault_tolerance
 from flurm.client.batch_submit import PATH_OPTIONS, dedent_script
 from flurm.client.errors import CommandError
@@ -23,7 +22,6 @@ from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.environment import exported_env, option_env
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_flurm_options
 from flurm.client.sbatch.request import Script, build_base_description
-from flurm.core.compat import capabilities
 from flurm.slurm.name_service import identity_of
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import render
@@ -90,9 +88,6 @@ async def submit_job(page: PageRequest, form: Form) -> Response:
     def send_submission(user: HttpUser) -> SubmitResponse:
         """Build a batch job from the web form and submit it as `user`, blocking for the response."""
         job = job_from_form(form, user, page.context.now_s)
-        # The leader may run an older release, which would ignore the options.
-        if not capabilities.supports_fault_tolerance(page.context.cluster) and fault_tolerance.has_options(job):
-            raise CommandError(NEEDS_UPGRADE)
         return user.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
 
     try:

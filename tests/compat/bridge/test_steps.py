@@ -12,7 +12,6 @@ from flurm.bridge.jobs import steps
 from flurm.bridge.nodes import reports
 from flurm.bridge.replies import errno_for, rc_response
 from flurm.config.records import Config
-from flurm.core import versions
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.records.cluster import Cluster
@@ -177,14 +176,6 @@ def test_invalid_or_unsupported_step_request_is_rejected(fields, refusal):
     cluster, reply = request_step(make_step_request(**fields), cluster, job_id)
     assert (reply.code, len(cluster.steps)) == (refusal, 0)
     assert (refusal is Refusal.NOT_SUPPORTED) == ("FLURM does not support" in (reply.text or ""))
-
-
-@pytest.mark.old_machine_version
-def test_steps_are_unsupported_at_machine_version_1():
-    cluster, job_id = make_two_node_job()
-    cluster = cluster.with_(machine_version=1)
-    assert versions.supported_range()[1] > 1
-    assert request_step(make_step_request(), cluster, job_id)[1] == Rejected(Refusal.NOT_SUPPORTED)
 
 
 def test_even_root_cannot_create_step_in_another_users_job():

@@ -7,7 +7,6 @@ import pytest
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.store import AccountingStore
-from flurm.controller.accounting import embedded
 from flurm.controller.names import STATE_MANAGER
 from flurm.otp.debug import replace_state
 from tests.support.accounting.replicas import TIMEOUT_S, Replicas, database_server, start_flurmdbd
@@ -128,10 +127,7 @@ def test_history_derived_from_a_divergent_state_is_replaced(tmp_path):
 
 
 @thorough_only
-@pytest.mark.parametrize("peers", ["current", "older release"])
-def test_leader_with_a_gap_sends_the_records_of_its_peers_to_the_daemon(dbd_cluster, peers, monkeypatch):
-    if peers == "older release":
-        monkeypatch.setattr(embedded, "CALLS", ("history", "opening", "unsent"))
+def test_leader_with_a_gap_sends_the_records_of_its_peers_to_the_daemon(dbd_cluster):
     dbd_cluster.miss_jobs("c3")
     dbd_cluster.make_leader("c3")
     with flurmdbd(dbd_cluster):

@@ -2,7 +2,6 @@
 
 import time
 
-import msgspec
 import pytest
 
 from flurm.app import application
@@ -12,7 +11,6 @@ from flurm.cli.cluster.status import list_problems
 from flurm.config import load
 from flurm.console.calls import build_namespace
 from flurm.console.clock_skew import ClockSkewMonitor, assess_clock_skew
-from flurm.console.fleet import ControllerInfo
 from flurm.controller.build_environment import attach_environment
 from flurm.controller.ha.membership import Membership
 from flurm.controller.published import ClockSkew
@@ -62,13 +60,6 @@ def test_warning_names_controller_that_differs_from_majority(ahead_s, warning, l
 def test_unreachable_member_counts_for_majority_but_is_not_reported():
     assert assess_clock_skew({"c1": 0, "c2": -200, "c3": -200}, "c1", unreachable={"c3"}).ahead_s == 200
     assert assess_clock_skew({"c1": 0, "c2": 0, "c3": -200}, "c1", unreachable={"c3"}).warning == ""
-
-
-def test_member_info_is_compatible_with_and_without_time_field():
-    old_type = msgspec.defstruct("About", ["release", "oldest", "newest", "in_force", "applied_index"])
-    old, new = old_type("1", 1, 1, 1, 9), ControllerInfo("1", 1, 1, 1, 9, time_s=5.0)
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(new), type=old_type) == old
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=ControllerInfo).time_s is None
 
 
 @thorough_only

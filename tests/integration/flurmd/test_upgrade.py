@@ -1,4 +1,4 @@
-"""Steps that the flurmd of release 95a7e4d2 started survive an installation over its files and a restart."""
+"""Steps that the flurmd of an earlier release started survive an installation over its files and a restart."""
 
 import contextlib
 import signal
@@ -13,7 +13,13 @@ from tests.support.flurmd.fake_controller import make_step_id
 from tests.support.flurmd.fake_srun import FakeSrun, launch_tasks, srun_step_id
 from tests.support.flurmd.fixtures import FlurmdCluster
 from tests.support.node.harness import wait_until
-from tests.support.upgrade.releases import CURRENT_SOURCE, SECOND_RELEASE, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import (
+    CURRENT_SOURCE,
+    RELEASE_0_3_0,
+    SECOND_RELEASE,
+    pythonpath_prefix,
+    unpack_release,
+)
 
 SCRIPT = "#!/bin/sh\ntrap 'exit {code}' USR1; touch ready.{code}; while :; do sleep 0.1; done\n"
 
@@ -34,15 +40,15 @@ class InstalledCluster(FlurmdCluster):
 
 
 @pytest.fixture
-def old_cluster(tmp_path):
+def old_cluster(tmp_path, commit):
     installation = tmp_path / "installation"
     installation.mkdir()
-    with contextlib.closing(InstalledCluster(unpack_release(installation, SECOND_RELEASE))) as cluster:
+    with contextlib.closing(InstalledCluster(unpack_release(installation, commit))) as cluster:
         cluster.start()
         yield cluster
 
 
-@pytest.mark.parametrize("restart", [True, False], ids=["new flurmd", "old flurmd"])
+@pytest.mark.parametrize(("commit", "restart"), [(SECOND_RELEASE, True), (RELEASE_0_3_0, True), (RELEASE_0_3_0, False)])
 def test_steps_of_previous_release_can_be_signalled_and_report_their_exit_codes(old_cluster, restart):
     cluster = old_cluster
     with contextlib.closing(FakeSrun(cluster.signer, srun_step_id(8))) as srun:

@@ -9,7 +9,7 @@ import pytest
 
 from flurm.controller.join.tokens import decode_unverified
 from tests.support.hosts.network import TIMEOUT_S, JoinCommands, Network, needs_hosts, patched
-from tests.support.upgrade.releases import SECOND_RELEASE, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import RELEASE_0_3_0, SECOND_RELEASE, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(600)]
@@ -98,23 +98,25 @@ def test_ordinary_user_builds_a_personal_cluster():
 
 
 def test_configuration_and_tokens_of_an_earlier_release_keep_working(tmp_path):
-    old = f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path, SECOND_RELEASE)))} python -m"
+    old, previous = (
+        f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path / commit, commit)))} python -m"
+        for commit in (SECOND_RELEASE, RELEASE_0_3_0)
+    )
     with Network(tmp_path) as network:
         head, *nodes = (network.add(name) for name in ("head", "n1", "n2", "n3", "n4", "n5", "n6"))
         head.check(f"mkdir /etc/flurm; echo '{OLD_CONFIG}' > /etc/flurm/flurm.toml; {old} flurm.cli.main start")
-        token = head.check("flurm nodes token create --uses 5").strip()
-        assert "flurmd --token" in nodes[0].run(f"flurm join {token}").stderr
-        nodes[0].check(f"flurmd --token {token}")
+        token = head.check(f"{old} flurm.cli.main nodes token create --uses 5").strip()
 
-        head.check("flurm stop; flurm start")
+        head.check(f"{old} flurm.cli.main stop; flurm start")
+        nodes[0].check(f"flurmd --token {token}")
         assert "flurmd --token" in nodes[1].run(f"flurm join {token}").stderr
         nodes[1].check(f"flurmd --token {token}")
-        nodes[2].check(f"{old} flurm.cli.flurmd --token {token}")
+        nodes[2].check(f"{previous} flurm.cli.flurmd --token {token}")
 
         head.check("ip address add 10.0.1.1/24 dev eth0")  # The configured address must be preferred.
         commands = head.init()
-        nodes[3].check(f"{old} flurm.cli.flurmd --token {commands.node.split()[-1]}")
-        nodes[4].check(f"{old} flurm.cli.flurmd --token {token}")
+        nodes[3].check(f"{previous} flurm.cli.flurmd --token {commands.node.split()[-1]}")
+        nodes[4].check(f"{previous} flurm.cli.flurmd --token {token}")
         nodes[5].check(f"flurm join {token}")
         network.add("second").check(commands.controller)
         assert head.check("cat /etc/flurm/flurm.toml.before-init") == OLD_CONFIG + "\n"

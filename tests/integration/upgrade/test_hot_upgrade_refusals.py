@@ -14,8 +14,8 @@ from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.support.upgrade.next_release import make_release
 from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
-    LAST_WITH_OLD_NAMES,
-    SECOND_RELEASE,
+    RELEASE_0_2_0,
+    RELEASE_0_3_0,
     pythonpath_prefix,
     unpack_release,
 )
@@ -54,23 +54,18 @@ def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("commit", "reason"),
+    ("commit", "exit_status", "text"),
     [
-        (SECOND_RELEASE, "is a record, message or enum"),
-        pytest.param(LAST_WITH_OLD_NAMES, "the loaded module", marks=thorough_only),
+        (RELEASE_0_3_0, 0, "method: restart in place"),
+        pytest.param(RELEASE_0_2_0, 1, "run an intermediate release first", marks=thorough_only),
     ],
 )
-def test_earlier_release_refuses_to_load_the_current_code(tmp_path_factory, commit, reason):
-    """Release 95a7e4d2 does not detect moved modules, so every later release must fail one of the checks that it has.
-
-    A changed record in a module that keeps its name is enough.
-    """
+def test_only_the_previous_release_accepts_the_current_code(tmp_path_factory, commit, exit_status, text):
     old, new = unpack_release(tmp_path_factory.mktemp("old"), commit), tmp_path_factory.mktemp("new")
     nesting.copy(CURRENT_SOURCE, new, nested=False)
     build_release(new, "flurm", "9.0", PACKAGES)
     with Daemons(command_prefix=pythonpath_prefix(old)) as cluster:
         assert cluster.evaluate("__import__('flurm').__file__").startswith(str(old))
-        result = cluster.run("upgrade", str(new))
-        assert result.returncode == 1
-        assert reason in result.stderr
+        result = cluster.run("upgrade", "--dry-run", str(new))
+        assert (result.returncode, text in result.stdout + result.stderr) == (exit_status, True), result
         assert_job_completes(cluster)

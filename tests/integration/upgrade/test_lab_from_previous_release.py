@@ -1,4 +1,4 @@
-"""A loaded cluster of the real release 0.2.0 is upgraded as the manual says, and then adopts the newer features."""
+"""A loaded cluster of the real release 0.3.0 is upgraded as the manual says, and its features keep working."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ import pytest
 import flurm
 from flurm.core.versions import NEWEST_VERSION
 from tests.support.controller import notification_services
-from tests.support.hosts import image_files
-from tests.support.hosts.image_lab import needs_podman
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.transcripts import ROOT
@@ -21,7 +19,7 @@ from tests.support.upgrade.released_lab import Installations, ReleasedLab
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [thorough_only, needs_hosts, needs_podman, needs_firewall, pytest.mark.timeout(3600)]
+pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(3600)]
 
 ADMINISTRATION = """
 flurm config set kill_wait=17 min_job_age=7200 PriorityWeightQOS=1000 default_time_limit=90
@@ -39,11 +37,11 @@ echo 'echo before; until [ -e end ]; do sleep 1; done; echo after' > step.sh
 sbatch -W -J completed -q short -t 5 --comment=kept --wrap 'srun true'
 sbatch -W -J failed --wrap 'exit 3' || true
 scancel $(sbatch --parsable -H -J cancelled --wrap true)
-steps=$(sbatch --parsable -J steps -N2 -t 600 -o steps.out --wrap 'srun sh step.sh && srun echo next')
-sbatch -J gpus --gpus 3 -t 600 --wrap 'sh step.sh'
+steps=$(sbatch --parsable -J steps -N2 --mem=100 -t 600 -o steps.out --wrap 'srun sh step.sh && srun echo next')
+sbatch -J gpus --gpus 3 -c 1 --mem=100 -t 600 --wrap 'sh step.sh'
 sbatch -J limited --gpus 1 --wrap true
 sbatch -J dependent -d afterok:$steps --wrap true
-sbatch -J array -a 1-4%2 -t 600 --wrap 'sh step.sh'
+sbatch -J array -a 1-4%2 -w cpu1 -t 600 --wrap 'sh step.sh'
 sbatch -H -J held -o held.out --wrap 'echo from the old release'
 """
 QUEUE = "squeue -hr -u alice -o '%j %T %r' | sort"
@@ -60,22 +58,20 @@ QUERIES = (
     "sinfo -hN -o '%N %P %l %c %m %G %f'",
     "scontrol show partition; scontrol show reservation; scontrol show node gpu1 | grep Comment",
 )
-CHANGED_KEYS = "ProctrackType|PropagateResourceLimits|SrunPortRange"
-"""CHANGELOG.md names their new values. That of ProctrackType adds the cgroup section."""
-SHOW_CONFIG = f"scontrol show config | sed -E '/BOOT_TIME|NEXT_JOB_ID|{CHANGED_KEYS}/d; /^Cgroup Support/,/^$/d'"
+CHANGED_KEYS = "PropagateResourceLimits|SrunPortRange"
+"""CHANGELOG.md names their new values."""
+SHOW_CONFIG = f"scontrol show config | sed -E '/BOOT_TIME|NEXT_JOB_ID|{CHANGED_KEYS}/d'"
 SUBMITTER = """until [ -e stop ]; do
     sbatch --parsable -o /dev/null --mem=10 --wrap 'echo $SLURM_JOB_ID >> ran' >> acknowledged; sleep 2
 done"""
 PROBE = """#!/bin/sh
 scontrol show job $SLURM_JOB_ID | grep -oE ' (TimeLimit|TRES|QOS|Account|Requeue)=[^ ]*'
-echo A mention of --container-image does not keep this from a node without a runtime.
 """
-NEW_SETTINGS = ("fair_sharing=true", "notify_allow=slack", "gateway_port=6814", "idle_gpu_timeout=30m")
 SLACK = "http://127.0.0.1:8099"
 ADD_SLACK = f"echo {SLACK}{notification_services.PATHS['slack']} | flurm notify add slack"
 
 
-def test_upgrade_changes_no_job_history_setting_or_default_and_new_features_can_be_turned_on(tmp_path):
+def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
     installations = Installations(tmp_path)
     with Network(tmp_path, programs=installations.programs) as network:
         lab, release = ReleasedLab(network, tmp_path), installations.release
@@ -83,7 +79,7 @@ def test_upgrade_changes_no_job_history_setting_or_default_and_new_features_can_
         before = observe(lab)
         with continuous_submissions(lab):
             upgrade_one_controller(lab, release)
-            check_that_new_features_are_refused(lab, release)
+            assert observe(lab) == before
             lab.controllers[0].check("flurm upgrade --rollback")
             assert observe(lab) == before
             upgrade_all_hosts(lab, release)
@@ -92,10 +88,8 @@ def test_upgrade_changes_no_job_history_setting_or_default_and_new_features_can_
             lab.controllers[2].check("flurm stop; flurm start")  # The others keep running from the release's directory.
             lab.wait_for("flurm status", host=lab.controllers[2])
         assert observe(lab) == before
-        check_that_new_features_are_off(lab)
         use_quotas(lab)
         use_notifications(lab)
-        use_image(lab)
         rotate_keys(lab)
         use_laptop(lab, network)
         finish_old_jobs(lab)
@@ -142,20 +136,7 @@ def upgrade_one_controller(lab, release):
     first.check(f"flurm backup create backup.tar.gz; flurm release make --version {flurm.__version__} {release}")
     first.check(f"flurm upgrade --timeout {TIMEOUT_S} {release}")
     lab.wait_for("flurm cluster transfer-leadership ctl1; flurm cluster status | grep 'ctl1 .*leader'", host=first)
-    assert releases(lab) == (6, [flurm.__version__, "0.2.0", "0.2.0"])
-
-
-def check_that_new_features_are_refused(lab, release):
-    def error_of(command, user="root"):
-        result = lab.controllers[0].run(f"export PYTHONPATH={release} PATH={release}/bin:$PATH; {command}", user)
-        assert result.exit, command
-        return result.stderr
-
-    for command in (*(f"config set {text}" for text in NEW_SETTINGS), "remote enable", "cluster rotate-keys -y"):
-        assert "state machine version 7" in error_of(f"flurm {command}")
-    for command in (ADD_SLACK, "mkdir -p code; flurm submit --sync code true", "flurm submit --container-image a true"):
-        assert "state machine version 7" in error_of(command, "alice"), command
-    assert "flurm config set fair_sharing=true" in error_of("flurm quota set --per-user gpus=1")
+    assert releases(lab) == (7, [flurm.__version__, "0.3.0", "0.3.0"])
 
 
 def upgrade_all_hosts(lab, release):
@@ -168,16 +149,7 @@ def upgrade_all_hosts(lab, release):
     wait_until(lambda: releases(lab) == (NEWEST_VERSION, [flurm.__version__] * 3), TIMEOUT_S)
 
 
-def check_that_new_features_are_off(lab):
-    first = lab.controllers[0]
-    assert first.check("flurm eval 'cluster().job_retention_s'") == "0\n"
-    assert "this cluster has no quotas" in lab.login.run("flurm quota show").stderr
-    assert "flurm remote enable" in lab.login.run("flurm login --laptop", "alice").stderr
-    assert first.run(f": > /dev/tcp/{first.address}/6814").exit
-
-
 def use_quotas(lab):
-    lab.controllers[0].check("flurm config set fair_sharing=true")
     lab.check("flurm quota set --user bob cpus=1")
     job_id = lab.check("flurm submit --parsable -c 2 true", "bob").strip()
     lab.wait_for(f"flurm why {job_id} | grep quota", "bob")
@@ -196,16 +168,8 @@ def use_notifications(lab):
     lab.wait_for("grep reported received.*")
 
 
-def use_image(lab):
-    image_files.write_archive(lab.login.path("/mnt/bob/image.tar"), "base", image_files.base_layer(), 0)
-    assert lab.check("flurm srun -Q --container-image ./image.tar cat /etc/image", "bob") == "base\n"
-
-
 def rotate_keys(lab):
     first, digest = lab.controllers[0], "sha256sum < /var/lib/flurm/munge.key"
-    assert "will be cut off: cpu1" in first.run("echo n | flurm cluster rotate-keys").stdout
-    for node in lab.nodes:
-        assert "new credential" in node.check(f"flurm join {first.check('flurm nodes token create')}")
     old = first.check(digest)
     assert "were offline" not in first.check("flurm cluster rotate-keys -y")
     (new,) = {host.check(digest) for host in (*lab.controllers, *lab.nodes)}

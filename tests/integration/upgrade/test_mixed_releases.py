@@ -1,4 +1,4 @@
-"""Daemons of the first release with current ones, as when controllers and nodes are upgraded in turn."""
+"""Running jobs survive when a controller and a node are upgraded in turn, or are both stopped for it."""
 
 from __future__ import annotations
 
@@ -8,13 +8,21 @@ import pytest
 
 from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK
-from tests.support.upgrade.releases import CURRENT_SOURCE, MixedCluster, unpack_release
+from tests.support.upgrade.releases import (
+    CURRENT_SOURCE,
+    FIRST_RELEASE,
+    RELEASE_0_2_0,
+    RELEASE_0_3_0,
+    SECOND_RELEASE,
+    MixedCluster,
+    unpack_release,
+)
 from tests.thorough import thorough_only
 
 
 @pytest.fixture(scope="module")
-def first_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack_release(tmp_path_factory.mktemp("first-release"))
+def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack_release(tmp_path_factory.mktemp("previous-release"), RELEASE_0_3_0)
 
 
 def start_gated_job(cluster: MixedCluster, name: str) -> int:
@@ -36,9 +44,9 @@ def finish_gated_job(cluster: MixedCluster, job_id: int, name: str) -> tuple[int
 
 
 @thorough_only
-@pytest.mark.parametrize("older", ["node", pytest.param("controller", marks=thorough_only)])
-def test_first_release_daemon_works_with_current_one(first_release, older):
-    controller, node = (CURRENT_SOURCE, first_release) if older == "node" else (first_release, CURRENT_SOURCE)
+@pytest.mark.parametrize("older", ["node", "controller"])
+def test_previous_release_daemon_works_with_current_one(previous_release, older):
+    controller, node = (CURRENT_SOURCE, previous_release) if older == "node" else (previous_release, CURRENT_SOURCE)
     with MixedCluster(controller, node) as cluster:
         succeeded, failed = cluster.client.submit("true"), cluster.client.submit("exit 5")
         jobs = cluster.wait_for_jobs({succeeded, failed})
@@ -52,9 +60,9 @@ def test_first_release_daemon_works_with_current_one(first_release, older):
 
 
 @thorough_only
-@pytest.mark.parametrize("order", ["controller first", pytest.param("node first", marks=thorough_only)])
-def test_jobs_keep_running_through_upgrade_from_first_release(first_release, order):
-    with MixedCluster(first_release, first_release) as cluster:
+@pytest.mark.parametrize("order", ["controller first", "node first"])
+def test_jobs_keep_running_through_upgrade_from_previous_release(previous_release, order):
+    with MixedCluster(previous_release, previous_release) as cluster:
         job_a, job_b = start_gated_job(cluster, "one"), start_gated_job(cluster, "other")
         steps = [lambda: cluster.restart_controller(CURRENT_SOURCE), lambda: cluster.restart_node(CURRENT_SOURCE)]
         upgrade_first, upgrade_second = steps if order == "controller first" else steps[::-1]
@@ -63,3 +71,19 @@ def test_jobs_keep_running_through_upgrade_from_first_release(first_release, ord
         upgrade_second()
         assert finish_gated_job(cluster, job_b, "other") == (JobState.FAILED, 3)
         assert cluster.wait_for_jobs({new := cluster.client.submit("true")})[new].exit_code == 0
+
+
+@thorough_only
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE, RELEASE_0_2_0])
+def test_jobs_of_an_older_release_survive_when_all_daemons_are_stopped_for_the_upgrade(tmp_path, commit):
+    old = unpack_release(tmp_path, commit)
+    with MixedCluster(old, old) as cluster:
+        script = "true" if commit == RELEASE_0_2_0 else "#FLURM was a comment in this release"
+        running, held = start_gated_job(cluster, "running"), cluster.client.submit(script, priority=0)
+        cluster.restart_all(CURRENT_SOURCE)
+        assert finish_gated_job(cluster, running, "running") == (JobState.FAILED, 3)
+        fenced = cluster.run("submit", "--fence", "--output=/dev/null", "--parsable", "true")
+        assert cluster.run("scontrol", "release", str(held)).returncode == 0
+        job_ids = {held, int(fenced.stdout)}
+        jobs = cluster.wait_for_jobs(job_ids)
+        assert {jobs[job_id].job_state & BASE_STATE_MASK for job_id in job_ids} == {JobState.COMPLETE}

@@ -1,14 +1,14 @@
-"""`flurm why` and `Job.history` of release 0.2.0, given the replies and accounting records of this release."""
+"""`flurm why` and `Job.history` of release 0.3.0, given the replies and accounting records of this release."""
 
 import json
 import subprocess
 import sys
 
 from flurm.bridge.jobs.run_history import accounting_comment
-from flurm.core.records.fault_tolerance import FaultTolerance, JobRun
+from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.slurm.run_records import decode_reply
 from tests.support.resources.gpu_world import TIMEOUT_S, GpuWorld, sample
-from tests.support.upgrade.releases import RELEASE_0_2_0, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import RELEASE_0_3_0, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
 OLD_CLIENT = """
@@ -41,16 +41,18 @@ def test_current_client_gets_the_cause_and_the_evidence():
     assert job.runs == world.job(1).runs and job.runs[0].idle_gpus is not None
 
 
-def test_run_has_no_further_field_that_release_0_2_0_would_reject():
-    """A new field must be moved out of the reply's runs as `idle_gpus` is."""
-    known = "number cause start_s end_s nodes exit_status failed_nodes peak_memory_bytes stdout_end stderr_end"
-    assert JobRun.__struct_fields__ == (*known.split(), "idle_gpus")
+def test_current_client_reads_the_reply_of_a_0_3_0_controller():
+    world, reply = end_job_for_idle_gpus()
+    (job,) = json.loads(reply)
+    (run,) = job["runs"]
+    job["idle_runs"], run["cause"] = {run["number"]: run.pop("idle_gpus")}, "exit"
+    assert decode_reply(json.dumps([job]))[0].runs == world.job(1).runs
 
 
 @thorough_only
-def test_old_client_sees_a_failed_run(tmp_path):
+def test_old_client_gets_the_cause(tmp_path):
     world, reply = end_job_for_idle_gpus()
-    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_2_0)), sys.executable, "-c", OLD_CLIENT]
+    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_3_0)), sys.executable, "-c", OLD_CLIENT]
     data = json.dumps([reply, accounting_comment(world.cluster, 1, 0)])
     result = subprocess.run(command, input=data, capture_output=True, text=True, check=False)
-    assert result.stdout.split() == ["0.2.0", "exit", "exit"], result.stderr
+    assert result.stdout.split() == ["0.3.0", "idle-gpus", "idle-gpus"], result.stderr

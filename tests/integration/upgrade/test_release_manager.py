@@ -11,7 +11,7 @@ import pytest
 
 from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.cli.daemons.daemon import PidFile
-from flurm.console.fleet import Fleet
+from flurm.console.fleet import Fleet, ReleaseRequest
 from flurm.console.releases import Releases
 from flurm.otp.release import build_release
 from flurm.otp.upgrade import UpgradeError
@@ -55,7 +55,11 @@ def test_restart_after_a_plugin_upgrade_falls_back_to_the_flurm_release(system, 
 
 def test_caller_that_does_not_poll_gets_the_final_result_or_an_error(system, plugin, monkeypatch):
     monkeypatch.setattr(manager, "REPLY_TIMEOUT_S", 0)
-    assert Fleet(system).run(system.env.config.member_name, "upgrade", plugin).startswith("release 9.0 is running")
+    assert (
+        Fleet(system)
+        .ask(system.env.config.member_name, ReleaseRequest("upgrade", plugin))
+        .said.startswith("release 9.0 is running")
+    )
     with pytest.raises(UpgradeError, match="this change needs a restart in place"):
         Releases(system).rollback(restart=True)
 

@@ -1,4 +1,4 @@
-"""Three controllers of a real earlier release are upgraded one at a time while jobs and steps run."""
+"""Three controllers of the real release 0.3.0 are upgraded one at a time. Older ones must all be stopped."""
 
 import contextlib
 import re
@@ -13,8 +13,8 @@ from tests.support.faults.ha_cluster import BIN_DIR, NODES, HaCluster, ha_skip_r
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
-    LAST_WITHOUT_FAULT_TOLERANCE,
-    SECOND_RELEASE,
+    RELEASE_0_2_0,
+    RELEASE_0_3_0,
     pythonpath_prefix,
     unpack_release,
 )
@@ -94,12 +94,8 @@ class UpgradingCluster(HaCluster):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    ("release", "old_version"),
-    [(SECOND_RELEASE, 2), pytest.param(LAST_WITHOUT_FAULT_TOLERANCE, 4, marks=thorough_only)],
-)
-def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path, release, old_version):
-    old, newest = unpack_release(tmp_path, release), versions.supported_range()[1]
+def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path):
+    old, old_version, newest = unpack_release(tmp_path, RELEASE_0_3_0), 7, versions.NEWEST_VERSION
     with UpgradingCluster(old) as cluster:
         long_jobs = [cluster.submit(f"-w {node}", gate_path="/mnt/root/end") for node in NODES]
         cluster.submit(f"-d afterok:{long_jobs[0]}")
@@ -130,9 +126,6 @@ def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_pat
         check_with_leader("c3", old_version)
         cluster.restart("c3")
         check_with_leader("c3", newest)
-        cluster.sandbox.write("/mnt/root/fenced.sh", "#!/bin/sh\n#FLURM --fence\ntrue\n")
-        fenced = "sbatch --test-only --mem=50 /mnt/root/fenced.sh"
-        cluster.wait_until("the upgraded node can fence", lambda: cluster.sandbox.run(fenced).exit == 0)
         cluster.restart("n2")
         check_with_leader("c1", newest)
 
@@ -146,3 +139,32 @@ def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_pat
             cluster.wait_for_digest_comparison(name)
             problems = "flurm_state_diverged", "flurm_state_disputed", "flurm_state_repairs_total"
             assert [cluster.metric(name, metric) for metric in problems] == [0, 0, 0]
+
+
+@thorough_only
+@pytest.mark.timeout(600)
+def test_controller_refuses_clients_beside_older_ones_and_serves_once_a_majority_is_restarted(tmp_path):
+    with UpgradingCluster(unpack_release(tmp_path, RELEASE_0_2_0)) as cluster:
+        held = cluster.submit("-H")
+        cluster.make_leader("c2")
+        cluster.kill("c1", signal.SIGTERM)
+        cluster.source_dirs["c1"] = CURRENT_SOURCE
+        cluster.start("c1")
+        status = f"{BIN_DIR}/flurm status --config {cluster.config_path('c1')}"
+        cluster.wait_until("c1 says why", lambda: versions.OLD_PEERS_ADVICE in cluster.sandbox.run(status).stdout)
+        cluster.command(f"{BIN_DIR}/flurm cluster transfer-leadership c1 --config {cluster.config_path('c2')} || true")
+        cluster.wait_until("c1 logs why", lambda: versions.OLD_PEERS_ADVICE in cluster.logs())
+        cluster.wait_for_leader(("c2", "c3"), other_than="c1")
+        cluster.run_short_jobs()
+        assert not cluster.is_serving("c1")
+
+        for name in ("c2", "c3", *NODES):
+            cluster.kill(name, signal.SIGTERM)
+        cluster.source_dirs = dict.fromkeys(cluster.source_dirs, CURRENT_SOURCE)
+        cluster.start("c2")
+        for name in NODES:
+            cluster.start_node(name)
+        cluster.wait_until("c1 serves", lambda: cluster.is_serving("c1"))
+        cluster.run_short_jobs()
+        assert cluster.command("squeue -h -o %i") == str(held)
+        assert cluster.status("c1")["machine_version"] == versions.OLDEST_LIVE_VERSION  # c3 might run 0.3.0.

@@ -114,7 +114,7 @@ def load_config(path):
 
 def restart(cluster, path):
     """Return the state after a controller of the current release starts with the configuration at `path`."""
-    config = load_config(path)
+    cluster, config = versions.switch_version(cluster, versions.OLDEST_LIVE_VERSION), load_config(path)
     command = runtime_changes.preserve(
         configure.build_configure_command(config, now_s=3, keep_changes=True), config, cluster
     )
@@ -215,14 +215,11 @@ def test_stating_defaults_is_not_an_edit(tmp_path, line):
     assert restart(cluster, write_slurm_conf(tmp_path, f"{line}\n{SITE}")).partitions["debug"].max_time_min == 77
 
 
-def test_the_second_release_decodes_the_command_until_version_3_is_active(releases, tmp_path):
-    command = configure.build_configure_command(
-        load_config(write_slurm_conf(tmp_path, f"MCSPlugin=mcs/user\n{SITE}")), now_s=1, keep_changes=True
-    )
+def test_the_previous_release_decodes_the_command_of_its_machine_version(site, tmp_path):
+    command = configure.build_configure_command(load_config(site), now_s=1, keep_changes=True)
     script = "import sys; from flurm.core.commands import decode; decode(sys.stdin.buffer.read())"
-    decode = [*pythonpath_prefix(releases[SECOND_RELEASE]), sys.executable, "-c", script]
-    encoded = [c.encode(for_machine_version(command, version)) for version in (2, 3)]
-    assert [subprocess.run(decode, input=data, check=False).returncode for data in encoded] == [0, 1]
+    decode = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_3_0)), sys.executable, "-c", script]
+    assert subprocess.run(decode, input=c.encode(for_machine_version(command, 7)), check=False).returncode == 0
 
 
 def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
@@ -269,15 +266,12 @@ def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(rele
 
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 @thorough_only
-def test_changes_survive_while_leadership_alternates_between_releases(releases):
-    class UpgradingCluster(HaCluster):
-        def start(self, name, release_dir=releases[SECOND_RELEASE]):
-            super().start(name, release_dir)
+def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
+    previous = unpack_release(tmp_path, RELEASE_0_3_0)
 
-        def _render_config(self, name):
-            return (
-                super()._render_config(name) + '\n[flurm.slurm]\nMCSPlugin = "mcs/user"\nMCSParameters = "enforced"\n'
-            )
+    class UpgradingCluster(HaCluster):
+        def start(self, name, release_dir=previous):
+            super().start(name, release_dir)
 
     def upgrade(name):
         three.kill(name, signal.SIGTERM)
@@ -300,13 +294,11 @@ def test_changes_survive_while_leadership_alternates_between_releases(releases):
         for name in ("c2", "c1"):
             make_leader(name)
             assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
-        assert "root" not in three.command("squeue -h -O mcslabel")
         upgrade("c2")
         upgrade("c3")
-        three.wait_until("version 3 is active", lambda: three.status("c1").get("machine_version", 0) >= 3)
+        three.wait_until("version 8 is active", lambda: three.status("c1").get("machine_version", 0) >= 8)
         three.wait_until(
             "the leader has stored its fingerprint",
             lambda: {member["configuration"] for member in three.status("c1").get("members", ())} == {"same"},
         )
         assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
-        three.wait_until("MCS is in effect", lambda: {*three.command("squeue -h -O mcslabel").split()} == {"root"})

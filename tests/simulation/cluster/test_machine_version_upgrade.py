@@ -15,27 +15,27 @@ SECONDS = 40.0
 
 
 def upgrade_controller(world, name):
-    """Stop a controller and restart it a second later with support for machine version 2."""
+    """Stop a controller and restart it a second later with support for machine version 8."""
     controller = world.controllers[name]
     controller.lose_power(keep_unsynced=True)
-    controller.machine_versions = (1, 2)
+    controller.machine_versions = (1, 8)
     world.scheduler.call_at(world.scheduler.now_s + 1.0, controller.start)
 
 
 @pytest.mark.timeout(120)
 def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Path, monkeypatch):
-    give_jobs_nice_from(monkeypatch, 2)
+    give_jobs_nice_from(monkeypatch, 8)
     world = ClusterWorld(Plan(11, seconds=SECONDS), tmp_path)
     seen: list[tuple[int, bool]] = []
 
     def sample_versions() -> None:
-        all_upgraded = all(member.machine_versions == (1, 2) for member in world.controllers.values())
+        all_upgraded = all(member.machine_versions == (1, 8) for member in world.controllers.values())
         clusters = [member.published.cluster for member in world.controllers.values() if member.published.known_cluster]
         seen.extend((cluster.machine_version, all_upgraded) for cluster in clusters)
         world.scheduler.call_at(world.scheduler.now_s + 0.5, sample_versions)
 
     for controller in world.controllers.values():
-        controller.machine_versions = (1, 1)
+        controller.machine_versions = (1, 7)
     for at_s, name in ((8.0, "c1"), (14.0, "c2"), (20.0, "c3")):
         world.scheduler.call_at(at_s, lambda name=name: upgrade_controller(world, name))
     world.scheduler.call_at(0.5, sample_versions)
@@ -46,11 +46,32 @@ def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Pa
     finally:
         world.close()
     assert world.checker.violations == []
-    assert (2, False) not in seen and (1, False) in seen
-    assert [cluster.machine_version for cluster in clusters] == [2, 2, 2]
+    assert (8, False) not in seen and (7, False) in seen
+    assert [cluster.machine_version for cluster in clusters] == [8, 8, 8]
     # The workload holds some jobs, which resets their nice value but not their comment.
     is_new = [bool(clusters[0].jobs[job_id].spec.admin_comment) for job_id in sorted(clusters[0].jobs)]
     assert is_new == sorted(is_new) and set(is_new) == {False, True}
+
+
+def test_nothing_is_proposed_until_a_live_version_is_active(tmp_path):
+    world = ClusterWorld(Plan(11, seconds=15), tmp_path)
+    seen = []
+
+    def sample():
+        published = [controller.published for controller in world.controllers.values()]
+        seen.append((any(each.is_active_leader for each in published), any(each.cluster.nodes for each in published)))
+
+    for controller in world.controllers.values():
+        controller.machine_versions = (1, 6)
+        world.scheduler.call_at(6.0, lambda member=controller: setattr(member, "machine_versions", (1, 8)))
+    for time_s in (5.5, 14.0):
+        world.scheduler.call_at(time_s, sample)
+    try:
+        with _capture_logs(world):
+            world.run()
+    finally:
+        world.close()
+    assert (seen, world.checker.violations) == ([(False, False), (True, True)], [])
 
 
 def gpus_known_at(world, times_s):
@@ -74,14 +95,6 @@ def gpus_known_at(world, times_s):
         world.close()
     assert world.checker.violations == []
     return seen
-
-
-def test_nodes_report_gpus_once_machine_version_supports_them(tmp_path):
-    world = ClusterWorld(Plan(11, seconds=10), tmp_path)
-    for controller in world.controllers.values():
-        controller.machine_versions = (1, 1)
-        world.scheduler.call_at(4.0, lambda member=controller: setattr(member, "machine_versions", (1, 2)))
-    assert gpus_known_at(world, (3.5, 9.0)) == [{False}, {True}]
 
 
 def test_nodes_registered_during_switch_reregister_at_next_heartbeat(tmp_path, monkeypatch):

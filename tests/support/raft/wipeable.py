@@ -5,14 +5,13 @@ import itertools
 from msgspec.structs import replace
 
 from flurm.raft.limits import Limits, Timing
-from flurm.raft.messages import RequestVote
 from tests.support.raft.cluster import RaftCluster, RaftHost
 
 PAST_TIMEOUT_MS = Timing().probe_timeout_ms + 1_000
 
 
 class WipeableCluster(RaftCluster):
-    """Members with storage identities, except those in `legacy`, which behave as an earlier release does."""
+    """Members with storage identities, except those in `legacy`, whose storage is that of an earlier release."""
 
     def __init__(self, voters, legacy="", **options):
         self.legacy, self._ids = legacy, itertools.count()
@@ -22,15 +21,6 @@ class WipeableCluster(RaftCluster):
         if name not in self.legacy:
             self.hosts[name].recovery = replace(self.hosts[name].recovery, new_storage_id=str(next(self._ids)))
         super().start(name)
-
-    def deliver_one(self, send):
-        if send.to in self.legacy and isinstance(send.message, RequestVote):
-            send = replace(send, message=replace(send.message, probe=""))
-        if {send.to, send.message.sender} & set(self.legacy):
-            unknown = {"stored": {}, "run": 0}
-            fields = {name: value for name, value in unknown.items() if hasattr(send.message, name)}
-            send = replace(send, message=replace(send.message, **fields))
-        super().deliver_one(send)
 
     def wipe(self, name):
         old = self.hosts[name]

@@ -1,7 +1,7 @@
-"""A lab that release 0.2.0 has set up with its own `flurm init` and `flurm join`, from an installation by pip.
+"""A lab that release 0.3.0 has set up with its own `flurm init` and `flurm join`, from an installation by pip.
 
-The controllers are ctl1, ctl2 and ctl3. The node gpu1 has four simulated GPUs and Podman, and cpu1 has neither. All
-hosts share one virtual environment, which at first has only 0.2.0 and its dependencies. This needs a package index.
+The controllers are ctl1, ctl2 and ctl3. The node gpu1 has four simulated GPUs, and cpu1 has none. All
+hosts share one virtual environment, which at first has only 0.3.0 and its dependencies. This needs a package index.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
-from tests.support.upgrade.releases import CURRENT_SOURCE, RELEASE_0_2_0, extract_commit
+from tests.support.upgrade.releases import CURRENT_SOURCE, RELEASE_0_3_0, extract_commit
 from tests.support.waiting import wait_until
 
 _NODE = """
@@ -21,17 +21,15 @@ mkdir -p {disk}/{{lib,spool}} /etc/flurm
 for name in lib spool; do mount --bind {disk}/$name /var/$name; done
 printf '[flurm.slurmd]\\ncpus = 16\\nmemory = 16000\\n' > /etc/flurm/flurm.toml
 """
-_WITH_PODMAN = "mount -t cgroup2 -o ro cgroup2 /sys/fs/cgroup; mknod -m 666 /dev/full c 1 7"
-_WITHOUT_RUNTIME = "mount --bind /dev/null /usr/bin/podman"
 
 
 class Installations:
-    """A virtual environment with 0.2.0, and beside it the directory `release` with the current code."""
+    """A virtual environment with 0.3.0, and beside it the directory `release` with the current code."""
 
     def __init__(self, directory: Path) -> None:
         self.directory, self.programs, self.release = directory, directory / "venv/bin", directory / "release"
         directory.chmod(0o755)
-        extract_commit(RELEASE_0_2_0, directory / "source")
+        extract_commit(RELEASE_0_3_0, directory / "source")
         subprocess.run([sys.executable, "-m", "venv", self.programs.parent], check=True)
         self._pip("install", directory / "source")
         self._pip("wheel", "--no-deps", "--wheel-dir", directory, CURRENT_SOURCE)
@@ -39,7 +37,7 @@ class Installations:
         self._pip("install", "--target", self.release, self._wheel)
 
     def install_current(self) -> None:
-        """Replace 0.2.0 in the virtual environment."""
+        """Replace 0.3.0 in the virtual environment."""
         self._pip("install", self._wheel)
 
     def _pip(self, *arguments: object) -> None:
@@ -58,8 +56,8 @@ class ReleasedLab:
         for node in self.nodes:
             node.check(_NODE.format(disk=directory / node.name))
         install_gpus(self.gpu_node, *range(4))
-        self.gpu_node.check(f"{_WITH_PODMAN}; {WITH_LIBRARIES} {join.node}")
-        self.login.check(f"{_WITHOUT_RUNTIME}; {join.node}")
+        self.gpu_node.check(f"{WITH_LIBRARIES} {join.node}")
+        self.login.check(join.node)
 
     def check(self, command: str, user: str = "root") -> str:
         """Run a shell command that must succeed, and return its output."""

@@ -22,10 +22,8 @@ from tests.support.slurm.chroots import TRIXIE
 FIRST_RELEASE = "13b9d49"
 SECOND_RELEASE = "95a7e4d2"
 RELEASE_0_2_0 = "4e07e61b"
-LAST_WITHOUT_FAULT_TOLERANCE = "16948413"
 RELEASE_0_3_0 = "a40c0368"
-LAST_WITH_OLD_NAMES = "0b2c18ba"
-"""The last commit before most modules were renamed."""
+"""The only release whose daemons run beside the current ones."""
 CURRENT_SOURCE = Path(__file__).parents[3]
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")
 # Each log event in its current wording, then in that of earlier releases.
@@ -140,3 +138,12 @@ class MixedCluster(Daemons):
         self.wait_until("the node daemon has ended", lambda: not is_running(pid))
         self._node_source = source_dir
         self.start_node()
+
+    def restart_all(self, source_dir: Path) -> None:
+        """Stop both daemons, start them from `source_dir`, and wait for the node to register."""
+        self.kill_controller()
+        registrations = self.count_node_events(*REGISTERED)
+        self.restart_node(source_dir)
+        self.command_prefix = pythonpath_prefix(source_dir)
+        self.start()
+        self.wait_until("the node is registered again", lambda: self.count_node_events(*REGISTERED) > registrations)

@@ -49,11 +49,6 @@ def test_job_submitted_for_another_user_omits_submitters_identity():
     assert (spec.user_name, job_user_identity(spec).gids) == (None, [])
 
 
-@pytest.mark.old_machine_version
-def test_identity_is_not_stored_at_machine_version_1():
-    assert submit(UNKNOWN_UID, IDENTITY, version=1).login is None
-
-
 @pytest.mark.parametrize(("parameter", "names"), [("enable_nss_slurm", ["carol", "lab"]), ("disable_send_gids", [])])
 def test_launch_parameters_apply_to_token_identity(parameter, names):
     identity = identity_for_nodes(

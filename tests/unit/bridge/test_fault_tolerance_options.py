@@ -6,7 +6,7 @@ import json
 import pytest
 from msgspec.structs import asdict, replace
 
-from flurm.bridge.jobs.fault_tolerance import NEEDS_UPGRADE, with_script_warnings
+from flurm.bridge.jobs.fault_tolerance import with_script_warnings
 from flurm.config import ConfigError, load
 from flurm.core.apply import apply
 from flurm.core.records.enums import Refusal
@@ -167,14 +167,6 @@ def test_no_requeue_and_other_partitions_get_no_defaults(fields):
 
 def test_retries_override_job_requeue_setting():
     assert submit("#FLURM --retries=1", replace(CONFIG, job_requeue=False)).command.spec.requeue
-
-
-@pytest.mark.old_machine_version
-def test_options_are_refused_until_version_5_is_active():
-    state = make_recorded_cluster().with_(machine_version=4)
-    assert submit("#FLURM --fence", state=state).text == NEEDS_UPGRADE
-    probe = wire.JobIdRequest(show_flags=ShowFlag.FAULT_TOLERANCE)
-    assert dispatch("REQUEST_BATCH_SCRIPT", probe, state=state).text == NEEDS_UPGRADE
 
 
 def test_heterogeneous_job_has_the_options_of_its_first_component_and_cannot_be_fenced():

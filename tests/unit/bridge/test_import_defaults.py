@@ -100,7 +100,7 @@ def test_unsupported_options_are_noted():
         jobs=[*jobs, ended], nodes=nodes, partitions=[partition], saved=make_saved_jobs(resv_port_cnt=2)
     ) == [
         "node n[1-2]: FLURM does not support Topology=a:b (topology a is not defined)",
-        "job 70001: FLURM does not support --mem-update, --reboot without RebootProgram or before machine version 6",
+        "job 70001: FLURM does not support --mem-update, --reboot without RebootProgram",
     ]
 
 

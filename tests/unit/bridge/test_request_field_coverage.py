@@ -13,7 +13,7 @@ from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
 from flurm.core.select import gres_request
 from protocol import messages as wire
-from protocol.constants import JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
+from protocol.constants import JobFlag, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST
 from tests.support.bridge.request_helpers import make_job_description
@@ -129,20 +129,6 @@ JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQU
 def test_unsupported_option_is_named_in_rejection(message, record, option):
     reply = SchedulingSite().send_rpc(message, record, 0)
     assert reply.code is Refusal.NOT_SUPPORTED and option in reply.text
-
-
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize("fields", [{"segment_size": 2}, {"shared": JobShared.TOPO}])
-def test_block_options_are_rejected_only_with_block_topology_before_version_6(fields):
-    flat, blocks = (
-        SchedulingSite(),
-        SchedulingSite("TopologyPlugin=topology/block", topology="BlockName=b Nodes=n[1-2]"),
-    )
-    assert blocks.send_rpc(JOB, make_job_description(**fields)).job_id
-    for site in (flat, blocks):
-        site.cluster = site.cluster.with_(machine_version=5)
-    assert flat.job(flat.send_rpc(JOB, make_job_description(**fields)).job_id).spec.segment_size == 0
-    assert "version 6" in blocks.send_rpc(JOB, make_job_description(**fields)).text
 
 
 @pytest.mark.parametrize("text", ["mem=1", "cpu=2,bogus=1"])

@@ -31,7 +31,6 @@ from tests.support.bridge.request_helpers import (
     FakeBlobStore,
     dispatch_request,
     make_job_description,
-    make_recorded_cluster,
     make_request_context,
     recorded_message,
 )
@@ -238,14 +237,6 @@ def test_script_just_below_size_limit_is_accepted():
 
 def test_root_can_set_negative_nice():
     assert submit_command(make_job_description(nice=NICE_OFFSET - 50), uid=ROOT).spec.nice == -50
-
-
-@pytest.mark.old_machine_version
-def test_hetjob_is_unsupported_at_initial_machine_version():
-    state = make_recorded_cluster().with_(machine_version=1)
-    record = recorded_message("22.05", "sbatch-het", "REQUEST_SUBMIT_BATCH_HET_JOB")
-    reply = dispatch_request(MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, record, make_request_context(state=state))
-    assert reply == Rejected(Refusal.NOT_SUPPORTED)
 
 
 @pytest.mark.parametrize("field", TRES_FIELDS)

@@ -3,11 +3,11 @@
 import pytest
 
 from flurm.bridge.configure import build_configure_command
-from flurm.bridge.released_fields import KNOWN_FIELDS, for_machine_version
+from flurm.bridge.released_fields import KNOWN_FIELDS
 from flurm.config import load
 from flurm.config.scheduling import build_scheduling_settings
 from flurm.config.slurmconf.parameters import parse_option_settings
-from flurm.core import commands, versions
+from flurm.core import versions
 from flurm.core.records.scheduling import BackfillSettings
 from tests.support.scheduling.site import load_config
 
@@ -21,14 +21,14 @@ SETTINGS = BackfillSettings(
 )  # fmt: skip
 
 
-def command_for(version, options):
-    config = load_config(f"SchedulerParameters={options}", "MCSPlugin=mcs/user")
-    return for_machine_version(build_configure_command(config, now_s=1, keep_changes=True), version)
+def command_for(options):
+    config = load_config(f"SchedulerParameters={options}")
+    return build_configure_command(config, now_s=1, keep_changes=True)
 
 
 def test_options_are_read_from_slurm_conf():
-    assert command_for(4, OPTIONS).scheduling.backfill == SETTINGS
-    assert command_for(4, "bf_continue").scheduling.backfill == BackfillSettings()
+    assert command_for(OPTIONS).scheduling.backfill == SETTINGS
+    assert command_for("bf_continue").scheduling.backfill == BackfillSettings()
 
 
 def test_options_are_read_from_flurm_toml(tmp_path):
@@ -44,13 +44,5 @@ def test_invalid_value_is_only_a_warning(option):
     assert (parse_option_settings("SchedulerParameters", option, warnings), len(warnings)) == ({}, 1)
 
 
-@pytest.mark.parametrize("version", [1, 2, 3])
-def test_older_version_gets_only_the_settings_that_it_knows(version):
-    command = command_for(version, f"{OPTIONS},bf_window=1")
-    assert command.scheduling.backfill == BackfillSettings(window_s=60)
-    assert b"max_array_reservations" not in commands.encode(command)
-    assert (command.settings.mcs is not None) is (version == 3)
-
-
-def test_every_older_version_lists_its_settings():
-    assert [*KNOWN_FIELDS, versions.NEWEST_VERSION] == sorted(versions.VERSIONS)
+def test_every_live_version_but_the_newest_lists_its_settings():
+    assert list(KNOWN_FIELDS) == list(range(versions.OLDEST_LIVE_VERSION, versions.NEWEST_VERSION))

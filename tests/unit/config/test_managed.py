@@ -1,12 +1,9 @@
 """Editing, merging and signing of the managed configuration."""
 
-import threading
 import tomllib
-from types import SimpleNamespace
 
 import pytest
 
-from flurm.app.managed_config import ManagedConfig
 from flurm.app.managed_host import seed_cluster
 from flurm.bridge.cluster_config import decode_update, encode_update, may_have_stale_nodes
 from flurm.config import ConfigError, load
@@ -14,7 +11,6 @@ from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.managed.editing import set_key, unset_key
 from flurm.core.records.cluster import Cluster, ConfigRevision
 from flurm.node.daemon.memory_limits import memory_limit_settings
-from flurm.raft.records import Configuration
 from protocol.auth import MungeKey, Signer
 
 SIGNER = Signer(MungeKey(b"k" * 32), 0, 0)
@@ -101,34 +97,6 @@ def test_update_of_another_cluster_is_rejected():
 def test_old_update_is_rejected():
     with pytest.raises(ValueError, match="expired"):
         decode_update(encode_update(ClusterConfig(), 1, 0, SIGNER), SIGNER, 301, 300)
-
-
-@pytest.mark.old_machine_version
-def test_change_is_refused_under_machine_version_4():
-    published = SimpleNamespace(cluster=Cluster(machine_version=4), members=Configuration())
-    system = SimpleNamespace(env=SimpleNamespace(config=node_config(DEFAULT_TEXT), published=published))
-    with pytest.raises(ConfigError, match="finish upgrading"):
-        ManagedConfig(system, None, threading.Event()).change(ConfigRevision(1, "#"), dry_run=False, force=True)
-
-
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize(
-    "lines",
-    [
-        "fair_sharing = false",
-        "gateway_port = 6814",
-        "notify_allow = ['slack']",
-        "[[flurm.partitions]]\nname = 'debug'\nmax_cpus_per_socket = 0",
-        "[[flurm.webhooks]]\nname = 'a'\nurl = 'https://a.test/'\nsecret_file = '/k'\nevents = ['job.gpus_idle']",
-    ],
-)
-def test_setting_that_release_0_2_0_cannot_read_is_refused_under_machine_version_6(lines, monkeypatch):
-    published = SimpleNamespace(cluster=Cluster(machine_version=6), members=Configuration())
-    system = SimpleNamespace(env=SimpleNamespace(config=node_config(DEFAULT_TEXT), published=published))
-    monkeypatch.setattr("flurm.app.managed_config.reload_with", lambda _, cluster: node_config(cluster.text))
-    revision = ConfigRevision(1, f"{DEFAULT_TEXT}{lines}\n")
-    with pytest.raises(ConfigError, match="needs state machine version 7"):
-        ManagedConfig(system, None, threading.Event()).change(revision, dry_run=False, force=True)
 
 
 def test_new_leader_repeats_only_recent_notifications():

@@ -124,5 +124,4 @@ def test_flurm_config_manages_a_cluster_unless_its_file_lists_other_hosts(config
 def test_controllers_of_the_previous_release_never_see_the_setting():
     config = load(None, overrides={"proportional_defaults": True})
     command = build_configure_command(config, now_s=0, keep_changes=True)
-    assert [for_machine_version(command, n).settings.proportional_defaults for n in (6, 7)] == [False, True]
     assert [for_machine_version(command, n).settings.has_lab_defaults for n in (7, 8)] == [False, True]

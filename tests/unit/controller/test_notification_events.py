@@ -197,12 +197,6 @@ def test_allow_list_is_checked_when_adding_and_submitting(site):
     assert [item.is_allowed for item in site.request(ListRequest()).destinations] == [False]
 
 
-@pytest.mark.old_machine_version
-def test_nothing_is_proposed_before_machine_version_7(site):
-    site.cluster = site.cluster.with_(machine_version=6)
-    assert "version 7" in site.add("chat").text and "version 7" in site.resolve("--notify").text
-
-
 def test_other_users_cannot_list_test_or_remove_a_destination(site):
     assert site.request(ListRequest(), BOB).destinations == []
     assert site.request(ListRequest(ALICE), BOB).code is Refusal.ACCESS_DENIED

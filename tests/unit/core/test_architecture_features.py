@@ -2,10 +2,7 @@
 
 import pytest
 
-from flurm.bridge.configure import build_configure_command
 from flurm.bridge.jobs.architecture_warning import architecture_warnings
-from flurm.bridge.released_fields import for_machine_version
-from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag
@@ -126,8 +123,3 @@ def test_cluster_of_one_architecture_gives_no_warning():
     register(world, "mac", "x86_64", "laptop")
     world.submit()
     assert list(architecture_warnings(world.cluster, world.log[-1])) == []
-
-
-def test_controllers_of_the_previous_release_never_see_the_setting():
-    command = build_configure_command(load(None, overrides={"architecture_features": True}), now_s=0, keep_changes=True)
-    assert [for_machine_version(command, n).settings.architecture_features for n in (6, 7)] == [False, True]

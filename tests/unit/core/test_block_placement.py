@@ -10,7 +10,6 @@ from flurm.core.records.gres import Device
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.resources import Resources
 from flurm.core.select.topology_block import CONSOLIDATE_SEGMENTS, EXCLUSIVE_TOPO, SPREAD_SEGMENTS
-from flurm.core.versions import NEWEST_VERSION
 from flurm.sched.diagnostics.will_run import will_run
 from protocol import messages as wire
 from protocol.constants import MessageType, NodeStateFlag, PartitionFlag
@@ -82,13 +81,6 @@ def test_gpu_job_spans_the_blocks_that_its_cpus_and_memory_per_gpu_need(options,
     for name in ("g1", "g2", "g3", "g4"):
         site.execute(c.RegisterNode(name, facts, (), reported_gres=devices, now_s=site.now_s))
     assert nodes_of(site, site.run(num_tasks=None, tres_per_job="gres:gpu:4", **options)) == expected
-
-
-@pytest.mark.old_machine_version
-def test_version_5_accepts_required_nodes_in_too_many_blocks():
-    site = block_site()
-    site.cluster = site.cluster.with_(machine_version=5)
-    assert nodes_of(site, site.run(**whole(2, required_nodes="n[3-4]"))) == "n[3-4]"
 
 
 def test_segments_avoid_nodes_that_are_too_full():
@@ -220,14 +212,11 @@ def test_exclusive_partition_gives_whole_nodes_and_blocks(key):
     assert site.states(site.run()) == "PENDING"
 
 
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize(("version", "states"), [(NEWEST_VERSION, "RUNNING PENDING"), (5, "RUNNING RUNNING")])
-def test_partition_can_be_made_exclusive_from_version_6(version, states):
+def test_partition_can_be_made_exclusive():
     site = block_site(blocks=1)
-    site.cluster = site.cluster.with_(machine_version=version)
     update = wire.PartitionUpdate(name="debug", flags=PartitionFlag.EXCLUSIVE_TOPO)
-    assert ("version 6" in str(site.send_rpc(MessageType.REQUEST_UPDATE_PARTITION, update, 0))) == (version == 5)
-    assert site.states(site.run(), site.run()) == states
+    site.send_rpc(MessageType.REQUEST_UPDATE_PARTITION, update, 0)
+    assert site.states(site.run(), site.run()) == "RUNNING PENDING"
 
 
 def test_options_have_no_effect_in_a_tree():

@@ -2,9 +2,7 @@
 
 import pytest
 
-from flurm.bridge.configure import build_configure_command
 from flurm.bridge.jobs.fair_sharing import submission_warnings
-from flurm.bridge.released_fields import for_machine_version
 from flurm.config import ConfigError
 from flurm.config.fair_sharing import SLURM_DEFAULTS, preemption_defaults
 from flurm.core import commands as c
@@ -157,11 +155,6 @@ def test_keys_that_are_set_take_precedence():
 def test_it_needs_built_in_accounting():
     with pytest.raises(ConfigError, match="needs built-in accounting"):
         load_lab_config(**{"slurm.AccountingStorageType": "accounting_storage/none"})
-
-
-def test_nothing_is_enforced_before_users_can_be_added():
-    command = for_machine_version(build_configure_command(load_lab_config(), now_s=0, keep_changes=True), 6)
-    assert (command.settings.fair_sharing, command.accounting.enforced) == (False, ())
 
 
 def test_manual_lists_the_defaults():

@@ -7,7 +7,6 @@ from flurm.bridge import configure
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.info.nodes import node_info
 from flurm.bridge.info.topology import format_topology_yaml, topology_response
-from flurm.bridge.released_fields import for_machine_version
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.enums import NodeFlag, Refusal
@@ -121,18 +120,16 @@ def test_ordinary_user_cannot_move_a_node(site):
     assert site.move("n1", "fabric:s2", ALICE) != Done() and site.node("n1").topology is None
 
 
-@pytest.mark.old_machine_version
-def test_older_machine_version_rejects_changes_but_lets_nodes_register(site):
-    site.cluster = site.cluster.with_(machine_version=5)
-    assert site.move("n1", "fabric:s2").code is Refusal.NOT_SUPPORTED
-    site.start_daemon("d", "Topology=fabric:s1", is_dynamic=True)
-    assert site.node("d").is_up and b"topology" not in c.encode(site.log[-1])
-
-
 def test_configured_topologies_apply_once_the_machine_version_knows_them(site):
     command = configure.build_configure_command(site.config, now_s=NOW_S, keep_changes=True)
     site.cluster = EMPTY_CLUSTER
-    site.do(for_machine_version(command, 5))
+    site.do(
+        command.with_(  # As a leader of 0.2.0.dev0 stored it.
+            settings=command.settings.with_(topologies=(), newer_fields=()),
+            nodes=tuple(node.with_(topology=None, configured_topology=None) for node in command.nodes),
+            partitions=tuple(partition.with_(topology=None) for partition in command.partitions),
+        )
+    )
     site.do(c.UpdatePartition(0, "gpu", changes={"max_nodes": 3}, now_s=NOW_S))
     site.do(command)
     partition = site.cluster.partitions["gpu"]

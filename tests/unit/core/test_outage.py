@@ -161,13 +161,9 @@ def test_run_is_backdated_only_after_an_outage_with_accounting(case):
     assert not delays_usage_update(cluster, {}, since_s, since_s)
 
 
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize(
-    ("version", "has_registered", "is_backdated"), [(7, False, True), (7, True, False), (6, False, False)]
-)
-def test_leader_backdates_only_the_first_news_of_a_node_and_only_from_version_7(version, has_registered, is_backdated):
+@pytest.mark.parametrize("has_registered", [False, True])
+def test_leader_backdates_only_the_first_news_of_a_node(has_registered):
     site, _, alive_s = start_before_outage()
-    cluster = site.cluster.with_(machine_version=version)
     env = make_controller_env({"active_since_s": site.now_s, "registered_s": {"n1": site.now_s * has_registered}})
-    manager = SimpleNamespace(published=env.published, cluster=cluster, now_s=lambda: site.now_s)
-    assert NodeManager._last_alive_s(manager, "n1") == (alive_s if is_backdated else 0)
+    manager = SimpleNamespace(published=env.published, cluster=site.cluster, now_s=lambda: site.now_s)
+    assert NodeManager._last_alive_s(manager, "n1") == (0 if has_registered else alive_s)

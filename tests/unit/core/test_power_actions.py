@@ -75,13 +75,6 @@ def test_action_is_rejected_for_an_older_node_daemon():
     assert "too old" in request_reboot(site, "action=local n1").text
 
 
-@pytest.mark.old_machine_version
-def test_action_is_rejected_under_an_older_machine_version():
-    site = CloudSite(*ACTIONS)
-    site.cluster = site.cluster.with_(machine_version=5)
-    assert "machine version 6" in request_reboot(site, "action=local n1").text
-
-
 @pytest.mark.parametrize(
     "line", ["PowerAction=x Program=/x", "PowerAction=x Location=slurmd", ACTIONS[1], "SuspendProgram=local"]
 )
@@ -106,11 +99,9 @@ def test_suspend_time_of_a_node_enables_power_saving_on_reconfiguration():
     assert site.advance(10) == ["/down a"]
 
 
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize(("version", "expected"), [(5, None), (6, 10)])
-def test_suspend_time_of_a_dynamic_node_needs_machine_version_6(version, expected):
-    context = make_request_context(0, state=CloudSite().cluster.with_(machine_version=version))
+def test_dynamic_node_has_its_suspend_time():
+    context = make_request_context(0, state=CloudSite().cluster)
     line = "NodeName=d State=CLOUD SuspendTime=10"
     created = dispatch_request(MessageType.REQUEST_CREATE_NODE, wire.NodeUpdate(extra=line), context)
-    assert (None if isinstance(created, Rejected) else created.command.nodes[0].suspend_time_s) == expected
-    assert registration_command(line, state=context.cluster).dynamic_node.suspend_time_s == expected
+    assert created.command.nodes[0].suspend_time_s == 10
+    assert registration_command(line, state=context.cluster).dynamic_node.suspend_time_s == 10

@@ -91,12 +91,6 @@ def test_resubmission_does_not_double_licenses(site):
 
 
 @pytest.mark.old_machine_version
-def test_version_5_rejects_licenses_per_task(site):
-    site.cluster = site.cluster.with_(machine_version=5)
-    assert "version 6" in submit(site).text
-
-
-@pytest.mark.old_machine_version
 def test_version_5_does_not_recompute_licenses(site):
     site.cluster = site.cluster.with_(machine_version=5)
     job_id = site.submit(tres_per_task="license/a=2")

@@ -99,13 +99,6 @@ def test_code_is_refused(settings, uid, options, reason):
     assert reason in Lab(**settings).issue(uid, **options).text
 
 
-@pytest.mark.old_machine_version
-def test_nothing_is_proposed_before_version_7():
-    lab = Lab()
-    lab.cluster = lab.cluster.with_(machine_version=6)
-    assert "version 7" in lab.issue(ALICE).text
-
-
 @pytest.mark.parametrize("data", [b"", b"\xff", b'{"digest": "short"}', b"[]"])
 def test_malformed_request_is_refused(data):
     assert "malformed" in Lab().send(ALICE, "/dev/null/flurm-code", data)[1].err_msg

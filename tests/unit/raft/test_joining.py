@@ -1,7 +1,5 @@
 """A member with new storage does not vote until it has caught up."""
 
-import pytest
-
 from flurm.raft import effects as e
 from flurm.raft import events as v
 from flurm.raft.messages import ProbeReply, RequestVote, VoteReply
@@ -24,9 +22,8 @@ def assert_entry_survives_outage_of_a(cluster):
     assert [host.commands for host in cluster.hosts.values()] == [[b"job"]] * 3
 
 
-@pytest.mark.parametrize("legacy", ["", "a", "c", "ac"])
-def test_wiped_member_does_not_elect_a_stale_peer(legacy):
-    cluster = cluster_with_entry_missing_on_c(legacy=legacy)
+def test_wiped_member_does_not_elect_a_stale_peer():
+    cluster = cluster_with_entry_missing_on_c()
     cluster.wipe("b")
     assert_entry_survives_outage_of_a(cluster)
 

@@ -22,9 +22,8 @@ def payloads(cluster, name):
     return [entry.payload for entry in cluster.hosts[name].disk if entry.payload.startswith(b"job")]
 
 
-@pytest.mark.parametrize("legacy", ["", "a", "c", "ac"])
-def test_member_with_a_damaged_entry_does_not_elect_a_peer_without_it(legacy):
-    cluster = cluster_with_entry_missing_on_c(legacy=legacy)
+def test_member_with_a_damaged_entry_does_not_elect_a_peer_without_it():
+    cluster = cluster_with_entry_missing_on_c()
     cluster.isolated = {"a"}
     damage_last_entry(cluster, "b")
     cluster.run(PAST_TIMEOUT_MS)

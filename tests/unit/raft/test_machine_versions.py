@@ -2,7 +2,6 @@
 
 from flurm.raft.effects import Reject
 from flurm.raft.events import AppendFailed, ChangeMembership, FailureKind, MachineKnown, Propose
-from flurm.raft.messages import AppendReply, decode, encode
 from flurm.raft.records import Entry, EntryKind
 from tests.support.raft.cluster import RaftCluster
 
@@ -78,6 +77,18 @@ def test_unresponsive_member_blocks_switch():
     cluster.run(500)
     assert applied_versions(cluster) == []
     cluster.isolated = set()
+    cluster.run(500)
+    assert applied_versions(cluster) == [2]
+
+
+def test_required_version_needs_only_a_majority():
+    cluster = RaftCluster("abc")
+    cluster.dispatch("a", MachineKnown(1, (1, 3), required=2))
+    cluster.elect("a")
+    cluster.isolated = {"c"}
+    cluster.run(500)
+    assert applied_versions(cluster) == []
+    announce_versions(cluster, "b", newest=3)
     cluster.run(500)
     assert applied_versions(cluster) == [2]
 
@@ -197,15 +208,6 @@ def test_no_switch_during_membership_change():
     cluster.run(1_000)
     assert cluster["a"].configuration.voters == tuple("abcd")
     assert applied_versions(cluster) == []
-
-
-def test_reply_without_version_range_implies_version_1():
-    encoded = encode(AppendReply("b", 3, True, 7))
-    legacy = encoded.replace(b"\x8a", b"\x87", 1).replace(
-        b"\xa8machines\x92\x01\x01\xaastate_lags\xc2\xa7joining\xc2", b""
-    )
-    assert len(legacy) < len(encoded)
-    assert (decode(legacy).machines, decode(legacy).state_lags) == ((1, 1), False)
 
 
 def test_switch_is_ordered_with_commands_in_log():

@@ -324,7 +324,6 @@ def test_sharing_flags_reach_the_controller(tree, line, mode):
     tree.add_nvidia_gpus(0)
     report = pack(build_gres_report(tree.detect(conf=f"Name={line}"), 8, NEWEST), NEWEST)
     assert parse_registered_devices(report, NEWEST)[1].one_sharing is mode
-    assert parse_registered_devices(report, NEWEST, with_sharing_modes=False)[1].one_sharing is None
 
 
 def test_check_config_names_flags_without_effect(tree):

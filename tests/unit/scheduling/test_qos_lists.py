@@ -247,13 +247,15 @@ def test_basic_priority_is_the_same_everywhere():
 
 
 @pytest.mark.old_machine_version
-def test_switch_to_version_4_ranks_pending_jobs_in_each_partition():
+def test_switch_from_version_3_ranks_pending_jobs_in_each_partition():
     site = make_site()
     site.cluster = site.cluster.with_(machine_version=3)
     job = submit(site, "low")
     site.wait()
     assert (site.job(job).priority, site.job(job).priorities) == (550, ())
-    site.cluster = versions.switch_version(site.cluster, 4)
+    stored = site.cluster.priority_state
+    site.cluster = site.cluster.with_(priority_state=stored.with_(basis=stored.basis.removesuffix(" per-partition")))
+    site.cluster = versions.switch_version(site.cluster, versions.NEWEST_VERSION)
     site.wait()
     assert priorities(site, job)[1::2] == [550, 600]
 

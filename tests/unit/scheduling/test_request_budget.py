@@ -110,15 +110,6 @@ def test_hold_is_dropped_if_the_job_was_updated_meanwhile():
     assert site.states(job_id) == "RUNNING"
 
 
-@pytest.mark.old_machine_version
-def test_machine_version_2_gets_the_reason_without_the_new_field():
-    site = site_with_features()
-    submit_unchecked(site, nested_constraint(9))
-    cluster = site.cluster.with_(machine_version=2)
-    (update,) = PendingQueue(cluster, site.now_s).over_budget.pending_updates(cluster)
-    assert (update.text, update.hold_revision) == (REASON, None)
-
-
 def test_expensive_jobs_of_one_user_share_one_budget():
     site = site_with_features()
     first, second, bobs_job = (site.submit(features=bracket_constraint(12), user=user) for user in (ALICE, ALICE, BOB))

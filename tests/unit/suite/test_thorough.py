@@ -44,12 +44,12 @@ def test_newest(): World().start()
 @pytest.mark.old_machine_version
 def test_marked(old_world): pass
 def test_old_rule(old_world): pass
-def test_old_capability(): capabilities.supports_steps(Cluster())
+def test_old_capability(): capabilities.supports_user_names(Cluster())
 def test_deprecated(): warnings.warn("gone soon", DeprecationWarning)
 """
     output = run_suite(tmp_path, "unit/core/test_new.py", source).stdout
     assert re.findall(r"FAILED \S+::(\w+)", output) == ["test_old_rule", "test_old_capability", "test_deprecated"]
-    assert "supports_steps ran at machine version 1" in output
+    assert "supports_user_names ran at machine version 1" in output
 
 
 def test_slow_tests_and_inapplicable_parameters_are_deselected(tmp_path, monkeypatch):

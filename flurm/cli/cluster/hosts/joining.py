@@ -100,7 +100,7 @@ class Join:
         planned.check_installation()
         inspection = self._inspect()
         has_own_port = "slurmd_port" in TomlSource.read(current.source).table.get("slurmd", {})
-        if has_own_port and self._claims.role == NODE and inspection.enrols_hosts:
+        if has_own_port and self._claims.role == NODE:
             self._request = msgspec.structs.replace(self._request, slurmd_port=current.slurmd.slurmd_port)
             inspection = self._inspect()
         saved = files.SavedFiles(path, current)
@@ -208,7 +208,7 @@ class Join:
         return self._learn_controllers(config)
 
     def _offer_credential(self, inspection: Inspection | None) -> None:
-        if inspection is not None and inspection.enrols_hosts and self._claims.role != CONTROLLER:
+        if inspection is not None and self._claims.role != CONTROLLER:
             self._request = msgspec.structs.replace(self._request, public_key=self._credential.public_key)
 
     def _learn_controllers(self, config: Config) -> Config:
@@ -315,18 +315,13 @@ class Join:
 
     def _call(self, step: Step, timeout_s: float | None = None) -> Answer:
         changes_members = self._claims.role == CONTROLLER and step in (Step.ADMIT, Step.WITHDRAW)
-        try:
-            answer = client.call(
-                self._claims,
-                msgspec.structs.replace(self._request, step=step),
-                timeout_s=self._timeout_s if timeout_s is None else timeout_s,
-                reply_timeout_s=REPLY_TIMEOUT_S + (ADD_TIMEOUT_S if changes_members else 0),
-                on_wait=lambda text: click.echo(text, err=True),
-            )
-        except client.JoinRejectedError as error:
-            if "unknown field `step`" in str(error):
-                raise JoinError("the controllers run an earlier release; add the node with `flurmd --token`") from error
-            raise
+        answer = client.call(
+            self._claims,
+            msgspec.structs.replace(self._request, step=step),
+            timeout_s=self._timeout_s if timeout_s is None else timeout_s,
+            reply_timeout_s=REPLY_TIMEOUT_S + (ADD_TIMEOUT_S if changes_members else 0),
+            on_wait=lambda text: click.echo(text, err=True),
+        )
         leader_first = tuple(dict.fromkeys((answer.address, *self._claims.join_addresses)))
         self._claims = msgspec.structs.replace(self._claims, join_addresses=leader_first)
         return answer
