@@ -64,13 +64,9 @@ from flurm.core.reservations import maintenance
 from flurm.core.reservations import updates as reservation_updates
 from flurm.core.scripts import mail, prolog_epilog, triggers
 from flurm.core.select import (
-    changeable_features,
-    demand,
     free_resources,
     gres_request,
     memory,
-    placement,
-    topology_block,
 )
 from flurm.core.steps import last_step
 from flurm.core.steps import lifecycle as step_lifecycle
@@ -103,13 +99,9 @@ VERSION_1 = rule_table(
     replace(tables.awaited_job_ids, v1_dependencies.awaited_job_ids),
     replace(submission.mark_dependencies_satisfied, v1_dependencies.mark_dependencies_satisfied),
     # Node selection
-    replace(demand.sharing_limits, v1_selection.sharing_limits),
-    replace(demand.check_node_memory_limit, v1_selection.check_node_memory_limit),
-    replace(demand.relax_required_nodes, v1_selection.relax_required_nodes),
     replace(free_resources.confining_switches, v1_selection.confining_switches),
     replace(memory.is_memory_checked, v1_selection.is_memory_checked),
     replace(memory.whole_node_memory_mib, v1_selection.whole_node_memory_mib),
-    replace(placement.check_system_cpus, v1_selection.check_system_cpus),
     # Priorities, plans and the start of jobs
     replace(accounts.invalidate_plans, v1_job_start.invalidate_plans),
     replace(batch_host.batch_host_first, v1_job_start.batch_host_first),
@@ -232,8 +224,6 @@ VERSION_4 = rule_table(
 VERSION_5 = rule_table(
     replace(task_licenses.recompute_totals, v5.recompute_totals),
     replace(gres_request.gres_policy, v5.gres_policy),
-    replace(topology_block.block_request_of, v5.block_request_of),
-    replace(demand.frees_system_cores, v5.frees_system_cores),
     replace(partitions.is_partition_needed, v5.is_partition_needed),
 )
 
@@ -244,10 +234,8 @@ VERSION_6 = rule_table(
     replace(lifecycle.can_hide_dead_node, v6.can_hide_dead_node),
     replace(last_step.record_end, v6.record_step_end),
     replace(configuration.is_removed, v6.is_removed),
-    replace(changeable_features.can_activate, v6.can_activate),
     replace(job_boots.resume_activates_features, v6.resume_activates_features),
     replace(maintenance.replace_allocated_nodes, v6.replace_allocated_nodes),
-    replace(demand.sharing_limits, v6.sharing_limits),
 )
 
 VERSION_7 = rule_table(

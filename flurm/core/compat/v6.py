@@ -3,17 +3,12 @@
 from collections.abc import Container
 
 from flurm.core.commands import QuarantineNode
-from flurm.core.compat.dispatch import as_of
 from flurm.core.nodes.health.quarantine import quarantine_hold_time_s
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import RunCause
-from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.nodes import Node
 from flurm.core.records.steps import JobSteps, Step
-from flurm.core.select import demand
-from flurm.core.select.changeable_features import Alternatives, features_to_activate
-from flurm.core.select.partition_cpu_limits import CpuQuota
-from flurm.core.select.request import ResourceRequest
 
 
 def hold_time_s(cluster: Cluster, command: QuarantineNode) -> int | None:
@@ -41,11 +36,6 @@ def is_removed(cluster: Cluster, name: str, nodes_before: Container[str]) -> boo
     return name not in cluster.nodes
 
 
-def can_activate(cluster: Cluster, node: Node, wanted: Alternatives) -> bool:
-    """Require a RebootProgram for a feature change, even with power saving."""
-    return features_to_activate(cluster.settings.with_(power=None), node, wanted) is not None
-
-
 def resume_activates_features(cluster: Cluster) -> bool:
     """Return False: ResumeProgram only powers nodes up."""
     return False
@@ -54,14 +44,6 @@ def resume_activates_features(cluster: Cluster) -> bool:
 def replace_allocated_nodes(cluster: Cluster, now_s: int) -> Outcome:
     """Leave the replacement of a reservation's busy nodes to the next tick."""
     return Outcome(cluster)
-
-
-def sharing_limits(
-    cluster: Cluster, request: ResourceRequest, partition: Partition, whole_nodes: bool
-) -> tuple[int, CpuQuota | None]:
-    """Treat MaxCPUsPerSocket=0 as 1."""
-    limited = partition if partition.max_cpus_per_socket else partition.with_(max_cpus_per_socket=1)
-    return as_of(7, demand.sharing_limits)(cluster, request, limited, whole_nodes)
 
 
 def has_changed_runtime(cluster: Cluster, before: Node, node: Node) -> bool:

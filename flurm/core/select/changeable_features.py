@@ -7,7 +7,6 @@ ResumeProgram does that.
 
 from functools import lru_cache
 
-from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Node
 from flurm.core.records.state_cache import StateCache
@@ -69,12 +68,6 @@ def features_to_activate(settings: Settings, node: Node, wanted: Alternatives) -
     return next((changes for changes in choices if settings.can_reboot or helpers.are_rebootless(changes)), fallback)
 
 
-@versioned
-def can_activate(cluster: Cluster, node: Node, wanted: Alternatives) -> bool:
-    """Return whether a node can activate one of the alternatives."""
-    return features_to_activate(cluster.settings, node, wanted) is not None
-
-
 def matching_nodes(cluster: Cluster, wanted: Alternatives) -> tuple[int, int]:
     """Return the mask of the nodes that have an alternative active, and that of the others that can activate one."""
     cache = _NODE_GROUPS.for_state(cluster)
@@ -88,6 +81,6 @@ def matching_nodes(cluster: Cluster, wanted: Alternatives) -> tuple[int, int]:
     for node, mask in cache[None]:
         if any(map(active_features(cluster.settings, node).issuperset, wanted)):
             active |= mask
-        elif can_activate(cluster, node, wanted):
+        elif features_to_activate(cluster.settings, node, wanted) is not None:
             inactive |= mask
     return active, inactive

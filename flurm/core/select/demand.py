@@ -7,7 +7,6 @@ the job uses only one.
 
 import msgspec
 
-from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
@@ -225,7 +224,6 @@ def _with_boot_nodes(cluster: Cluster, demand: Demand, request: ResourceRequest)
     return msgspec.structs.replace(demand, boot_nodes=-1) if request.reboot and settings.can_reboot else demand
 
 
-@versioned
 def frees_system_cores(cluster: Cluster, count: int) -> bool:
     """Return whether a --core-spec of `count` cores is below the number that some node reserves for the system."""
     return any(node.system_cores.bit_count() > count for node in cluster.nodes.values())
@@ -336,7 +334,8 @@ def _base_demand(
     min_nodes, max_nodes, target = _node_count_range(request, partition, tasks)
     required, excluded = _required_and_excluded(cluster, request)
     whole_nodes = takes_whole_nodes(request, partition)
-    jobs_per_core, quota = sharing_limits(cluster, request, partition, whole_nodes)
+    jobs_per_core = oversubscription.max_jobs_per_core(request, partition)
+    quota = quota_of(partition, whole_nodes=whole_nodes)
     cpus = max(request.min_cpus, (tasks or 1) * unit, min_nodes * floor, 1)
     too_large, too_much_memory = check_node_memory_limit(
         cluster, request, partition, memory, max(floor, min_cpus), cpus
@@ -408,14 +407,6 @@ def _usable_threads(request: ResourceRequest, unit: int) -> int:
     return threads
 
 
-@versioned
-def sharing_limits(
-    cluster: Cluster, request: ResourceRequest, partition: Partition, whole_nodes: bool
-) -> tuple[int, CpuQuota | None]:
-    """Return how many of the partition's jobs may share a core, and the CPU limits that they have in common."""
-    return oversubscription.max_jobs_per_core(request, partition), quota_of(partition, whole_nodes=whole_nodes)
-
-
 def _cpus_usable_by_tasks(
     request: ResourceRequest, gres_requests: tuple[GresRequest, ...], min_cpus: int, memory: MemoryDemand
 ) -> int:
@@ -441,7 +432,6 @@ def _node_floors(cluster: Cluster, request: ResourceRequest, unit: int, floor: i
     return tuple((cluster.nodes[name].index, tasks * unit) for name, tasks in listed if tasks * unit > floor)
 
 
-@versioned
 def check_node_memory_limit(
     cluster: Cluster, request: ResourceRequest, partition: Partition, memory: MemoryDemand, floor: int, cpus: int
 ) -> tuple[int, bool]:
@@ -471,17 +461,9 @@ def _required_and_excluded(cluster: Cluster, request: ResourceRequest) -> tuple[
     excluded = node_names.existing_node_mask(cluster, request.excluded_nodes) if request.excluded_nodes else 0
     max_nodes = request.max_nodes or UNLIMITED
     if required.bit_count() > max_nodes:
-        return relax_required_nodes(cluster, request, required, excluded)
+        # More nodes are listed than allowed (-w n[1-8] -N2), so any of them will do.
+        return 0, excluded | (cluster.mask_of(cluster.node_order) ^ required)
     return required, excluded
-
-
-@versioned
-def relax_required_nodes(cluster: Cluster, request: ResourceRequest, required: int, excluded: int) -> tuple[int, int]:
-    """Return the required and excluded masks if more nodes are listed than allowed (-w n[1-8] -N2).
-
-    Any of the listed nodes will do.
-    """
-    return 0, excluded | (cluster.mask_of(cluster.node_order) ^ required)
 
 
 def features_of(node: Node) -> tuple[str, ...]:

@@ -9,7 +9,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Allocation
@@ -113,7 +112,6 @@ def find_infeasibility(
     return problem
 
 
-@versioned
 def check_system_cpus(cluster: Cluster, partition: Partition, cpus: int) -> Infeasibility | None:
     """Reject a job that is too large for a partition only because CPUs are reserved for the system."""
     nodes = cluster.nodes_in(partition.node_mask)

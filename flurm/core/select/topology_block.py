@@ -15,7 +15,6 @@ from functools import reduce
 from operator import or_
 from typing import NamedTuple
 
-from flurm.core.compat.dispatch import versioned
 from flurm.core.records.bits import lowest_bits
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Partition
@@ -103,7 +102,6 @@ def _resolve(cluster: Cluster, topology: Topology) -> BlockHierarchy:
     return BlockHierarchy(tuple(map(cluster.mask_of, members)), topology.block_sizes)
 
 
-@versioned
 def block_request_of(cluster: Cluster, request: ResourceRequest, partition: Partition) -> BlockRequest | None:
     """Return a job's block options, or None if its partition has no block topology."""
     if (

@@ -60,9 +60,6 @@ def test_resume_program_runs_once_for_each_set_of_features(site):
     assert [line.split()[1:] for line in site.advance()] == [["n1", "turbo"], ["n2"]]
 
 
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize("cause", ["version 6", "no power saving"])
-def test_change_that_nothing_can_make_is_refused(site, cause):
-    changes = {"machine_version": 6} if cause == "version 6" else {"settings": site.cluster.settings.with_(power=None)}
-    site.cluster = site.cluster.with_(**changes)
+def test_change_that_nothing_can_make_is_refused(site):
+    site.cluster = site.cluster.with_(settings=site.cluster.settings.with_(power=None))
     assert site.submit_rejected(features="turbo") is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE

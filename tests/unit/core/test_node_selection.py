@@ -323,14 +323,12 @@ def test_partition_required_features_restrict_nodes():
         assert (problem is None) == (nodes == "n[3-4]")
 
 
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize(("version", "masks"), [(1, (0b0110, 0)), (2, (0, 0b0001))])
-def test_nodelist_longer_than_max_nodes_depends_on_machine_version(version, masks):
-    state = cluster_of(nodes=4, cpus=2).state.with_(machine_version=version)
+def test_any_nodes_of_a_nodelist_longer_than_max_nodes_will_do():
+    state = cluster_of(nodes=4, cpus=2).state
     demand = demand_of(
         state, resource_request_of(make_spec(required_nodes="n[2-4]", max_nodes=2)), state.partitions["debug"]
     )
-    assert (demand.required, demand.excluded) == masks
+    assert (demand.required, demand.excluded) == (0, 0b0001)
 
 
 def test_zero_memory_per_cpu_allocates_all_node_memory():

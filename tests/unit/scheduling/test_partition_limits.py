@@ -169,14 +169,13 @@ def test_odd_max_cpus_per_node_is_not_exceeded():
     assert smt_site(5, "CR_Core").submit(5, partition="p") is error
 
 
-@pytest.mark.old_machine_version
 @pytest.mark.parametrize("options", [{}, {"exclusive": 0}])
 def test_max_cpus_per_socket_of_zero_runs_nothing(options):
     world = World(max_cpus_per_socket=0)
     assert world.submit_rejected(**options) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
-    world.cluster = world.cluster.with_(machine_version=6)
+    world, partitions = World(), world.cluster.partitions
     world.submit(**options)
-    world.cluster = world.cluster.with_(machine_version=7)
+    world.cluster = world.cluster.with_(partitions=partitions)
     assert world.schedule() == []
 
 
