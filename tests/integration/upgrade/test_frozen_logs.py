@@ -11,6 +11,7 @@ from flurm.core.compat import dispatch, old_rules
 from flurm.core.effects import Rejected
 from flurm.core.outcome import Outcome
 from tests.support.upgrade.frozen import (
+    UNRELEASED_VERSIONS,
     corpus,
     directory_of,
     frozen_versions,
@@ -30,7 +31,7 @@ def load_logs(version):
 
 def test_every_machine_version_of_a_release_is_frozen():
     # The corpus of version 2 holds the logs of version 1 too.
-    known = [1, *frozen_versions(), *unfrozen_versions()]
+    known = sorted([1, *UNRELEASED_VERSIONS, *frozen_versions(), *unfrozen_versions()])
     assert known == sorted(versions.VERSIONS), "run `python -m tests.support.upgrade.frozen`"
 
 
@@ -64,7 +65,6 @@ def test_corpus_sets_every_field_that_its_version_added():
 
 @thorough_only
 @pytest.mark.timeout(600)
-@pytest.mark.deselect(when=lambda rule: rule[0].startswith("flurm.core.select."))  # The leader logs their results.
 @pytest.mark.parametrize("rule", old_rules.OLD_RULES[frozen_versions()[-1] - 1], ids=lambda rule: rule[1])
 def test_corpus_detects_the_return_to_a_rule_of_the_previous_version(rule, monkeypatch):
     version = frozen_versions()[-1]

@@ -10,6 +10,8 @@ import flurm
 from flurm.core.versions import NEWEST_VERSION
 
 DATA = Path(__file__).parents[3] / "data/frozen"
+UNRELEASED_VERSIONS = (3, 4, 5)
+"""Only development commits wrote these, so they have no recordings."""
 
 
 def frozen_versions() -> list[int]:
