@@ -29,8 +29,6 @@ DAY_S = 86_400
 
 def issue_code(request: IssueRequest, context: Context) -> Action:
     """Accept a one-time code for the caller, or for the user whom root or SlurmUser names."""
-    if not capabilities.supports_personal_credentials(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, NEEDS_UPGRADE)
     is_privileged = is_super_user(context.cluster, context.uid)
     if not context.config.remote_access:
         return _denied(REMOTE_ACCESS_OFF)

@@ -17,6 +17,7 @@ from flurm.bridge.jobs.partition_access import filter_allowed_partitions
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, resolve_target, task_id_limit
 from flurm.core.jobs.budget import RequestBudget, excess_work
