@@ -14,7 +14,7 @@ from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
 from flurm.api.records import JobInfo, job_infos
 from flurm.api.validation import check_timeout, require_int
-from flurm.client import batch_submit, federation, job_monitor, job_output, jobs
+from flurm.client import batch_submit, federation, job_monitor, jobs
 from flurm.client.cancelled_array_tasks import (
     PLACEHOLDER_JOB_ID,
     ArrayTaskTracker,
@@ -23,6 +23,7 @@ from flurm.client.cancelled_array_tasks import (
 )
 from flurm.client.connection import ControllerClient
 from flurm.client.history.report import JobHistory
+from flurm.client.output import reader as job_output
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno

@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 
 from flurm.bridge.jobs.run_history import to_job_runs
-from flurm.client.history.output import read_run_output
 from flurm.client.history.report import describe_cause
+from flurm.client.output.tail import read_run_output
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.notifications.events import ArraySummary, Kind, Notification
 from flurm.controller.notifications.transport import Message

@@ -18,7 +18,8 @@ from flurm.client import federation, jobs
 from flurm.client.cancelled_array_tasks import ArrayTaskTracker
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_output import (
+from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
+from flurm.client.output.reader import (
     STREAMS,
     OutputReader,
     describe_unreachable,
@@ -26,7 +27,6 @@ from flurm.client.job_output import (
     is_configuring,
     stream_path,
 )
-from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
 from flurm.client.steps.wait_statuses import exit_status
 from flurm.core.records.enums import Reason
 from flurm.slurm import state_names

@@ -17,8 +17,8 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.fault_tolerance import has_image
 from flurm.client.formatting import format_duration
-from flurm.client.job_output import OutputReader, job_streams
 from flurm.client.options import flag, recent, with_arg
+from flurm.client.output.reader import OutputReader, job_streams
 from flurm.client.sbatch.request import Script
 from flurm.client.tunnels import openssh, targets, websocket
 from flurm.util.output_errors import INTERRUPTED

@@ -10,8 +10,9 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.cli.jobs import job_hints
-from flurm.client import job_monitor, job_output, jobs
+from flurm.client import job_monitor, jobs
 from flurm.client.errors import NotConfiguredError
+from flurm.client.output import reader as job_output
 from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
 

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.client.history import output_files
-from flurm.client.history.output_files import Part, Read
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
-from flurm.client.job_output import OVERLAP_BYTES, OutputReader, describe_unreachable, job_streams
+from flurm.client.output import parts as output_files
+from flurm.client.output.parts import Part, Read
+from flurm.client.output.reader import OVERLAP_BYTES, OutputReader, describe_unreachable, job_streams
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState
 from protocol.errno import Errno

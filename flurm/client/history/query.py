@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.history import accounting, advice
-from flurm.client.history.output import RunOutput, read_run_output
 from flurm.client.history.report import JobHistory, RunInfo, describe_cause, exit_code
 from flurm.client.history.source import ClientSource, HistorySource
+from flurm.client.output.tail import RunOutput, read_run_output
 from flurm.core.records.fault_tolerance import JobRun
 from flurm.slurm.array_tasks import format_id_ranges
 from flurm.slurm.run_records import JobRuns, decode_reply

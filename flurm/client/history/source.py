@@ -8,10 +8,10 @@ import time
 from pathlib import Path
 from typing import Protocol
 
-from flurm.client import job_output
 from flurm.client.accounting.connection import open_accounting
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.output import reader as job_output
 from flurm.client.steps.node_client import NodeClient
 from flurm.slurm.run_records import JobRuns
 from protocol import messages as wire

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.history.source import OutputSource
-from flurm.client.output_paths import expand_job_path
+from flurm.client.output.paths import expand_job_path
 from flurm.client.output_tail import MAX_TAIL_READS, EndSearch
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.slurm.run_records import JobRuns

@@ -20,7 +20,7 @@ from flurm.client import federation, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.nodes import fetch_node
-from flurm.client.output_paths import expand_job_path
+from flurm.client.output.paths import expand_job_path
 from flurm.client.steps.node_client import NodeClient
 from flurm.portable import output_file
 from flurm.slurm.state_names import format_node_state

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from flurm.client.history import output_files
 from flurm.client.history.source import OutputSource
+from flurm.client.output import parts as output_files
 from flurm.client.output_tail import TAIL_BYTES, to_display_lines
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.slurm.run_records import JobRuns

@@ -133,7 +133,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
 
 def _expand_file_patterns(jobs: list[wire.DbJob]) -> None:
     """Replace the jobs' stdin, stdout and stderr patterns with the actual file names."""
-    from flurm.client.output_paths import expand_db_job_path
+    from flurm.client.output.paths import expand_db_job_path
 
     for job in jobs:
         for name in ("std_in", "std_out", "std_err"):

@@ -349,7 +349,7 @@ def build_job_table(
 
 def _with_expanded_paths(job: JobInfo) -> JobInfo:
     """Return the job with the filename patterns of its streams expanded."""
-    from flurm.client.output_paths import expand_job_path
+    from flurm.client.output.paths import expand_job_path
 
     patterns = {name: getattr(job, name) for name in ("std_in", "std_err") if getattr(job, name)}
     files = {

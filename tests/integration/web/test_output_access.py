@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client import job_output
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.output import reader as job_output
 from protocol.constants import JobState
 from protocol.messages import JobInfo
 from tests.support.waiting import wait_until

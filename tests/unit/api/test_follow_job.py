@@ -8,11 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.api.records import job_infos
-from flurm.client import job_monitor, job_output
+from flurm.client import job_monitor
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.history import all_runs
-from flurm.client.history.output_files import Part
+from flurm.client.output import reader as job_output
+from flurm.client.output.parts import Part
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag

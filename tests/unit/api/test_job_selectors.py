@@ -10,9 +10,10 @@ import flurm
 from flurm.api.options import build_job_description
 from flurm.cli import job_commands
 from flurm.cli.jobs import logs, run, show, wait, why
-from flurm.client import job_monitor, job_output, purged_jobs
+from flurm.client import job_monitor, purged_jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.output import reader as job_output
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState

@@ -23,7 +23,7 @@ from flurm.api.options import _build_script, build_job_description, to_sbatch_op
 from flurm.api.records import job_infos, node_info
 from flurm.calls.channel import ChannelError, WorkerChannel
 from flurm.client.connection import ControllerClient
-from flurm.client.job_output import OutputReader
+from flurm.client.output.reader import OutputReader
 from flurm.client.steps.node_client import NodeClient
 from flurm.slurm.times import parse_timestamp
 from protocol import messages as wire

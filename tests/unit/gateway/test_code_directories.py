@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.history.advice import advise_on_runs
-from flurm.client.history.output import RunOutput
+from flurm.client.output.tail import RunOutput
 from flurm.client.history.query import _to_run_info
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
