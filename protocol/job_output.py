@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = ["CHUNK_BYTES", "OUTPUT_PREFIX", "JobOutputRequest", "parse_file_status"]
+__all__ = ["CHUNK_BYTES", "OUTPUT_PREFIX", "FileStatus", "JobOutputRequest", "parse_file_status"]
 
 OUTPUT_PREFIX = "/dev/null/flurm-output/"
 _ADDRESS_PATTERN = re.compile(
@@ -29,9 +29,9 @@ class JobOutputRequest(NamedTuple):
     stream: str
     offset: int
     for_third_party: bool = False
-    """Whether the data is for someone other than the job's owner. Nodes of earlier releases refuse such a request."""
+    """Whether the data is for someone other than the job's owner."""
     for_status: bool = False
-    """Whether to return the input of `parse_file_status`. Nodes of release 0.2.0 and earlier refuse such a request."""
+    """Whether to return the input of `parse_file_status`."""
 
     @property
     def address(self) -> str:
@@ -46,7 +46,14 @@ class JobOutputRequest(NamedTuple):
         return cls(int(match[1]), match[2], int(match[3]), bool(match[4]), bool(match[5])) if match else None
 
 
-def parse_file_status(data: bytes) -> tuple[int, int] | None:
-    """Return a file's modification time in nanoseconds and its size, or None if the job has not opened it yet."""
+class FileStatus(NamedTuple):
+    """The modification time and the size of an output file. A third party gets the size of what it may read."""
+
+    mtime_ns: int
+    size: int
+
+
+def parse_file_status(data: bytes) -> FileStatus | None:
+    """Parse the reply to a request `for_status`. Return None if the job has not opened the file yet."""
     match = re.fullmatch(rb"(-?[0-9]{1,30}) ([0-9]{1,20})", data)
-    return (int(match[1]), int(match[2])) if match else None
+    return FileStatus(int(match[1]), int(match[2])) if match else None

@@ -23,7 +23,9 @@ from flurm.client.cancelled_array_tasks import (
 )
 from flurm.client.connection import ControllerClient
 from flurm.client.history.report import JobHistory
-from flurm.client.output import reader as job_output
+from flurm.client.output.errors import open_failure_message
+from flurm.client.output.paths import STREAMS
+from flurm.client.output.reader import OutputReader
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno
@@ -354,13 +356,15 @@ class Job:
         with translate_errors(self._controller, self):
             return job_monitor.single_batch_record(str(self), records)
 
-    def _open_output(self, stream: Stream, *, follows: bool = False) -> job_monitor.JobOutput:
+    def _open_output(self, stream: Stream, *, follows: bool = False, tail: int | None = None) -> OutputReader:
         """Return a reader of one stream of all runs."""
-        if stream not in job_output.STREAMS:
-            raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(job_output.STREAMS)}")
-        return job_monitor.JobOutput(self._controller, log.warning, log.info, (stream,), follows=follows)
+        if stream not in STREAMS:
+            raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(STREAMS)}")
+        return job_monitor.open_output(
+            self._controller, log.warning, (stream,), tail=tail, follows=follows, announce=log.info
+        )
 
-    def _read_new_output(self, output: job_monitor.JobOutput, record: wire.JobInfo) -> Iterator[bytes]:
+    def _read_new_output(self, output: OutputReader, record: wire.JobInfo) -> Iterator[bytes]:
         """Yield the chunks that `output` has not read yet."""
         with translate_errors(self._controller, self):
             yield from (chunk for _, chunk in output.read_new(record, is_last=jobs.is_finished(record)))
@@ -448,10 +452,10 @@ def format_output_tail(job: Job) -> str:
     """Return the last lines of a job's error output as a message suffix, or "" if unavailable."""
     try:
         record, tail = job._fetch_batch_record(), b""
-        if reason := job_output.open_failure_message(record):
+        if reason := open_failure_message(record):
             return f"; {reason}"
         stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
-        for chunk in job._read_new_output(job._open_output(stream), record):
+        for chunk in job._read_new_output(job._open_output(stream, tail=TAIL_LINES), record):
             tail = (tail + chunk)[-TAIL_BYTES:]
     except Error:
         return ""

@@ -6,14 +6,15 @@ The controller opens no file of a job. It asks the job's node, in the owner's na
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from pathlib import Path
 
 import msgspec
 
 from flurm.bridge.jobs.run_history import to_job_runs
 from flurm.client.history.report import describe_cause
+from flurm.client.output.sources import NODE_UNREACHABLE, Sources
 from flurm.client.output.tail import read_run_output
 from flurm.controller.base_environment import BaseEnvironment
+from flurm.controller.node_queries import query_node
 from flurm.controller.notifications.events import ArraySummary, Kind, Notification
 from flurm.controller.notifications.transport import Message
 from flurm.core.jobs.arrays import format_squeue_id
@@ -22,15 +23,9 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.notifications import Destination
-from flurm.net import rpc
-from flurm.slurm.run_records import JobRuns
 from flurm.util.terminal_text import sanitize_text
-from protocol.auth import ANY
-from protocol.constants import MessageType
-from protocol.errors import ProtocolError
 from protocol.hostlist import fold
-from protocol.job_output import CHUNK_BYTES, JobOutputRequest
-from protocol.messages import ForwardData
+from protocol.schema import Record
 
 MAX_NAME_CHARS, MAX_FACT_CHARS = 60, 250
 READ_TIMEOUT_S = 10.0
@@ -140,31 +135,17 @@ def _read_output(env: BaseEnvironment, job: Job, run: JobRun) -> tuple[tuple[str
     runs = to_job_runs(job)
     if run not in runs.runs:  # It is still running.
         runs = msgspec.structs.replace(runs, runs=(*runs.runs, run), running_on=None)
-    return read_run_output(_NodeReader(env, job), runs, run)
+    return read_run_output(_output_sources(env, job), runs, run, job.spec.user_id)
 
 
-class _NodeReader:
-    """The `OutputSource` of a job's owner, on the controller."""
+def _output_sources(env: BaseEnvironment, job: Job) -> Sources:
+    """Return the nodes that are up, which are asked as the job's owner until READ_TIMEOUT_S have passed."""
+    deadline_s = env.clock.monotonic() + READ_TIMEOUT_S
 
-    def __init__(self, env: BaseEnvironment, job: Job) -> None:
-        self.uid, self._env = job.spec.user_id, env
-        self._signer = msgspec.structs.replace(env.authority.signer, uid=job.spec.user_id, gid=job.spec.group_id)
-        self._deadline_s = env.clock.monotonic() + READ_TIMEOUT_S
+    def call_node(name: str, msg_type: int, request: Record) -> Record | int:
+        node, remaining_s = env.published.cluster.nodes.get(name), deadline_s - env.clock.monotonic()
+        if node is None or not node.is_up or remaining_s <= 0:
+            return NODE_UNREACHABLE
+        return query_node(env, name, msg_type, request, job, remaining_s)
 
-    def read_from_node(self, name: str, request: JobOutputRequest) -> ForwardData | None:
-        env = self._env
-        node, remaining_s = env.published.cluster.nodes.get(name), self._deadline_s - env.clock.monotonic()
-        if node is None or node.facts is None or not (node.is_up and node.facts.is_flurm) or remaining_s <= 0:
-            return None
-        try:
-            response = env.call_node(
-                (node.address or node.hostname or name, node.port), MessageType.REQUEST_FORWARD_DATA,
-                ForwardData(request.address), version=node.facts.protocol_version, signer=self._signer,
-                restrict_uid=env.node_uids.get(name, ANY), timeout_s=remaining_s, limit=2 * CHUNK_BYTES,
-            ).body  # fmt: skip
-        except (rpc.UnreachableError, ProtocolError):
-            return None
-        return response if isinstance(response, ForwardData) else None
-
-    def read_locally(self, job: JobRuns, path: Path, offset: int) -> None:
-        """Read nothing, because the controller never opens a user's files."""
+    return Sources(call_node)

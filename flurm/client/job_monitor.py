@@ -6,12 +6,10 @@ it.
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property, partial
 from typing import TYPE_CHECKING, BinaryIO
 
 from flurm.client import federation, jobs
@@ -19,32 +17,26 @@ from flurm.client.cancelled_array_tasks import ArrayTaskTracker
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids, filter_by_target, is_task_range, parse_job_target
-from flurm.client.output.reader import (
-    STREAMS,
-    OutputReader,
-    describe_unreachable,
-    has_retries,
-    is_configuring,
-    stream_path,
-)
+from flurm.client.output.paths import STREAMS
 from flurm.client.steps.wait_statuses import exit_status
 from flurm.core.records.enums import Reason
 from flurm.slurm import state_names
 from protocol import messages as wire
-from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag, MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, ShowFlag
 from protocol.errno import Errno
 
 if TYPE_CHECKING:
-    from flurm.client.history.all_runs import AllRuns
+    from flurm.client.output.reader import OutputReader
+    from flurm.core.records.fault_tolerance import JobRun
 
 __all__ = [
-    "JobOutput",
     "fetch_all_jobs",
     "fetch_job_records",
     "fetch_with_history",
     "format_job_summary",
     "job_exit_status",
     "kill_job",
+    "open_output",
     "poll_delays",
     "show_output",
     "show_outputs",
@@ -125,7 +117,7 @@ def wait_for_start(
     last_reason, start_s = "None", time.monotonic()
     for records_by_name in _poll_jobs([name], controller, log):
         job = records_by_name[name][0]
-        if not (jobs.is_pending(job) or _is_preparing_nodes(job)):
+        if not (jobs.is_pending(job) or jobs.is_preparing_nodes(job)):
             break
         if jobs.is_pending(job):
             while_waiting()
@@ -157,21 +149,21 @@ def show_output(
     log: Callable[[str], None],
     *,
     follow: bool,
-    output: OutputReader | None = None,
+    reader: OutputReader | None = None,
     tail: int | None = None,
 ) -> wire.JobInfo:
     """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
 
     With `tail`, only that many lines of the existing output are printed. Raises RpcError or CommandError.
     """
-    reader = JobOutput(controller, log, log, output=output, tail=tail, follows=follow)
+    reader = reader or open_output(controller, log, tail=tail, follows=follow)
     last_reason, start_s = "", time.monotonic()
     for records_by_name in (
         _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
     ):
         job = single_batch_record(name, records_by_name[name])
         is_last = jobs.is_finished(job) or not follow
-        is_preparing = _is_preparing_nodes(job)
+        is_preparing = jobs.is_preparing_nodes(job)
         if (is_preparing or jobs.is_pending(job)) and (is_last or time.monotonic() > start_s + PENDING_NOTICE_DELAY_S):
             reason = "its nodes are being prepared" if is_preparing else _describe_reason(name, job)
             has_reason = reason != "None"  # The scheduler may not have evaluated the job yet.
@@ -193,94 +185,26 @@ def show_output(
     return job
 
 
-class _OutdatedRecordError(Exception):
-    """A job has moved on to another run since the record with which its files were read."""
+def open_output(
+    controller: ControllerClient, log: Callable[[str], None], streams: Sequence[str] = STREAMS, *,
+    tail: int | None = None, follows: bool = False, announce: Callable[[str], None] | None = None,
+) -> OutputReader:  # fmt: skip
+    """Return a reader for the output of one job. Runs are introduced through `log` unless `announce` is given."""
+    from flurm.client.output.reader import OutputReader  # Many commands that monitor jobs read no output.
 
-    def __init__(self, job: wire.JobInfo) -> None:
-        super().__init__()
-        self.job = job
-
-
-class JobOutput:
-    """An incremental reader of the output of all of a job's runs."""
-
-    def __init__(
-        self, controller: ControllerClient, log: Callable[[str], None], announce: Callable[[str], None],
-        streams: Sequence[str] = STREAMS, output: OutputReader | None = None, tail: int | None = None,
-        *, follows: bool = False,
-    ) -> None:  # fmt: skip
-        """Prepare to read `streams`. `log` reports missing output, and `announce` introduces runs on separate disks."""
-        self._controller, self._log, self._announce = controller, log, announce
-        self._streams, self._output, self._tail = streams, output or OutputReader(controller), tail
-        self._follows, self._requeues_seen = follows, 0
-        self._reported_node: str | None = None
-
-    @cached_property
-    def _all_runs(self) -> AllRuns:
-        from flurm.client.history.all_runs import AllRuns  # Slow to import, and most jobs run once.
-
-        return AllRuns(self._controller, self._output, self._streams, self._tail, self._log, self._announce)
-
-    def read_new(self, job: wire.JobInfo, *, is_last: bool) -> Iterator[tuple[str, bytes]]:
-        """Yield each new chunk with its stream. After `is_last`, no call follows. Raises RpcError or CommandError."""
-        while True:
-            try:
-                yield from self._read_as_of(job, partial(self._confirm_run, job), is_last=is_last)
-                return
-            except _OutdatedRecordError as error:
-                job = error.job
-
-    def _confirm_run(self, job: wire.JobInfo) -> None:
-        """Raise unless a job is still at the same run. A later one may have added to a file that was just read."""
-        if jobs.is_finished(job) or not (job.restart_cnt or has_retries(job)):
-            return
+    def fetch_latest(job: wire.JobInfo) -> wire.JobInfo:
         name = jobs.format_job_id(job)
-        latest = single_batch_record(name, fetch_with_history(name, self._controller))
-        if latest.restart_cnt > job.restart_cnt or (_has_started(latest) and not _has_started(job)):
-            raise _OutdatedRecordError(latest)
+        return single_batch_record(name, fetch_with_history(name, controller))
 
-    def _read_as_of(
-        self, job: wire.JobInfo, confirm: Callable[[], None], *, is_last: bool
-    ) -> Iterator[tuple[str, bytes]]:
-        is_preparing = _is_preparing_nodes(job)
-        if job.restart_cnt or self._tail is not None:
-            has_started = _has_started(job)
-            if not (has_started and (yield from self._all_runs.catch_up(job, confirm))):
-                if has_started and self._follows:
-                    return  # The new run may be adding to an earlier run's file, at an offset that is not known yet.
-                yield from self._read_previous_run(job, confirm, is_last=is_last)
-                self._all_runs.keep_all_lines()
-                return
-        yield from self._read_run(job, confirm, must_exist=is_last and not is_preparing)
+    def fetch_ended_runs(job: wire.JobInfo) -> tuple[JobRun, ...]:
+        from flurm.client.history import query  # Slow to import, and most jobs run once.
 
-    def _read_previous_run(
-        self, job: wire.JobInfo, confirm: Callable[[], None], *, is_last: bool
-    ) -> Iterator[tuple[str, bytes]]:
-        """Yield the output so far of a requeued job whose next run has not begun, once for each requeue."""
-        if job.restart_cnt == self._requeues_seen:
-            return
-        if (previous := self._all_runs.last_ended_run(job)) is not None:
-            yield from self._all_runs.catch_up(previous, confirm)
-            try:
-                yield from self._read_run(previous, confirm, must_exist=True)
-            except CommandError as error:
-                self._log(str(error))
-        elif is_last and os.access(path := stream_path(job, "stdout"), os.F_OK):  # Slurm may not know the run's node.
-            self._log(f"the job was requeued; the output of its previous run is in {path}")
-        self._requeues_seen = job.restart_cnt
+        return query.fetch_ended_runs(job, controller)
 
-    def _read_run(
-        self, job: wire.JobInfo, confirm: Callable[[], None], *, must_exist: bool
-    ) -> Iterator[tuple[str, bytes]]:
-        for stream in self._streams:
-            chunks = self._output.read_new(job, stream, must_exist=must_exist, confirm=confirm)
-            yield from ((stream, chunk) for chunk in chunks)
-        # A site has a shared file system, and may well keep its login hosts from reaching the nodes.
-        node = self._output.unreachable_node if self._controller.config.slurm_conf is None else None
-        if node is not None and node != self._reported_node:
-            place = describe_unreachable(self._controller, node)
-            self._log(f"the output of job {jobs.format_job_id(job)} may be incomplete: it is written on {place}")
-        self._reported_node = node
+    return OutputReader(
+        controller, streams, tail=tail, follows=follows, log=log, announce=announce or log,
+        fetch_latest=fetch_latest, fetch_ended_runs=fetch_ended_runs,
+    )  # fmt: skip
 
 
 def show_outputs(
@@ -346,18 +270,6 @@ def _describe_reason(name: str, job: wire.JobInfo) -> str:
     if reason.startswith(("QOS", "Assoc")) and reason not in _STUCK_REASONS:
         return f"{reason} (a quota or limit, which `flurm why {name}` explains)"
     return reason
-
-
-def _has_started(job: wire.JobInfo) -> bool:
-    return bool(job.batch_host) and not (jobs.is_pending(job) or _is_preparing_nodes(job))
-
-
-def _is_preparing_nodes(job: wire.JobInfo) -> bool:
-    """Return whether the job is configuring or running its Prolog.
-
-    The script may already have started on the first node while the Prolog runs on others.
-    """
-    return is_configuring(job) or (jobs.base_state(job) == JobState.RUNNING and job.state_reason == JobReason.PROLOG)
 
 
 def _lookup_records(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:

@@ -20,8 +20,10 @@ __all__ = [
     "format_min_memory",
     "format_oversubscribe",
     "format_reason",
+    "is_configuring",
     "is_finished",
     "is_pending",
+    "is_preparing_nodes",
     "node_count",
     "parse_task_ids",
     "reason_name",
@@ -61,6 +63,16 @@ def is_pending(job: JobInfo) -> bool:
 def is_finished(job: JobInfo) -> bool:
     """Return whether the job has ended and is no longer completing."""
     return base_state(job) > JobState.SUSPENDED and not job.job_state & JobStateFlag.COMPLETING
+
+
+def is_configuring(job: JobInfo) -> bool:
+    """Return whether the job has an allocation and is waiting for its nodes to boot."""
+    return bool(job.job_state & JobStateFlag.CONFIGURING) and not is_finished(job)
+
+
+def is_preparing_nodes(job: JobInfo) -> bool:
+    """Return whether the job is configuring or running its Prolog."""
+    return is_configuring(job) or (base_state(job) == JobState.RUNNING and job.state_reason == JobReason.PROLOG)
 
 
 def split_job_ids(text: str) -> list[str]:

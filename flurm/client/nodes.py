@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.config.records import NodeConfig
 from flurm.net.hosts import local_address_for
-from flurm.slurm.state_names import with_cpu_usage
+from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages.nodes import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
 
-__all__ = ["fetch_node", "load_nodes", "resolve_node_address"]
+__all__ = ["describe_unreachable", "fetch_node", "load_nodes", "resolve_node_address"]
 
 
 def load_nodes(controller: ControllerClient, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
@@ -35,6 +37,14 @@ def resolve_node_address(controller: ControllerClient, name: str, *, for_bcast: 
         # Behind port forwarding, a node often cannot reach itself at the address that the cluster sees.
         host = local_address_for(host) or host
     return host, info.port
+
+
+def describe_unreachable(controller: ControllerClient, name: str) -> str:
+    """Name a node that does not answer, with its state if the controller tells it."""
+    state = ""
+    with suppress(RpcError):
+        state = f" (state {format_node_state(fetch_node(controller, name).node_state).lower()})"
+    return f"node {name}, which is off or unreachable{state}"
 
 
 def fetch_node(controller: ControllerClient, name: str) -> NodeInfo:

@@ -113,17 +113,17 @@ def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
         if (status := os.fstat(file.fd)).st_mtime_ns < request["stale_before_ns"]:
             return
         initial_size, *identity = request.get("opened") or [0]
-        is_original, offset = describe_file(file.fd)[1:] == identity, request["offset"]
+        is_original, hidden_bytes = describe_file(file.fd)[1:] == identity, 0
         if file.has_foreign_link and not is_original:
             raise make_os_error(errno.ELOOP)
         if request.get("for_third_party") and not file.is_public:
             if not is_original:
                 raise make_os_error(errno.EPERM)
-            offset += initial_size  # The job may have been made to append to a private file.
+            hidden_bytes = initial_size  # The job may have been made to append to a private file.
         if request.get("for_status"):
-            os.write(block_fd, b"%d %d" % (status.st_mtime_ns, status.st_size))
+            os.write(block_fd, b"%d %d" % (status.st_mtime_ns, max(0, status.st_size - hidden_bytes)))
         else:
-            os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, offset))
+            os.write(block_fd, os.pread(file.fd, CHUNK_BYTES, hidden_bytes + request["offset"]))
 
 
 def build_append_error_request(plan: BatchPlan, text: str) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.fault_tolerance import has_image
 from flurm.client.formatting import format_duration
 from flurm.client.options import flag, recent, with_arg
-from flurm.client.output.reader import OutputReader, job_streams
+from flurm.client.output.paths import job_streams
 from flurm.client.sbatch.request import Script
 from flurm.client.tunnels import openssh, targets, websocket
 from flurm.util.output_errors import INTERRUPTED
@@ -137,18 +137,18 @@ def _wait_for_start(job_id: int, request: JobDescription, controller: Controller
 
     job = job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice, move_to_top)
     if has_image(request):
-        _wait_for_container(job_id, controller)
+        _wait_for_container(job, controller)
     return job
 
 
-def _wait_for_container(job_id: int, controller: ControllerClient) -> None:
+def _wait_for_container(job: JobInfo, controller: ControllerClient) -> None:
     """Show the progress of the job's pull until its container is ready. Raises CommandError if the job ends."""
-    reader = OutputReader(controller)
+    reader = job_monitor.open_output(controller, job_commands.print_notice, job_streams(job)[-1:], follows=True)
     for delay_s in job_monitor.poll_delays():
-        job = job_monitor.fetch_with_history(str(job_id), controller)[0]
+        job = job_monitor.fetch_with_history(str(job.job_id), controller)[0]
         if jobs.is_finished(job):
             raise CommandError(targets.describe_state(job, controller))
-        output = b"".join(reader.read_new(job, job_streams(job)[-1], must_exist=False)).decode(errors="replace")
+        output = b"".join(chunk for _, chunk in reader.read_new(job, is_last=False)).decode(errors="replace")
         for line in output.splitlines():
             if line.startswith(PULL_NOTICE):
                 click.echo(sanitize_text(line), err=True)
@@ -173,7 +173,8 @@ def _explain_failure(job_id: int, error: CommandError, controller: ControllerCli
 
 
 def _last_output_line(job: JobInfo, controller: ControllerClient) -> str:
-    output = b"".join(OutputReader(controller).read_new(job, "stdout", must_exist=False))
+    reader = job_monitor.open_output(controller, job_commands.print_notice, ["stdout"])
+    output = b"".join(chunk for _, chunk in reader.read_new(job, is_last=False))
     return sanitize_text(output.decode(errors="replace").strip().rpartition("\n")[2][-500:])
 
 

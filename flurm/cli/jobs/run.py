@@ -12,7 +12,7 @@ from flurm.cli.group import config_option
 from flurm.cli.jobs import job_hints
 from flurm.client import job_monitor, jobs
 from flurm.client.errors import NotConfiguredError
-from flurm.client.output import reader as job_output
+from flurm.client.output.errors import OutputMissingError
 from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
 
@@ -36,13 +36,14 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """
     with job_commands.connect(job_commands.resolve_config_option(words, config_path)) as controller:
         request = job_commands.build_job_description(words, controller, allow_array=False)
-        output = job_output.OutputReader(controller, request)
+        reader = job_monitor.open_output(controller, job_commands.print_notice, follows=True)
+        reader.skip_existing_content(request)
         job_id = str(job_commands.submit_job(request, controller))
         try:
             for hint in job_hints.after_submission(int(job_id), request, controller):
                 job_commands.print_notice(hint)
-            job = job_monitor.show_output(job_id, controller, job_commands.print_notice, follow=True, output=output)
-        except job_output.OutputMissingError as error:
+            job = job_monitor.show_output(job_id, controller, job_commands.print_notice, follow=True, reader=reader)
+        except OutputMissingError as error:
             job_commands.print_notice(str(error))
             job = error.job
         except (KeyboardInterrupt, BrokenPipeError) as interruption:

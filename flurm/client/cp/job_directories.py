@@ -21,7 +21,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
 from flurm.client.job_targets import array_task_ids, is_task_range, parse_job_target
-from flurm.client.output.reader import describe_unreachable
+from flurm.client.nodes import describe_unreachable
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.sync.expiry import directory_of
 from flurm.util.file_copy import operations

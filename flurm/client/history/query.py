@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
 from flurm.client.history import accounting, advice
 from flurm.client.history.report import JobHistory, RunInfo, describe_cause, exit_code
 from flurm.client.history.source import ClientSource, HistorySource
@@ -19,6 +20,7 @@ from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.dbd_constants import JobCondFlag
+from protocol.errno import Errno
 from protocol.extensions import GetJobRuns, encode_request
 
 MAX_RUNS, MAX_EXAMPLES, MAX_LISTED = 20, 3, 10
@@ -35,13 +37,25 @@ def history_of_records(records: Sequence[wire.JobInfo], controller: ControllerCl
     return job_history(source, job.job_id, job.array_task_id if job.job_id == job.array_job_id else None)
 
 
+def fetch_ended_runs(job: wire.JobInfo, controller: ControllerClient) -> tuple[JobRun, ...]:
+    """Return a job's ended runs, which are unknown to anyone but its owner and operators. Raises RpcError."""
+    task_id = job.array_task_id if job.job_id == job.array_job_id and job.array_task_id != NO_VAL else None
+    try:
+        known = fetch_runs(ClientSource(controller), job.job_id, task_id).get(job.job_id)
+    except RpcError as error:
+        if error.number != Errno.ESLURM_ACCESS_DENIED:
+            raise
+        return ()
+    return known.runs if known else ()
+
+
 def job_history(source: HistorySource, job_id: int, task_id: int | None = None, *, output: bool = True) -> JobHistory:
     """Return the runs of one job. `task_id` narrows the query for the task that has its array's job ID."""
     job = fetch_runs(source, job_id, task_id).get(job_id)
     if job is None or not job.runs:
         return JobHistory()
     runs = tuple(
-        _to_run_info(job, run, read_run_output(source, job, run) if output else RunOutput())
+        _to_run_info(job, run, read_run_output(source.output, job, run, source.uid) if output else RunOutput())
         for run in job.runs[-MAX_RUNS:]
     )
     summary = (f"The runs before run {runs[0].number} are not shown.",) if runs[0].number > 1 else ()
@@ -69,7 +83,7 @@ def array_history(source: HistorySource, array_id: int, job_ids: Container[int])
     summary.append(f"  By node: {_join_first(', ', nodes)}")
     examples, texts = [], list(advice.advise_on_nodes(runs))
     for job, run in (groups[text][0] for text in ranked[:MAX_EXAMPLES]):
-        examples.append(_to_run_info(job, run, read_run_output(source, job, run)))
+        examples.append(_to_run_info(job, run, read_run_output(source.output, job, run, source.uid)))
         texts += advice.advise_on_runs(job, examples[-1:])
     return JobHistory(tuple(summary), tuple(examples), tuple(dict.fromkeys(texts)))
 

@@ -1,40 +1,71 @@
-"""Works out which file each run of a job wrote, and reads ranges of those files.
+"""Works out which part of which output file each run of a job wrote.
 
-With a shared file system, all runs write to one file. Without one, each node has its own file of that name, which holds
-only the runs on that node. Nothing in the configuration tells the two apart, so the nodes are asked for the file's
-modification time and size. Each run's node has reported the size at which it found the file, where that run starts.
+A node reports the size of the files when a later run opens them, and the controller records that as the start of the
+run's output. With a shared file system, all runs write to one file. Without one, each node has its own file of that
+name. Nothing in the configuration tells the two apart, so the nodes are asked for the status of the file.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
-from flurm.client.history.source import OutputSource
 from flurm.client.output.paths import expand_job_path
-from flurm.client.output_tail import MAX_TAIL_READS, EndSearch
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL
-from protocol.job_output import JobOutputRequest, parse_file_status
-from protocol.messages import JobInfo
-
-Read = Callable[[int], bytes | None]
-"""A function that returns the chunk of a file at an offset, or None if the file cannot be read."""
+from protocol.job_output import FileStatus
+from protocol.messages.job_info import JobInfo
 
 
-class Part(NamedTuple):
-    """The part of an output file that one run wrote."""
+@dataclass
+class Part:
+    """What one run wrote to "stdout" or "stderr"."""
 
-    number: int
+    job: JobRuns
+    stream: str
+    run: int
+    """The job's restart count during the run."""
     host: str
-    path: Path
-    file: int
+    is_latest: bool = False
+    """Whether no later run has started."""
+    start: int | None = None
+    """The size of the file when the run had opened it, if that is recorded."""
+    file: int = 0
     """The number of the first run that wrote to the same file."""
-    start: int | None
-    """The size of the file when the run had opened it, if that is known."""
+    last_host: str | None = None
+    """The node of the last run that wrote to the same file."""
+    is_path_ambiguous: bool = False
+    """Whether another node has a different file of the same name."""
+
+    @property
+    def pattern(self) -> str | None:
+        """The stream's filename pattern, or None for the default."""
+        return self.job.std_err if self.stream == "stderr" else self.job.std_out
+
+    @property
+    def path(self) -> Path:
+        """The path of the file."""
+        return self.expand_path(self.host)
+
+    @property
+    def has_lost_host(self) -> bool:
+        """Whether the run ended because its first node failed."""
+        return any(run.number == self.run and self.host in run.failed_nodes for run in self.job.runs)
+
+    def expand_path(self, host: str) -> Path:
+        """Return the path of the file if `%N` stands for `host`."""
+        job = self.job
+        info = JobInfo(
+            job_id=job.job_id, user_id=job.user_id, name=job.name, work_dir=job.work_dir, restart_cnt=self.run,
+            array_job_id=job.array_job_id, array_task_id=NO_VAL if job.task_id is None else job.task_id,
+        )  # fmt: skip
+        return expand_job_path(info, self.pattern, host)
+
+
+StatusOnHost = Callable[[Part], FileStatus | None]
+"""A function that asks a run's own node for the status of its file, and returns None if that fails."""
 
 
 def batch_hosts(job: JobRuns) -> dict[int, str]:
@@ -42,94 +73,45 @@ def batch_hosts(job: JobRuns) -> dict[int, str]:
     return {run.number: run.nodes[0] for run in job.runs if run.nodes and run.cause is not RunCause.LAUNCH_FAILURE}
 
 
-def find_parts(source: OutputSource, job: JobRuns, stream: str, hosts: Mapping[int, str]) -> list[Part]:
+def find_parts(job: JobRuns, stream: str, hosts: Mapping[int, str], status_on_host: StatusOnHost) -> list[Part]:
     """Return the part of each run in `hosts`, oldest first."""
     starts = {run.number + 1: run.stderr_end if stream == "stderr" else run.stdout_end for run in job.runs}
-    parts: list[Part] = []
-    for number, host in sorted(hosts.items()):
-        part = Part(number, host, _path(job, stream, number, host), number, starts.get(number))
-        same_path = [other for other in parts if other.path == part.path]
-        latest_by_file = {other.file: other for other in same_path}.values()
-        earlier = next((other for other in same_path if other.host == host), None) or next(
-            (other for other in latest_by_file if _is_same_file(source, job, stream, other, part)), None
-        )
-        parts.append(part._replace(file=earlier.file) if earlier else part)
+    parts = [Part(job, stream, run, host, start=starts.get(run)) for run, host in sorted(hosts.items())]
+    parts_by_path: dict[Path, list[Part]] = {}
+    for part in parts:
+        same_path = parts_by_path.setdefault(part.path, [])
+        part.file = _identify_file(part, same_path, status_on_host)
+        same_path.append(part)
+    for same_path in parts_by_path.values():
+        last_hosts = {part.file: part.host for part in same_path}
+        for part in same_path:
+            part.last_host, part.is_path_ambiguous = last_hosts[part.file], len(last_hosts) > 1
     return parts
 
 
-def later_parts(parts: Sequence[Part], part: Part) -> list[Part]:
-    """Return the parts that later runs added to the same file."""
-    return [other for other in parts if other.file == part.file and other.number > part.number]
+def later_starts(parts: Sequence[Part], part: Part) -> list[int | None]:
+    """Return the starts of the later runs in the same file. A run that truncated the file has the start 0."""
+    return [other.start for other in parts if other.file == part.file and other.run > part.run]
 
 
-def shares_path(parts: Sequence[Part], part: Part) -> bool:
-    """Return whether another node has a different file of the same name, so that a local one could be either."""
-    return any(other.path == part.path and other.file != part.file for other in parts)
+def _identify_file(part: Part, earlier_parts: Sequence[Part], status_on_host: StatusOnHost) -> int:
+    """Return the `Part.file` of a run, given the earlier runs that used the same path."""
+    for earlier in earlier_parts:
+        if earlier.host == part.host:
+            return earlier.file
+    for file, earlier in {earlier.file: earlier for earlier in earlier_parts}.items():
+        if _is_same_file(earlier, part, status_on_host):
+            return file
+    return part.run
 
 
-def list_readers(source: OutputSource, job: JobRuns, stream: str, parts: Sequence[Part], part: Part) -> list[Read]:
-    """Return the ways to read a part's file, starting with the most promising."""
-
-    def from_node(name: str) -> Read:
-        return lambda offset: _read_from_node(source, job, name, stream, part.path, offset)
-
-    # With a shared file system, the node of the last run can read what a failed node wrote.
-    last = [part, *later_parts(parts, part)][-1]
-    readers = [from_node(name) for name in dict.fromkeys((part.host, last.host))]
-    if not shares_path(parts, part):
-        readers.append(lambda offset: source.read_locally(job, part.path, offset))
-    return [*readers[1:], readers[0]] if _has_failed(job, part) else readers
-
-
-def find_end(read: Read, start: int) -> int | None:
-    """Return the size of a file that probably has at least `start` bytes, or None if a read fails."""
-    search = EndSearch(start)
-    for _ in range(MAX_TAIL_READS):
-        if (data := read(search.offset)) is None:
-            return None
-        if not search.advance(len(data)):
-            return search.offset + len(data)
-    return None
-
-
-def _is_same_file(source: OutputSource, job: JobRuns, stream: str, earlier: Part, later: Part) -> bool:
+def _is_same_file(earlier: Part, later: Part, status_on_host: StatusOnHost) -> bool:
     """Return whether the nodes of two runs see the same file."""
-
-    def status_on(name: str) -> tuple[int, int] | None:
-        response = source.read_from_node(name, JobOutputRequest(job.job_id, stream, 0, for_status=True))
-        return parse_file_status(response.data) if response else None
-
-    if later.start and _has_failed(job, earlier):  # A dead node would make the caller wait.
+    if later.start and earlier.has_lost_host:  # A dead node would make the caller wait.
         return True
-    before, other = status_on(later.host), status_on(earlier.host)
+    before, other = status_on_host(later), status_on_host(earlier)
     if before is None or other is None:
         # The later run's node may have found earlier output. Slurm's slurmd never answers, and needs shared files.
         return bool(later.start) or before == other
     # A running job may write between the requests.
-    return before == other or before <= other <= (status_on(later.host) or before)
-
-
-def _has_failed(job: JobRuns, part: Part) -> bool:
-    return any(run.number == part.number and part.host in run.failed_nodes for run in job.runs)
-
-
-def _pattern(job: JobRuns, stream: str) -> str | None:
-    return job.std_err if stream == "stderr" else job.std_out
-
-
-def _path(job: JobRuns, stream: str, number: int, host: str) -> Path:
-    info = JobInfo(
-        job_id=job.job_id, user_id=job.user_id, name=job.name, work_dir=job.work_dir, restart_cnt=number,
-        array_job_id=job.array_job_id, array_task_id=NO_VAL if job.task_id is None else job.task_id,
-    )  # fmt: skip
-    return expand_job_path(info, _pattern(job, stream), host)
-
-
-def _read_from_node(
-    source: OutputSource, job: JobRuns, name: str, stream: str, path: Path, offset: int
-) -> bytes | None:
-    """Read a chunk from a node, which serves only the file of the job's latest run there."""
-    if (response := source.read_from_node(name, JobOutputRequest(job.job_id, stream, offset))) is None:
-        return None
-    has_file_per_run = re.search("%[0-9]*r", _pattern(job, stream) or "")
-    return None if has_file_per_run and Path(job.work_dir or "", response.address or "") != path else response.data
+    return before == other or before <= other <= (status_on_host(later) or before)

@@ -11,7 +11,9 @@ from protocol.hostlist import expand
 from protocol.messages.dbd_jobs import DbJob
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["expand_db_job_path", "expand_job_path"]
+__all__ = ["STREAMS", "expand_db_job_path", "expand_job_path", "job_streams", "stream_path"]
+
+STREAMS = ("stdout", "stderr")
 
 
 def expand_job_path(job: JobInfo, pattern: str | None, host: str | None) -> Path:
@@ -38,3 +40,13 @@ def expand_db_job_path(job: DbJob, pattern: str) -> Path:
         array_job_id=job.array_job_id, array_task_id=job.array_task_id, array_task_str=job.array_task_str,
     )  # fmt: skip
     return expand_job_path(info, pattern, expand(job.nodes)[0] if job.nodes and " " not in job.nodes else None)
+
+
+def job_streams(job: JobInfo) -> tuple[str, ...]:
+    """Return the names of the job's streams that have a file of their own."""
+    return STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
+
+
+def stream_path(job: JobInfo, stream: str) -> Path:
+    """Return the path of a job's "stdout" or "stderr"."""
+    return expand_job_path(job, job.std_err if stream == "stderr" else job.std_out, job.batch_host)

@@ -1,312 +1,299 @@
-"""Incremental reading of a batch job's output.
+"""Streams the output of all of a job's runs in order, for `flurm logs`, `flurm run` and the Python API.
 
-Output is fetched from the node that runs the script. Slurm's slurmd cannot serve it, so the file is then read locally,
-which requires a shared file system. Root reads it with the permissions of the job's owner.
+The caller polls the job and passes each record to `OutputReader.read_new`. When a record shows a new run, the reader
+plans a `Span` for each part that it has not read. If all runs share a file, one span covers them. The spans of ended
+runs are read once, and those of the latest run at every poll.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import pwd
 import re
-import subprocess
-import sys
-from collections.abc import Callable, Iterator
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from pathlib import Path
+
+from msgspec.structs import replace
 
 from flurm.client import federation, jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import CommandError, RpcError
-from flurm.client.nodes import fetch_node
-from flurm.client.output.paths import expand_job_path
-from flurm.client.steps.node_client import NodeClient
-from flurm.portable import output_file
-from flurm.slurm.state_names import format_node_state
-from protocol import messages as wire
-from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, OpenMode
-from protocol.errno import Errno
+from flurm.client.errors import CommandError
+from flurm.client.nodes import describe_unreachable
+from flurm.client.output import errors
+from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sources, read_locally
+from flurm.client.output.parts import Part, batch_hosts, find_parts, later_starts
+from flurm.client.output.paths import STREAMS, expand_job_path, job_streams, stream_path
+from flurm.client.output.sources import SourceError, Sources
+from flurm.client.output.spans import OVERLAP_BYTES, Position, Span, keep_last_lines
+from flurm.core.records.fault_tolerance import JobRun
+from flurm.slurm.run_records import JobRuns
+from protocol.constants import NO_VAL, JobState, OpenMode
 from protocol.fault_tolerance import reported_options
-from protocol.job_output import CHUNK_BYTES, JobOutputRequest
+from protocol.messages import JobDescription, JobInfo
 
-__all__ = [
-    "STREAMS",
-    "OutputMissingError",
-    "OutputReader",
-    "describe_unreachable",
-    "is_configuring",
-    "job_streams",
-    "open_failure_message",
-    "stream_path",
-]
-
-OVERLAP_BYTES = 256
-"""The number of bytes reread with each chunk to detect that the file was truncated."""
-STREAMS = ("stdout", "stderr")
-_KILL_WAIT_S = 0.2
-_NOT_STARTED_ERRORS = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
-"""Errors that flurmd returns before a job has started writing."""
-_NO_OUTPUT_ERRORS = (*_NOT_STARTED_ERRORS, errno.ENOTDIR)
-"""Errors that may mean there is no output. slurmd always returns ENOTDIR."""
-_PERMANENT_ERRORS: dict[int, str] = {
-    errno.ELOOP: output_file.FOREIGN_LINK,
-    errno.ENOTDIR: "Slurm's slurmd cannot serve job output",
-    Errno.ESLURM_USER_ID_MISSING: "the job belongs to another user",
-}
-"""Messages for errors after which the node will never serve the output."""
+OPEN_TIMEOUT_S = 30
+"""How long after its start a run may take to report that it has opened its files. Slurm's slurmd never does."""
+Chunks = Iterator[tuple[str, bytes]]
+"""Chunks of output, each with the name of its stream."""
 
 
-class OutputMissingError(CommandError):
-    """The job's output file does not exist, for example because the job deleted it or never started."""
+class _OutdatedRecordError(Exception):
+    """A job has moved on to another run since the record with which its files were read."""
 
-    def __init__(self, text: str, job: wire.JobInfo) -> None:
-        """Store the error message and the record of the job whose output file is missing."""
-        super().__init__(text)
+    def __init__(self, job: JobInfo) -> None:
+        super().__init__()
         self.job = job
 
 
 class OutputReader:
-    """An incremental reader of a job's stdout and stderr files.
+    """An incremental reader of the output of all of a job's runs."""
 
-    Reading starts over when the job is requeued or a file is truncated, as by `echo > /dev/stderr`. If `submission`, a
-    job about to be submitted, appends to its files, their current local contents are skipped, as is output already read
-    in earlier runs. The runs of a job with --retries, and all runs without a slurm.conf, also append.
-    """
+    def __init__(
+        self, controller: ControllerClient, streams: Sequence[str], *, tail: int | None, follows: bool,
+        log: Callable[[str], None], announce: Callable[[str], None],
+        fetch_latest: Callable[[JobInfo], JobInfo], fetch_ended_runs: Callable[[JobInfo], tuple[JobRun, ...]],
+    ) -> None:  # fmt: skip
+        """Prepare to read `streams`, of whose existing output only the last `tail` lines if that is given.
 
-    def __init__(self, controller: ControllerClient, submission: wire.JobDescription | None = None) -> None:
-        """Prepare to read a batch job's stdout and stderr incrementally.
-
-        If `submission`, a job about to be submitted, appends to its files, their current local contents will be
-        skipped.
+        `log` reports missing output, and `announce` introduces runs that wrote to separate files. `fetch_latest`
+        returns a job's current record, and `fetch_ended_runs` its earlier runs.
         """
-        self._controller = controller
-        self.run: int | None = None
-        """The restart count of the run that is being read."""
+        self._controller, self._streams, self._tail, self._follows = controller, streams, tail, follows
+        self._log, self._announce = log, announce
+        self._fetch_latest, self._fetch_ended_runs = fetch_latest, fetch_ended_runs
         self.unreachable_node: str | None = None
-        """The run's node, if it did not answer the latest request."""
-        self._reads_locally = True
-        self._positions = dict.fromkeys(STREAMS, (0, b""))
-        """By stream, the offset and content of the last bytes read."""
-        self._node_serves_output = False
-        self._nodes = NodeClient(controller, [])
-        default_mode = OpenMode.APPEND if submission and controller.config.job_file_append else OpenMode.TRUNCATE
-        self._appends = submission is not None and (submission.open_mode or default_mode) == OpenMode.APPEND
-        self._initial_positions = (
-            _existing_file_tails(submission) if submission and self._appends and not controller.is_remote_login else {}
-        )
-        """Like `_positions`, for the content that preceded this run."""
+        """The node of the latest run, if it did not answer the latest request."""
+        self._run: int | None = None
+        """The restart count of the latest run that has been planned."""
+        self._backlog: deque[Span] = deque()
+        self._latest: dict[str, Span] = {}
+        self._file_ends: dict[tuple[str, int], int] = {}
+        """The offset at which the planned runs end in each file, by stream and `Part.file`."""
+        self._is_split = False
+        """Whether the runs wrote to more than one file for a stream."""
+        self._submitted_to_append = False
+        self._positions_at_submission: dict[str, Position] = {}
+        self._announced_run: int | None = None
+        self._requeues_seen = 0
 
-    def read_new(
-        self, job: wire.JobInfo, stream: str, *, must_exist: bool, confirm: Callable[[], None] = lambda: None
-    ) -> Iterator[bytes]:
-        """Yield what the job has written to `stream` ("stdout" or "stderr") since the last call.
+    def skip_existing_content(self, submission: JobDescription) -> None:
+        """Skip what this host finds in the output files of a job that is about to be submitted, if it will append."""
+        default_mode = OpenMode.APPEND if self._controller.config.job_file_append else OpenMode.TRUNCATE
+        self._submitted_to_append = (submission.open_mode or default_mode) == OpenMode.APPEND
+        if self._submitted_to_append and not self._controller.is_remote_login:
+            self._positions_at_submission = _find_local_ends(submission)
 
-        Yields nothing for stderr if it shares the stdout file. A missing file raises CommandError if `must_exist` is
-        set. `confirm` is called before a changed file takes effect, and may raise to prevent that.
+    def read_new(self, job: JobInfo, *, is_last: bool) -> Chunks:
+        """Yield what the job has written since the last call. Raises RpcError or CommandError.
+
+        `is_last` means that no call follows, so that a missing file is an error.
         """
-        if jobs.is_pending(job) or is_configuring(job) or stream not in job_streams(job):
-            return
-        if not job.batch_host:
-            if must_exist and self._sibling_client(job) is not None:
-                raise CommandError(
-                    f"cluster {job.cluster} did not report which node ran job {job.job_id}; its output file is "
-                    f"{stream_path(job, stream)}"
-                )
-            return
-        if reason := open_failure_message(job):
-            raise CommandError(f"job {jobs.format_job_id(job)}: {reason}")
-        self._enter_run(job)
-        if stream in self._initial_positions:
-            # flurmd does not serve an old file while the job starts.
-            if not self._read_chunk(job, stream, 0, must_exist)[0]:
-                return
-            self._positions[stream] = self._initial_positions.pop(stream)
         while True:
-            offset, tail = self._positions[stream]
-            chunk, is_current = self._read_chunk(job, stream, offset, must_exist)
-            if chunk != tail:
-                confirm()
-            if is_current and not chunk.startswith(tail):
-                self._positions[stream] = 0, b""
-            elif len(chunk) > len(tail):
-                self._positions[stream] = offset + max(0, len(chunk) - OVERLAP_BYTES), chunk[-OVERLAP_BYTES:]
-                yield chunk[len(tail) :]
-            else:
+            try:
+                yield from self._read_as_of(job, is_last=is_last)
                 return
+            except _OutdatedRecordError as error:
+                job = error.job
 
-    def offset(self, stream: str) -> int:
-        """Return the offset in its file up to which a stream has been read."""
-        offset, tail = self._initial_positions.get(stream) or self._positions[stream]
-        return offset + len(tail)
+    def _read_as_of(self, job: JobInfo, *, is_last: bool) -> Chunks:
+        def confirm() -> None:
+            self._confirm_run(job)
 
-    def seek(self, job: wire.JobInfo, stream: str, position: tuple[int, bytes], *, reads_locally: bool) -> None:
-        """Continue with the run of `job`, after the bytes whose offset and content `position` gives.
+        is_waiting = jobs.is_pending(job) or jobs.is_preparing_nodes(job)
+        if is_last and not (job.batch_host or job.restart_cnt or is_waiting) and self._sibling_of(job):
+            text = f"cluster {job.cluster} did not report which node ran job {job.job_id}"
+            raise CommandError(f"{text}; its output file is {stream_path(job, self._streams[0])}")
+        # During the first run's Prolog, the script may already be running on the first node.
+        is_readable = _has_started(job) if job.restart_cnt else _has_batch_host(job)
+        if is_readable and self._plan(job, confirm):
+            yield from self._read_planned(job, confirm, must_exist=is_last and _has_started(job))
+        elif is_readable and self._follows:
+            return  # The new run may be adding to an earlier run's file, at an offset that is not known yet.
+        else:
+            yield from self._read_previous_run(job, confirm, is_last=is_last)
+            self._tail = None  # All further output is new.
 
-        Unless `reads_locally` is set, a local file is no substitute for that on the run's node.
-        """
-        self._enter_run(job)
-        self._initial_positions.pop(stream, None)
-        self._positions[stream], self._reads_locally = position, reads_locally
+    def _confirm_run(self, job: JobInfo) -> None:
+        """Raise unless a job is still at the same run. A later one may have added to a file that was just read."""
+        if jobs.is_finished(job) or not (job.restart_cnt or _has_retries(job)):
+            return
+        latest = self._fetch_latest(job)
+        if latest.restart_cnt > job.restart_cnt or (_has_started(latest) and not _has_started(job)):
+            raise _OutdatedRecordError(latest)
 
-    def _enter_run(self, job: wire.JobInfo) -> None:
-        """Turn to the node and the files of the job's current run, if it is a new one."""
-        if self.run != job.restart_cnt:
-            appends = self._appends or (self.run is not None and self._keeps_output(job))
-            self._initial_positions = self._positions | self._initial_positions if appends else {}
-            self.run, self._positions = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
-            self._nodes = NodeClient(self._sibling_client(job) or self._controller, [job.batch_host or ""])
-            self._reads_locally = True
+    def _read_previous_run(self, job: JobInfo, confirm: Callable[[], None], *, is_last: bool) -> Chunks:
+        """Yield the output so far of a requeued job whose next run has not begun, once for each requeue."""
+        if job.restart_cnt == self._requeues_seen:
+            return
+        runs = self._fetch_runs(job)
+        if hosts := _earlier_hosts(runs, job):
+            part = Part(runs, "stdout", max(hosts), hosts[max(hosts)])
+            previous = replace(job, job_state=JobState.FAILED, exit_code=0, restart_cnt=part.run, batch_host=part.host)
+            # Waiting for a lost node whose output has been followed would delay the output of the next run.
+            if not (part.has_lost_host and part.run == self._run):
+                self._plan(previous, confirm)
+                try:
+                    yield from self._read_planned(previous, confirm, must_exist=True)
+                except CommandError as error:
+                    self._log(str(error))
+        elif is_last and os.access(path := stream_path(job, "stdout"), os.F_OK):  # Slurm may not know the run's node.
+            self._log(f"the job was requeued; the output of its previous run is in {path}")
+        self._requeues_seen = job.restart_cnt
 
-    def _keeps_output(self, job: wire.JobInfo) -> bool:
-        """Return whether a later run of the job appends by default. If it truncates, the overlap check notices."""
-        return has_retries(job) or self._controller.config.slurm_conf is None
+    def _plan(self, job: JobInfo, confirm: Callable[[], None]) -> bool:
+        """Plan the spans up to the run of `job`. Return False if it is not known yet which file that run writes."""
+        if self._run == job.restart_cnt:
+            return True
+        cluster = self._sibling_of(job) or self._controller
+        ended_sources, latest_sources = client_sources(cluster, ENDED_RUN_TIMEOUT_S), client_sources(cluster)
+        runs = self._fetch_runs(job)
+        hosts = _earlier_hosts(runs, job) | {job.restart_cnt: job.batch_host or ""}
+        streams = [stream for stream in job_streams(job) if stream in self._streams]
+        parts_by_stream = {stream: find_parts(runs, stream, hosts, ended_sources.status_on_host) for stream in streams}
+        if any(_is_opening(job, parts[-1]) for parts in parts_by_stream.values()):
+            return False
+        is_split = any(part.file != parts[0].file for parts in parts_by_stream.values() for part in parts)
+        file_ends = self._file_ends.copy()
+        ended: list[Span] = []
+        latest: dict[str, Span] = {}
+        for stream, parts in parts_by_stream.items():
+            parts[-1].is_latest = True
+            latest_file = latest_sources.open(parts[-1])
+            if is_split:
+                spans = self._plan_ended_runs(parts, ended_sources, file_ends)
+                spans.append(Span(latest_file, self._start_of(parts[-1], file_ends)))
+            else:
+                spans = [Span(latest_file, self._position_in_shared_file(job, parts))]
+            if self._tail is not None:
+                spans = keep_last_lines(spans, self._tail)
+            ended += spans[:-1]
+            latest[stream] = spans[-1]
+        confirm()  # Nothing has changed so far, so that an outdated plan can be discarded.
+        self._backlog += sorted(ended, key=lambda span: span.file.part.run)
+        self._run, self._latest, self._file_ends = job.restart_cnt, latest, file_ends
+        self._is_split, self._tail = is_split, None
+        return True
 
-    def _sibling_client(self, job: wire.JobInfo) -> ControllerClient | None:
+    def _plan_ended_runs(
+        self, parts: Sequence[Part], sources: Sources, file_ends: dict[tuple[str, int], int]
+    ) -> list[Span]:
+        """Return the unread spans of all runs but the last, and advance `file_ends` past them."""
+        spans = []
+        for part in (part for part in parts[:-1] if part.run >= (self._run or 0)):
+            span = Span(sources.open(part), self._start_of(part, file_ends))
+            limits = [start for start in later_starts(parts, part) if start is not None]
+            with suppress(SourceError):  # Reading the span reports it.
+                limits.append(span.file.size() or 0)
+            span.end = min(limits, default=None)
+            file_ends[part.stream, part.file] = max(span.position.offset, span.end or 0)
+            spans.append(span)
+        return spans
+
+    def _start_of(self, part: Part, file_ends: dict[tuple[str, int], int]) -> Position:
+        """Return where the unread output of a run begins."""
+        if part.run == (self._run or 0):
+            return self._position_so_far(part.stream)
+        return Position(file_ends.get((part.stream, part.file), 0) if part.start is None else part.start)
+
+    def _position_in_shared_file(self, job: JobInfo, parts: Sequence[Part]) -> Position:
+        """Return where reading continues in a file to which all runs write."""
+        new_starts = [part.start for part in parts if part.run > (self._run or 0)]
+        # If a run without a recorded start truncates the file after all, the span notices that.
+        appends = self._submitted_to_append or _has_retries(job) or self._controller.config.slurm_conf is None
+        is_truncated = 0 in new_starts or (None in new_starts and not appends)
+        return Position() if is_truncated else self._position_so_far(parts[-1].stream)
+
+    def _position_so_far(self, stream: str) -> Position:
+        span = self._latest.get(stream)
+        return span.position if span else self._positions_at_submission.get(stream, Position())
+
+    def _read_planned(self, job: JobInfo, confirm: Callable[[], None], *, must_exist: bool) -> Chunks:
+        while self._backlog:
+            span = self._backlog[0]
+            try:
+                yield from self._read_span(span, lambda: None, ())
+            except SourceError:
+                self._log(errors.describe_earlier_run(span.file, self._controller))
+            self._backlog.popleft()
+        if self._latest and (reason := errors.open_failure_message(job)):
+            raise CommandError(f"job {jobs.format_job_id(job)}: {reason}")
+        for span in self._latest.values():
+            yield from self._read_latest(job, span, confirm, must_exist=must_exist)
+        self._report_unreachable_node(job)
+
+    def _read_latest(self, job: JobInfo, span: Span, confirm: Callable[[], None], *, must_exist: bool) -> Chunks:
+        # Until the run has created its file, another source could only have that of an earlier job.
+        final_errors = (errno.ESPIPE,) if must_exist else (errno.ESPIPE, *errors.NOT_STARTED_ERRORS)
+        try:
+            yield from self._read_span(span, confirm, final_errors)
+        except SourceError as error:
+            is_pipe_or_device = span.file.failures[-1].number == errno.ESPIPE
+            if not is_pipe_or_device and (must_exist or errors.is_forbidden(span.file)):
+                raise errors.latest_run_error(job, span.file, self._controller) from error
+
+    def _read_span(self, span: Span, confirm: Callable[[], None], final_errors: Sequence[int]) -> Chunks:
+        part = span.file.part
+        if self._is_split and part.run != self._announced_run:
+            self._announce(f"run {part.run + 1} on {part.host}:")
+        self._announced_run = part.run
+        return ((part.stream, chunk) for chunk in span.read_new(confirm, final_errors))
+
+    def _report_unreachable_node(self, job: JobInfo) -> None:
+        node = job.batch_host if any(span.file.is_host_unreachable for span in self._latest.values()) else None
+        # A site has a shared file system, and may well keep its login hosts from reaching the nodes.
+        if node is not None and node != self.unreachable_node and self._controller.config.slurm_conf is None:
+            place = describe_unreachable(self._controller, node)
+            self._log(f"the output of job {jobs.format_job_id(job)} may be incomplete: it is written on {place}")
+        self.unreachable_node = node
+
+    def _fetch_runs(self, job: JobInfo) -> JobRuns:
+        return JobRuns(
+            job_id=job.job_id, array_job_id=job.array_job_id, user_id=job.user_id, group_id=job.group_id,
+            task_id=job.array_task_id if job.array_job_id and job.array_task_id != NO_VAL else None,
+            name=job.name or "", work_dir=job.work_dir, std_out=job.std_out, std_err=job.std_err,
+            runs=self._fetch_ended_runs(job) if job.restart_cnt else (),
+        )  # fmt: skip
+
+    def _sibling_of(self, job: JobInfo) -> ControllerClient | None:
         """Return a client for the other federation cluster that runs the job, or None."""
         return federation.find_sibling(job.cluster, self._controller) if federation.is_federated(job.job_id) else None
 
-    def _read_chunk(self, job: wire.JobInfo, stream: str, offset: int, must_exist: bool) -> tuple[bytes, bool]:
-        """Read job output from the batch node, or else locally, and return (data, is up to date).
 
-        The local view of the file may lag behind what the node has already served. An unreadable file raises
-        CommandError if `must_exist` is set or access to another user's output is denied.
-        """
-        (node,) = self._nodes.names
-        request = wire.ForwardData(JobOutputRequest(job.job_id, stream, offset).address)
-        response = self._nodes.request(node, MessageType.REQUEST_FORWARD_DATA, request)
-        code = response.number if isinstance(response, RpcError) else 0
-        if code == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR and isinstance(response, RpcError) and response.message:
-            # No gateway has asked the node, so this is a controller's outage.
-            raise RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, response.message)
-        self.unreachable_node = node if code == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR else None
-        if isinstance(response, wire.ForwardData):
-            self._node_serves_output = True
-            return response.data, True
-        path = stream_path(job, stream, self._nodes)
-        if code == errno.ESPIPE or (code in _NOT_STARTED_ERRORS and not must_exist):
-            return b"", False
-        try:
-            if self._controller.is_remote_login:
-                raise FileNotFoundError(errno.ENOENT, "this host is outside the cluster")
-            if not self._reads_locally:
-                raise FileNotFoundError(errno.ENOENT, "the nodes do not share this file")
-            return read_locally(job, path, offset)[1], not self._node_serves_output
-        except OSError as error:
-            if error.errno == errno.ESPIPE:  # The output goes to a pipe or to a device such as /dev/null.
-                return b"", False
-            if must_exist and self.unreachable_node and error.errno == errno.ENOENT:
-                place = f"{path} on {describe_unreachable(self._controller, node)}"
-                raise CommandError(f"the output of job {jobs.format_job_id(job)} is in {place}") from error
-            is_forbidden = (
-                isinstance(error, PermissionError) and code in _PERMANENT_ERRORS and job.user_id != os.getuid()
-            )
-            if must_exist or is_forbidden:
-                node_error = response if code == error.errno else _PERMANENT_ERRORS.get(code, response)
-                text = f"cannot read {path} from node {node} ({node_error}) or locally ({error.strerror})"
-                if (
-                    jobs.base_state(job) == JobState.CANCELLED
-                    and error.errno == errno.ENOENT
-                    and code in _NO_OUTPUT_ERRORS
-                ):
-                    reason = f"job {jobs.format_job_id(job)} was cancelled, possibly before its script started"
-                    text = f"no output file found at {path}" if code in _NOT_STARTED_ERRORS else text
-                    raise OutputMissingError(f"{reason}: {text}", job) from error
-                raise (OutputMissingError(text, job) if code == errno.ENOENT else CommandError(text)) from error
-        return b"", False
+def _has_batch_host(job: JobInfo) -> bool:
+    return bool(job.batch_host) and not (jobs.is_pending(job) or jobs.is_configuring(job))
 
 
-def describe_unreachable(controller: ControllerClient, name: str) -> str:
-    """Name a node that does not answer, with its state if the controller tells it."""
-    state = ""
-    with suppress(RpcError):
-        state = f" (state {format_node_state(fetch_node(controller, name).node_state).lower()})"
-    return f"node {name}, which is off or unreachable{state}"
+def _has_started(job: JobInfo) -> bool:
+    return _has_batch_host(job) and not jobs.is_preparing_nodes(job)
 
 
-def job_streams(job: wire.JobInfo) -> tuple[str, ...]:
-    """Return the names of the job's streams that have a file of their own."""
-    return STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
-
-
-def open_failure_message(job: wire.JobInfo) -> str:
-    """Explain that the script never ran because its files could not be opened, or return "" otherwise."""
-    if job.exit_code != Errno.ESLURMD_IO_ERROR or not jobs.is_finished(job):
-        return ""
-    files = [f"write {path}" for path in dict.fromkeys(stream_path(job, stream) for stream in job_streams(job))]
-    files += [f"read {job.std_in}"] if job.std_in not in (None, os.devnull) else []
-    return f"the batch script did not run: node {job.batch_host} could not {' or '.join(files)}"
-
-
-def has_retries(job: wire.JobInfo) -> bool:
+def _has_retries(job: JobInfo) -> bool:
     """Return whether the job has --retries, so that each run appends to the output of the earlier ones."""
     return bool(re.match("--retries=[1-9]", reported_options(job.system_comment) or ""))
 
 
-def is_configuring(job: wire.JobInfo) -> bool:
-    """Return whether the job has an allocation and is waiting for its nodes to boot."""
-    return bool(job.job_state & JobStateFlag.CONFIGURING) and not jobs.is_finished(job)
+def _earlier_hosts(runs: JobRuns, job: JobInfo) -> dict[int, str]:
+    return {run: host for run, host in batch_hosts(runs).items() if run < job.restart_cnt}
 
 
-def stream_path(job: wire.JobInfo, stream: str, nodes: NodeClient | None = None) -> Path:
-    """Return the path of a job's stdout or stderr. With `nodes`, `%N` may expand to the first hostname."""
-    pattern = job.std_err if stream == "stderr" else job.std_out
-    by_node = expand_job_path(job, pattern, job.batch_host)
-    if not nodes or not re.search("%[0-9]*N", pattern or ""):
-        return by_node
-    by_host = expand_job_path(job, pattern, nodes.first_host)
-    # slurmd 26.05 expands %N to the node name, and 24.11 to the hostname.
-    return by_node if os.access(by_node, os.F_OK) else by_host
+def _is_opening(job: JobInfo, latest: Part) -> bool:
+    """Return whether the latest run may have a file of its own, and its node has not reported on that yet."""
+    is_unconfirmed = latest.start is None and latest.is_path_ambiguous
+    return is_unconfirmed and not jobs.is_finished(job) and time.time() < job.start_time + OPEN_TIMEOUT_S
 
 
-def _existing_file_tails(submission: wire.JobDescription) -> dict[str, tuple[int, bytes]]:
-    """Return the offset and content of the last bytes of a new job's existing output files.
-
-    The keys are "stdout" and "stderr". A filename pattern that contains the job ID or node name matches no file.
-    """
+def _find_local_ends(submission: JobDescription) -> dict[str, Position]:
+    """Return the ends of a new job's existing output files. A pattern with the job ID or node matches no file."""
     uid = os.geteuid() if submission.user_id == NO_VAL else submission.user_id
     gid = os.getegid() if submission.group_id == NO_VAL else submission.group_id
-    job = wire.JobInfo(
-        user_id=uid, group_id=gid, name=submission.name, work_dir=submission.work_dir, array_task_id=NO_VAL
-    )
-    tails = {}
+    job = JobInfo(user_id=uid, group_id=gid, name=submission.name, work_dir=submission.work_dir, array_task_id=NO_VAL)
+    ends = {}
     for stream, pattern in zip(STREAMS, (submission.std_out, submission.std_err), strict=True):
         with suppress(OSError):
             if pattern:
-                tails[stream] = read_locally(job, expand_job_path(job, pattern, None), -OVERLAP_BYTES)
-    return tails
-
-
-def read_locally(job: wire.JobInfo, path: Path, offset: int, timeout_s: float | None = None) -> tuple[int, bytes]:
-    """Read a chunk of a local file and return (offset, data). Raises OSError, or TimeoutError after `timeout_s`.
-
-    Root reads it in a subprocess that runs as the job's owner. A timeout needs a subprocess too, because a thread that
-    waits for a file system can keep its process from exiting.
-    """
-    name, reads_as_owner = str(path.absolute()), os.geteuid() == 0 and job.user_id != 0
-    if not reads_as_owner and timeout_s is None:
-        return output_file.read(name, job.user_id, offset, CHUNK_BYTES)
-    numbers = offset, CHUNK_BYTES, job.user_id, *(_owner_gids(job) if reads_as_owner else ())
-    command = [sys.executable, "-I", "-S", output_file.__file__, name, *map(str, numbers)]
-    reader = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
-    try:
-        output, _ = reader.communicate(timeout=timeout_s)
-    except subprocess.TimeoutExpired:
-        raise output_file.make_os_error(errno.ETIMEDOUT) from None
-    finally:
-        if reader.returncode is None:
-            reader.kill()
-            with suppress(subprocess.TimeoutExpired):  # Some file systems do not let even SIGKILL end the wait.
-                reader.communicate(timeout=_KILL_WAIT_S)
-    if reader.returncode:
-        raise output_file.make_os_error(reader.returncode if reader.returncode > 0 else errno.EINTR)
-    position, _, data = output.partition(b"\n")
-    return int(position), data
-
-
-def _owner_gids(job: wire.JobInfo) -> list[int]:
-    """Return the job's group, followed by the supplementary groups of its owner."""
-    try:
-        return [job.group_id, *os.getgrouplist(pwd.getpwuid(job.user_id).pw_name, job.group_id)]
-    except KeyError:
-        return [job.group_id]
+                path = expand_job_path(job, pattern, None)
+                offset, last_bytes = read_locally(path, uid, gid, -OVERLAP_BYTES, OVERLAP_BYTES)
+                ends[stream] = Position(offset + len(last_bytes), last_bytes)
+    return ends

@@ -1,43 +1,41 @@
 """The web UI's queries to nodes for job output, step usage and node load.
 
-A query about a job is made as the job's owner, so the node checks ownership and reads files with that user's
-permissions. Results are fetched in the background and shared by all viewers. Pages use the latest result, so a hung
-node delays only the queries sent to it.
+Results are fetched in the background and shared by all viewers. Pages use the latest result, so a hung node delays only
+the queries sent to it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
-import posixpath
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 import anyio
 import anyio.to_thread
-import msgspec
 
-from flurm.client.output_tail import MAX_TAIL_READS, TAIL_BYTES, EndSearch, to_display_lines
+from flurm.bridge.jobs.run_history import to_job_runs
+from flurm.client.output.parts import Part
+from flurm.client.output.sources import NODE_UNREACHABLE, OutputFile, SourceError, Sources
+from flurm.client.output.tail import read_tail, to_display_lines
 from flurm.controller.environment import ControllerEnvironment
+from flurm.controller.node_queries import query_node
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.net import rpc
 from flurm.portable.output_file import FOREIGN_LINK
-from protocol.auth import ANY
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
-from protocol.errors import ProtocolError
-from protocol.job_output import CHUNK_BYTES, JobOutputRequest
+from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData
 from protocol.schema import Record
-from protocol.versions import OLDEST
 
 __all__ = ["NodeProbes", "NodeQueryError", "OutputTail", "RefreshingCache"]
 
+T = TypeVar("T")
 MAX_LINES = 500
 OUTPUT_TTL_S, FINISHED_OUTPUT_TTL_S, LOAD_TTL_S = 0.9, 30.0, 10.0
 MAX_WAIT_S = 0.5
@@ -53,12 +51,22 @@ _ERROR_MESSAGES = {
         "Only the job's owner may read this file: it is private, and FLURM cannot verify that the job wrote it."
     ),
     errno.ESPIPE: "The output goes to a pipe or device, so it cannot be displayed.",
+    Errno.ESLURM_NOT_SUPPORTED: (
+        "Node {node} runs Slurm's slurmd, which cannot serve job output. Read the file on the node."
+    ),
     Errno.ESLURM_INVALID_JOB_ID: "Node {node} has no record of this job's output.",
+    Errno.ESLURM_INVALID_NODE_NAME: "Node {node} is not registered.",
+    NODE_UNREACHABLE: "Node {node} is not responding.",
 }
 
 
 class NodeQueryError(Exception):
     """A node did not provide the requested data. The message is shown on the page."""
+
+    def __init__(self, node: str, number: int) -> None:
+        """Describe the error number that a query to `node` has returned."""
+        message = _ERROR_MESSAGES.get(number, "Node {node} returned an error: {text}.")
+        super().__init__(message.format(node=node, text=errno_text(number)))
 
 
 class OutputTail(NamedTuple):
@@ -133,8 +141,9 @@ class NodeProbes:
 
         async def fetch(previous: OutputTail | None) -> OutputTail:
             """Read the end of the job's output from its node, or return `previous` with the error added."""
+            known_size = previous.size if previous else 0
             try:
-                return await self._fetch_tail(job, stream, previous.size if previous else 0, for_third_party)
+                return await self._read_output(job, stream, for_third_party, lambda file: _read_lines(file, known_size))
             except NodeQueryError as error:
                 return (previous or OutputTail())._replace(failure=str(error))
 
@@ -159,16 +168,13 @@ class NodeProbes:
 
         `for_third_party` means that the reader is neither root nor the job's owner. Raises NodeQueryError.
         """
-        return (await self._read_output(job, stream, offset, for_third_party)).data
+        return await self._read_output(job, stream, for_third_party, lambda file: file.read(offset).data)
 
     async def fetch_usage_history(self, job: Job, name: str) -> bytes:
         """Return the usage of a job that the node `name` has recorded, or b"" if it is unavailable.
 
         The RPC is made as the controller, because only the first node knows the owner of a finished job.
         """
-        node = self._env.published.cluster.nodes.get(name)
-        if node is None or node.facts is None or not node.facts.is_flurm:
-            return b""
         try:
             request = ForwardData(JobOutputRequest(job.id, "usage", 0).address)
             return bytes(getattr(await self.call_node(name, MessageType.REQUEST_FORWARD_DATA, request), "data", b""))
@@ -180,66 +186,36 @@ class NodeProbes:
 
         Raises NodeQueryError.
         """
-        env, signer = self._env, self._env.authority.signer
-        if (node := env.published.cluster.nodes.get(name)) is None or node.facts is None:
-            raise NodeQueryError(f"Node {name} is not registered.")
-        if job is not None:
-            signer = msgspec.structs.replace(signer, uid=job.spec.user_id, gid=job.spec.group_id)
-        address, version = (node.address or node.hostname or name, node.port), node.facts.protocol_version or OLDEST
+        if isinstance(reply := await self.query(name, msg_type, record, job), int):
+            raise NodeQueryError(name, reply)
+        return reply
 
-        def call() -> rpc.RpcResponse:
-            """Send the RPC to the node and block until it responds or times out."""
-            return env.call_node(
-                address, msg_type, record, version=version, signer=signer, restrict_uid=env.node_uids.get(name, ANY),
-                timeout_s=RPC_TIMEOUT_S, limit=2 * CHUNK_BYTES,
-            )  # fmt: skip
+    async def query(self, name: str, msg_type: int, record: Record | None, job: Job | None) -> Record | int:
+        """Do the same as `call_node`, but return the error number of a failure."""
+        return await self._run_for_node(name, lambda: query_node(self._env, name, msg_type, record, job, RPC_TIMEOUT_S))
 
+    async def _read_output(self, job: Job, stream: str, for_third_party: bool, read: Callable[[OutputFile], T]) -> T:
+        """Apply `read` to the file of a job's latest run. Raises NodeQueryError."""
+
+        def call_node(name: str, msg_type: int, request: Record) -> Record | int:
+            return query_node(self._env, name, msg_type, request, job, RPC_TIMEOUT_S)
+
+        part = Part(to_job_runs(job), stream, job.restarts, job.batch_host or "", is_latest=True)
+        file = Sources(call_node, for_third_party=for_third_party).open(part)
         try:
-            async with self._node_semaphores.setdefault(name, anyio.Semaphore(MAX_RPCS_PER_NODE)):
-                body = (await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)).body
-        except (rpc.UnreachableError, ProtocolError):
-            raise NodeQueryError(f"Node {name} is not responding.") from None
-        if code := Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0):
-            raise NodeQueryError(
-                _ERROR_MESSAGES.get(code, "Node {node} returned an error: {text}.").format(
-                    node=name, text=errno_text(code)
-                )
-            )
-        return body
+            return await self._run_for_node(part.host, lambda: read(file))
+        except SourceError as error:
+            raise NodeQueryError(part.host, error.number) from None
 
-    async def _read_output(self, job: Job, stream: str, offset: int, for_third_party: bool) -> ForwardData:
-        """Request a chunk of output from the job's batch host. Raises NodeQueryError.
+    async def _run_for_node(self, name: str, work: Callable[[], T]) -> T:
+        """Run blocking queries to a node on a thread, within the limits on concurrent RPCs."""
+        async with self._node_semaphores.setdefault(name, anyio.Semaphore(MAX_RPCS_PER_NODE)):
+            return await anyio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
 
-        `for_third_party` means that the reader is neither root nor the job's owner.
-        """
-        name = job.batch_host or ""
-        node = self._env.published.cluster.nodes.get(name)
-        if node is not None and node.facts is not None and not node.facts.is_flurm:
-            raise NodeQueryError(
-                f"Node {name} runs Slurm's slurmd, which cannot serve job output. Read the file on the node."
-            )
-        request = ForwardData(JobOutputRequest(job.id, stream, offset, for_third_party).address)
-        response = await self.call_node(name, MessageType.REQUEST_FORWARD_DATA, request, job)
-        if not isinstance(response, ForwardData):
-            raise NodeQueryError(f"Node {name} does not support reading job output.")
-        return response
 
-    async def _fetch_tail(self, job: Job, stream: str, size: int, for_third_party: bool) -> OutputTail:
-        """Find the end of a job's output file near its last known `size`, and return its last lines."""
-        search = EndSearch(size)
-        for _ in range(MAX_TAIL_READS):
-            response = await self._read_output(job, stream, offset := search.offset, for_third_party)
-            if not search.advance(len(response.data)):
-                break
-        else:
-            raise NodeQueryError("The output file is growing faster than it can be read.")
-        size = offset + len(response.data)
-        data = response.data
-        if offset and len(data) < TAIL_BYTES:
-            data = (await self._read_output(job, stream, max(0, size - TAIL_BYTES), for_third_party)).data[
-                : min(size, TAIL_BYTES)
-            ]
-        lines = to_display_lines(data[-TAIL_BYTES:].decode(errors="replace"))
-        tail_lines = lines[size > TAIL_BYTES and len(lines) > 1 :][-MAX_LINES:]
-        path = posixpath.join(job.script.work_dir or "", response.address or "")
-        return OutputTail("\n".join(tail_lines), path, size, size <= TAIL_BYTES and len(tail_lines) == len(lines))
+def _read_lines(file: OutputFile, known_size: int) -> OutputTail:
+    """Return the last lines of a file for the job page. Raises SourceError."""
+    data, size, path = read_tail(file, known_size=known_size)
+    lines, is_cut = to_display_lines(data.decode(errors="replace")), len(data) < size
+    whole_lines = lines[1:] if is_cut and len(lines) > 1 else lines
+    return OutputTail("\n".join(whole_lines[-MAX_LINES:]), str(path), size, not is_cut and len(lines) <= MAX_LINES)

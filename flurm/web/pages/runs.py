@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import NamedTuple
 
 import anyio.from_thread
 
 from flurm.client.history.query import job_history
 from flurm.client.history.report import JobHistory, RunInfo, describe_usage
+from flurm.client.output.sources import NODE_UNREACHABLE, Sources
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
-from flurm.slurm.run_records import JobRuns
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import purged_jobs
-from flurm.web.pages.probes import NodeProbes, NodeQueryError
+from flurm.web.pages.probes import NodeProbes
 from flurm.web.pages.request import PageError, PageRequest
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.dbd_constants import JobCondFlag
+from protocol.errno import Errno
 from protocol.hostlist import fold
-from protocol.job_output import JobOutputRequest
+from protocol.schema import Record
 
 RECENT_TTL_S, TTL_S = 5.0, 60.0
 """Accounting and the nodes may still add to the history of a job that has just changed."""
@@ -73,7 +73,7 @@ class _WebSource:
     def __init__(self, user: HttpUser, probes: NodeProbes, job: Job) -> None:
         self.uid, self._user, self._probes, self._job = user.uid, user, probes, job
         self.tres_ids = {name: row.id for name, row in user.system.env.published.cluster.registry.tres.items()}
-        self._failed: set[tuple[str, str, bool]] = set()
+        self.output = Sources(self._call_node)
 
     def ask_controller(self, request: wire.ForwardData) -> str | None:
         try:
@@ -87,19 +87,10 @@ class _WebSource:
         except PageError:
             return []
 
-    def read_from_node(self, name: str, request: JobOutputRequest) -> wire.ForwardData | None:
+    def _call_node(self, name: str, msg_type: int, request: Record) -> Record | int:
+        if self.uid not in (0, self._job.spec.user_id):  # The request is signed as the job's owner.
+            return Errno.ESLURM_USER_ID_MISSING
         node = self._user.system.env.published.cluster.nodes.get(name)
-        is_allowed = self.uid in (0, self._job.spec.user_id)  # The request is signed as the job's owner.
-        key = name, request.stream, request.for_status
-        if not is_allowed or node is None or not node.is_up or key in self._failed:
-            return None
-        message = MessageType.REQUEST_FORWARD_DATA, wire.ForwardData(request.address)
-        try:
-            response = anyio.from_thread.run(self._probes.call_node, name, *message, self._job)
-        except NodeQueryError:
-            self._failed.add(key)
-            return None
-        return response if isinstance(response, wire.ForwardData) else None
-
-    def read_locally(self, job: JobRuns, path: Path, offset: int) -> None:
-        """Read nothing, because the controller never opens a user's files."""
+        if node is None or not node.is_up:
+            return NODE_UNREACHABLE
+        return anyio.from_thread.run(self._probes.query, name, msg_type, request, self._job)

@@ -6,12 +6,14 @@ import errno
 import os
 import tempfile
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
+from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.output import reader as job_output
+from flurm.client.job_monitor import open_output
+from flurm.client.steps.node_client import NodeClient
+from protocol.auth import NoneSigner
 from protocol.constants import JobState
 from protocol.messages import JobInfo
 from tests.support.waiting import wait_until
@@ -96,6 +98,12 @@ def test_operator_sees_only_what_the_job_appended_to_a_private_file(owner, opera
     assert owner.get(f"{page}/output").html == f"{SECRET}hello\n"
 
 
+def test_operator_sees_the_end_of_long_output_that_was_appended_to_a_private_file(owner, operator, shared_dir):
+    private_file(shared_dir / "out").write_text(SECRET * 300_000)
+    page = run_job(owner, shared_dir, "-o out --open-mode=append", "seq 400000")
+    wait_until(lambda: "399999\n400000</pre>" in operator.get(page).html, TIMEOUT_S)
+
+
 def test_operator_cannot_read_a_file_that_the_job_failed_to_open(owner, operator, shared_dir):
     private_file(shared_dir / "out", mode=0o400)
     assert operator.get(run_job(owner, shared_dir, "-o out") + "/output").status == 404
@@ -128,13 +136,13 @@ def test_flurm_logs_does_not_follow_another_users_symlink(cluster, owner, shared
 @pytest.fixture
 def read_locally(monkeypatch, shared_dir):
     """Read the file `out` as the client does when the node runs slurmd, which serves no output."""
-    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
+    monkeypatch.setattr(NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
     job = JobInfo(
         job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(shared_dir), std_out="out", user_id=uid(OWNER),
         group_id=uid(OWNER),
     )  # fmt: skip
-    controller = SimpleNamespace(is_remote_login=False)
-    return lambda: b"".join(job_output.OutputReader(controller).read_new(job, "stdout", must_exist=True)).decode()
+    controller = ControllerClient([], NoneSigner(0, 0, "here"))
+    return lambda: b"".join(chunk for _, chunk in open_output(controller, print).read_new(job, is_last=True)).decode()
 
 
 def test_root_reads_local_output_with_the_permissions_of_the_jobs_owner(shared_dir, read_locally):

@@ -11,7 +11,6 @@ from flurm.cli.jobs import submit
 from flurm.client import credentials
 from flurm.client.connection import ControllerClient
 from flurm.client.format_strings import render
-from flurm.client.history import all_runs
 from flurm.client.job_fields.schema import FormatContext
 from flurm.client.squeue import command as squeue
 from flurm.client.value_formats import to_slurm_value
@@ -88,16 +87,6 @@ def test_long_name_is_whole_and_widens_other_lines_only_so_far():
     request.is_for_terminal = True
     text = "\n".join(render(*squeue.build_job_table(request, jobs, FormatContext(0)), header=False))
     assert f"p {'short':>40} " in text and f"p {'x' * 60} " in text
-
-
-@pytest.mark.parametrize("content", [b"a\nbb\n\nccc\n", b"a\nbb", b"\n\n", b"abcdefgh"])
-@pytest.mark.parametrize("count", range(6))
-def test_last_lines_are_those_of_tail(content, count, monkeypatch):
-    monkeypatch.setattr(all_runs, "CHUNK_BYTES", 3)
-    file, lines = b"earlier\n" + content + b"later\n", content.splitlines(keepends=True)
-    start, lacking = all_runs.find_last_lines(lambda offset: file[offset : offset + 3], 8, 8 + len(content), count)
-    assert file[start : 8 + len(content)] == b"".join(lines[max(0, len(lines) - count) :])
-    assert lacking == max(0, count - len(lines))
 
 
 def test_missing_cluster_suggests_start_and_login():

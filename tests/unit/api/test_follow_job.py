@@ -2,7 +2,6 @@
 
 import errno
 import os
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -11,9 +10,10 @@ from flurm.api.records import job_infos
 from flurm.client import job_monitor
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.history import all_runs
-from flurm.client.output import reader as job_output
-from flurm.client.output.parts import Part
+from flurm.client.history import query
+from flurm.client.output import client_sources
+from flurm.client.output.errors import OutputMissingError
+from flurm.client.steps.node_client import NodeClient
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
@@ -42,7 +42,7 @@ def scripted_controller(monkeypatch):
         monkeypatch.setattr(job_monitor, "fetch_with_history", next_response)
         return ControllerClient([], NoneSigner(0, 0, "here"))
 
-    monkeypatch.setattr(all_runs, "fetch_runs", lambda *_: {})
+    monkeypatch.setattr(query, "fetch_runs", lambda *_: {})
     monkeypatch.setattr(job_monitor, "PENDING_NOTICE_DELAY_S", -1)
     monkeypatch.setattr(job_monitor, "INITIAL_POLL_DELAY_S", 0)
     return make_controller
@@ -67,27 +67,10 @@ def test_logs_retries_unreachable_controller_only_when_following(scripted_contro
 def test_follow_outlasts_an_outage_of_the_gateways_after_the_job_has_ended(scripted_controller, monkeypatch, capsys):
     outage = RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR, "no gateway is available")
     responses, messages = iter([outage, *[wire.ForwardData(data=b"last line")] * 2]), []
-    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: next(responses))
+    monkeypatch.setattr(NodeClient, "request", lambda *_: next(responses))
     ended = replace(RUNNING, job_state=JobState.COMPLETE)
     job_monitor.show_output("7", scripted_controller(ended, ended), messages.append, follow=True)
     assert (capsys.readouterr().out, messages) == ("last line", [])
-
-
-def test_runs_that_overtake_the_polls_are_printed_once_and_in_order(scripted_controller, monkeypatch, capsys):
-    files = {"n0": b"0\n2\n", "n1": b"1\n3\n"}
-
-    def find_parts(source, job, stream, hosts):
-        return [Part(run, f"n{run % 2}", Path("out"), run % 2, run // 2 * 2) for run in sorted(hosts)]
-
-    def read(nodes, node, kind, request):
-        return wire.ForwardData(data=files[node][job_output.JobOutputRequest.from_address(request.address).offset :])
-
-    monkeypatch.setattr(all_runs.output_files, "find_parts", find_parts)
-    monkeypatch.setattr(all_runs.output_files, "batch_hosts", lambda _: {run: f"n{run % 2}" for run in range(4)})
-    monkeypatch.setattr(job_output.NodeClient, "request", read)
-    outdated, ended = replace(RUNNING, restart_cnt=1), replace(RUNNING, restart_cnt=3, job_state=JobState.COMPLETE)
-    job_monitor.show_output("7", scripted_controller(outdated, ended, ended), len, follow=True)
-    assert capsys.readouterr().out.split() == ["0", "1", "2", "3"]
 
 
 def test_pending_reason_none_is_not_printed(scripted_controller):
@@ -133,7 +116,7 @@ def test_configuring_job_has_no_output_yet(scripted_controller):
 
 
 def test_error_explains_that_slurmd_cannot_serve_output(scripted_controller, monkeypatch, tmp_path):
-    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
+    monkeypatch.setattr(NodeClient, "request", lambda *_: RpcError(errno.ENOTDIR))
     with pytest.raises(
         CommandError, match=r"from node n1 \(Slurm's slurmd cannot serve job output\) or locally \(No such file"
     ):
@@ -148,11 +131,14 @@ def test_unreadable_output_of_other_user_is_an_error(scripted_controller, monkey
     def raise_permission_error(*_):
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    output, foreign_job = job_output.OutputReader(scripted_controller()), replace(RUNNING, user_id=os.getuid() + 1)
+    output, foreign_job = (
+        job_monitor.open_output(scripted_controller(), print),
+        replace(RUNNING, user_id=os.getuid() + 1),
+    )
     with monkeypatch.context() as patched, pytest.raises(CommandError, match=f"{message}.*Permission denied"):
-        patched.setattr(job_output.NodeClient, "request", lambda *_: RpcError(code))
-        patched.setattr(job_output, "read_locally", raise_permission_error)
-        list(output.read_new(foreign_job, "stdout", must_exist=False))
+        patched.setattr(NodeClient, "request", lambda *_: RpcError(code))
+        patched.setattr(client_sources, "read_locally", raise_permission_error)
+        list(output.read_new(foreign_job, is_last=False))
 
 
 def test_requeued_job_reports_path_of_previous_output(scripted_controller, tmp_path):
@@ -203,7 +189,7 @@ def test_follow_reports_configuring_nodes_once(scripted_controller):
 
 
 def test_job_in_prolog_may_have_no_output_yet(scripted_controller, monkeypatch, tmp_path):
-    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(Errno.ESLURM_INVALID_JOB_ID))
+    monkeypatch.setattr(NodeClient, "request", lambda *_: RpcError(Errno.ESLURM_INVALID_JOB_ID))
     messages, in_prolog = [], replace(RUNNING, state_reason=JobReason.PROLOG, work_dir=str(tmp_path))
     job_monitor.show_output("7", scripted_controller(in_prolog), messages.append, follow=False)
     assert messages == ["job 7 is pending: its nodes are being prepared"]
@@ -232,30 +218,12 @@ def test_death_by_signal_is_not_reported_as_launch_failure(status, reason):
 
 @pytest.mark.parametrize("code", [errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID, errno.ENOTDIR])
 def test_missing_output_of_job_cancelled_in_prolog_is_explained(scripted_controller, monkeypatch, tmp_path, code):
-    monkeypatch.setattr(job_output.NodeClient, "request", lambda *_: RpcError(code))
+    monkeypatch.setattr(NodeClient, "request", lambda *_: RpcError(code))
     ended = replace(RUNNING, job_state=JobState.CANCELLED, work_dir=str(tmp_path))
     with pytest.raises(
-        job_output.OutputMissingError, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"
+        OutputMissingError, match=r"^job 7 was cancelled, possibly before its script started: .*slurm-7"
     ):
         job_monitor.show_outputs("7", scripted_controller(ended), print, follow=False)
-
-
-def test_appended_output_is_returned_exactly_once(scripted_controller, monkeypatch, tmp_path):
-    def poll_output(contents, run):
-        """Return the new output, given the file's contents on the node and the job's restart count."""
-
-        def fake_request(nodes, node, kind, request):
-            return wire.ForwardData(data=contents[job_output.JobOutputRequest.from_address(request.address).offset :])
-
-        monkeypatch.setattr(job_output.NodeClient, "request", fake_request)
-        return b"".join(output.read_new(replace(RUNNING, restart_cnt=run, **files), "stdout", must_exist=False))
-
-    controller, files = scripted_controller(), {"work_dir": str(tmp_path), "std_out": "out"}
-    controller.config = replace(controller.config, job_file_append=True)
-    (tmp_path / "out").write_bytes(old := b"old\n" * 100)
-    output = job_output.OutputReader(controller, wire.JobDescription(**files))
-    polls = (b"", 0), (old + b"a", 0), (b"", 1), (old + b"ab", 1), (b"another disk", 2)
-    assert [poll_output(*poll) for poll in polls] == [b"", b"a", b"", b"b", b"another disk"]
 
 
 def test_wait_for_a_quota_names_the_command_that_explains_it(scripted_controller):

@@ -13,7 +13,7 @@ from flurm.cli.jobs import logs, run, show, wait, why
 from flurm.client import job_monitor, purged_jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.output import reader as job_output
+from flurm.client.output.spans import Span
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState
@@ -21,7 +21,8 @@ from protocol.errno import Errno
 
 
 def job_record(job_id, state, task=NO_VAL, **fields):
-    return wire.JobInfo(job_id=job_id, job_state=state, array_task_id=task, batch_flag=1, **fields)
+    host = "n1" if job_id in (14, 20, 30, 31) else None  # The jobs whose output is read.
+    return wire.JobInfo(job_id=job_id, job_state=state, array_task_id=task, batch_flag=1, batch_host=host, **fields)
 
 
 LIVE_JOBS = {
@@ -52,11 +53,7 @@ def controller(monkeypatch):
     monkeypatch.setattr(job_commands, "connect", lambda _: contextlib.nullcontext(controller))
     monkeypatch.setattr(job_monitor, "_fetch_from_controller", lambda job_id, _: LIVE_JOBS.get(job_id, []))
     monkeypatch.setattr(purged_jobs, "_query_accounting", lambda job_id, _: PURGED_JOBS.get(job_id, []))
-    monkeypatch.setattr(
-        job_output.OutputReader,
-        "read_new",
-        lambda _, job, stream, must_exist, confirm: [b"%d\n" % job.job_id] * (stream == "stdout"),
-    )
+    monkeypatch.setattr(Span, "read_new", lambda span, *_: [b"%d\n" % span.file.part.job.job_id])
     monkeypatch.setattr(
         controller, "fetch", lambda _, __, job: wire.WillRunResponse(job_submit_user_msg=f"of {job.job_id}")
     )
@@ -156,12 +153,12 @@ def test_why_continues_after_unknown_or_inaccessible_job(controller, monkeypatch
 
 
 def test_missing_task_output_does_not_hide_later_tasks(controller, monkeypatch, capsys):
-    def fake_read_output(_, job, stream, must_exist, confirm):
-        if job.array_task_id == 1:
+    def fake_read_output(span, *_):
+        if span.file.part.job.task_id == 1:
             raise CommandError("gone")
         return [b"there"]
 
-    monkeypatch.setattr(job_output.OutputReader, "read_new", fake_read_output)
+    monkeypatch.setattr(Span, "read_new", fake_read_output)
     with pytest.raises(CommandError, match=r"30_\[1\]"):
         job_monitor.show_outputs("30_[1-2]", controller, print, follow=False)
     assert "gone\njob 30_2:\nthere" in capsys.readouterr().out

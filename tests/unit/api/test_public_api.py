@@ -23,7 +23,7 @@ from flurm.api.options import _build_script, build_job_description, to_sbatch_op
 from flurm.api.records import job_infos, node_info
 from flurm.calls.channel import ChannelError, WorkerChannel
 from flurm.client.connection import ControllerClient
-from flurm.client.output.reader import OutputReader
+from flurm.client.job_monitor import open_output
 from flurm.client.steps.node_client import NodeClient
 from flurm.slurm.times import parse_timestamp
 from protocol import messages as wire
@@ -295,9 +295,8 @@ def test_output_file_is_found_by_host_or_node_name(name, tmp_path, monkeypatch):
     job = wire.JobInfo(
         job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log", user_id=os.geteuid()
     )
-    assert list(
-        OutputReader(ControllerClient([], NoneSigner(0, 0, "here"))).read_new(job, "stdout", must_exist=True)
-    ) == [b"here"]
+    reader = open_output(ControllerClient([], NoneSigner(0, 0, "here")), print)
+    assert list(reader.read_new(job, is_last=True)) == [("stdout", b"here")]
 
 
 def test_command_argument_may_be_fraction():

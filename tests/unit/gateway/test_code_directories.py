@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.history.advice import advise_on_runs
-from flurm.client.output.tail import RunOutput
 from flurm.client.history.query import _to_run_info
+from flurm.client.output.tail import RunOutput
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import JobRun, RunCause

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.client.output.tail import TAIL_BYTES, to_display_lines
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.records.step_usage import StepUsage, TresUsage
@@ -16,7 +17,7 @@ from flurm.net import rpc
 from flurm.node import usage_history
 from flurm.slurm.step_usage import to_wire
 from flurm.web.pages import probes, usage_sampler
-from flurm.web.pages.probes import TAIL_BYTES, NodeProbes, to_display_lines
+from flurm.web.pages.probes import NodeProbes
 from flurm.web.pages.usage_sampler import UsageSample, merge_shortest_pair, parse_usage_history
 from protocol.auth import NoneSigner
 from protocol.job_output import CHUNK_BYTES, JobOutputRequest
@@ -34,6 +35,7 @@ class FakeNodes:
         self.jobs = [world.job(world.start(num_tasks=2)) for _ in range(2)]
         nodes = {name: node.with_(facts=NodeFacts(is_flurm=is_flurm)) for name, node in world.cluster.nodes.items()}
         self.size, self.request_uids, self.hung_node, self.release = size, [], None, threading.Event()
+        self.hidden_bytes = 0
         self.env = SimpleNamespace(
             published=SimpleNamespace(cluster=SimpleNamespace(nodes=nodes)), node_uids={}, call_node=self.call,
             authority=SimpleNamespace(signer=NoneSigner(0, 0, "")),
@@ -45,7 +47,10 @@ class FakeNodes:
             self.release.wait()
             raise rpc.UnreachableError
         self.request_uids.append(signer.uid)
-        offset = JobOutputRequest.from_address(record.address).offset
+        request = JobOutputRequest.from_address(record.address)
+        if request.for_status:
+            return rpc.RpcResponse(None, msg_type, ForwardData("/out", 0, b"1 %d" % (self.size + self.hidden_bytes)))
+        offset = request.offset
         end = max(offset, min(self.size, offset + CHUNK_BYTES))
         # Only lines near the end are ever shown.
         first = max(offset, min(end, self.size - 2 * TAIL_BYTES)) // LINE_BYTES
@@ -84,7 +89,15 @@ def test_tail_of_any_file_size_takes_few_requests_as_job_owner(size):
     tail = asyncio.run(NodeProbes(nodes.env).tail(nodes.jobs[0], "stdout"))
     lines = range(size // LINE_BYTES)[-probes.MAX_LINES :]
     assert (tail.size, tail.is_complete, list(map(int, tail.text.split()))) == (size, size == 16, list(lines))
-    assert len(nodes.request_uids) <= 25 and set(nodes.request_uids) == {ALICE}
+    assert len(nodes.request_uids) <= 3 and set(nodes.request_uids) == {ALICE}
+
+
+@pytest.mark.parametrize("hidden_bytes", [16, TAIL_BYTES, 3 * CHUNK_BYTES + 16])
+def test_third_party_gets_the_end_from_a_node_of_0_3_0_that_counts_hidden_content(hidden_bytes):
+    nodes = FakeNodes(2 * CHUNK_BYTES)
+    nodes.hidden_bytes = hidden_bytes
+    tail = asyncio.run(NodeProbes(nodes.env).tail(nodes.jobs[0], "stdout"))
+    assert (tail.size, int(tail.text.split()[-1])) == (nodes.size, nodes.size // LINE_BYTES - 1)
 
 
 def test_grown_file_takes_one_request_and_truncated_file_is_reread():

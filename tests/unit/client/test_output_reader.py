@@ -1,0 +1,155 @@
+"""Tests of reading a job's output from fake nodes, as its runs come and go."""
+
+import errno
+import os
+
+import pytest
+from msgspec.structs import replace
+
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.output import tail
+from flurm.client.output.parts import Part
+from flurm.client.output.reader import OutputReader
+from flurm.client.output.sources import NODE_UNREACHABLE, Chunk, OutputFile, Sources
+from flurm.client.steps.node_client import NodeClient
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.slurm.run_records import JobRuns
+from protocol.auth import NoneSigner
+from protocol.constants import NO_VAL, JobState, OpenMode
+from protocol.job_output import CHUNK_BYTES, JobOutputRequest
+from protocol.messages import ForwardData, JobDescription, JobInfo
+
+
+class FakeCluster:
+    """A job, its records, and the output file that each node serves."""
+
+    def __init__(self, directory):
+        self.job = JobInfo(
+            job_id=7, batch_flag=1, job_state=JobState.RUNNING, batch_host="n0", array_task_id=NO_VAL,
+            work_dir=str(directory), std_out="out", user_id=os.geteuid(),
+        )  # fmt: skip
+        self.runs, self.messages, self.requests = (), [], []
+        self.files = {}
+        """By node: the content, None before the run has opened the file, or an error number."""
+        self.controller = ControllerClient([], NoneSigner(0, 0, "here"))
+
+    def start_run(self, host, start):
+        """End the current run and begin another, whose node reports the file size `start`."""
+        ended = JobRun(self.job.restart_cnt, RunCause.EXIT, 0, 0, (self.job.batch_host,), stdout_end=start)
+        self.runs += (ended,)
+        self.job = replace(self.job, restart_cnt=self.job.restart_cnt + 1, batch_host=host)
+
+    def serve(self, node, message):
+        self.requests.append(request := JobOutputRequest.from_address(message.address))
+        if isinstance(content := self.files[node], int):
+            return RpcError(content)
+        if content is None:
+            return ForwardData("out")
+        if request.for_status:
+            return ForwardData("out", data=b"%d %d" % (hash(content), len(content)))
+        return ForwardData("out", data=content[request.offset : request.offset + CHUNK_BYTES])
+
+    def open(self, tail=None):
+        self.reader = OutputReader(
+            self.controller, ["stdout"], tail=tail, follows=True, log=self.messages.append,
+            announce=self.messages.append, fetch_latest=lambda _: self.job, fetch_ended_runs=lambda _: self.runs,
+        )  # fmt: skip
+
+    def poll(self, job=None, **files):
+        """Change the files, and return the new output."""
+        self.files |= files
+        return b"".join(chunk for _, chunk in self.reader.read_new(job or self.job, is_last=False))
+
+
+@pytest.fixture
+def cluster(monkeypatch, tmp_path):
+    cluster = FakeCluster(tmp_path)
+    monkeypatch.setattr(NodeClient, "request", lambda _, node, kind, message: cluster.serve(node, message))
+    cluster.open()
+    return cluster
+
+
+def test_runs_that_overtake_the_polls_are_printed_once_and_in_order(cluster):
+    cluster.start_run("n1", 0)
+    outdated = cluster.job
+    cluster.start_run("n0", 2)
+    cluster.start_run("n1", 2)
+    assert cluster.poll(outdated, n0=b"0\n2\n", n1=b"1\n3\n") == b"0\n1\n2\n3\n"
+    assert cluster.messages == ["run 1 on n0:", "run 2 on n1:", "run 3 on n0:", "run 4 on n1:"]
+
+
+def test_appended_output_is_returned_exactly_once(cluster, tmp_path):
+    (tmp_path / "out").write_bytes(old := b"old\n" * 100)
+    cluster.reader.skip_existing_content(
+        JobDescription(work_dir=str(tmp_path), std_out="out", open_mode=OpenMode.APPEND)
+    )
+    polls = (None, 0), (old + b"a", 0), (None, 1), (old + b"ab", 1), (b"another disk", 2)
+    outputs = []
+    for content, run in polls:
+        cluster.job = replace(cluster.job, restart_cnt=run)
+        outputs.append(cluster.poll(n0=content))
+    assert outputs == [b"", b"a", b"", b"b", b"another disk"]
+
+
+def test_run_that_truncates_the_file_is_printed_even_if_it_repeats_the_earlier_output(cluster):
+    assert cluster.poll(n0=b"same\n") == b"same\n"
+    cluster.start_run("n0", 0)
+    assert cluster.poll() == b"same\n"
+
+
+@pytest.mark.parametrize("rewritten", [b"new\n", b"new\n" * 1000])
+def test_file_that_the_script_truncates_is_read_again(cluster, rewritten):
+    cluster.poll(n0=b"old\n" * 500)
+    assert cluster.poll(n0=rewritten) == rewritten
+
+
+def test_lagging_local_file_is_not_taken_for_a_truncation(cluster, tmp_path):
+    (tmp_path / "out").write_bytes(b"a")
+    outputs = [cluster.poll(n0=content) for content in (b"abc", NODE_UNREACHABLE, b"abcd")]
+    assert outputs == [b"abc", b"", b"d"]
+
+
+def test_local_file_of_an_earlier_job_is_not_read_before_the_run_has_created_its_own(cluster, tmp_path):
+    (tmp_path / "out").write_bytes(b"an earlier job")
+    assert cluster.poll(n0=errno.ENOENT) == b""
+
+
+def test_unreadable_earlier_run_is_reported_and_the_others_are_printed(cluster, tmp_path):
+    cluster.start_run("n1", 0)
+    assert cluster.poll(n0=errno.EACCES, n1=b"second\n") == b"second\n"
+    assert f"cannot read {tmp_path}/out, the output of run 1, from node n0" in cluster.messages
+
+
+def test_tail_of_a_large_file_takes_three_requests(cluster):
+    cluster.open(tail=2)
+    assert cluster.poll(n0=b"early\n" * 3_000_000 + b"a\nb\n") == b"a\nb\n"
+    assert len(cluster.requests) == 3
+
+
+class FakeSource:
+    """A source that has `content`."""
+
+    def __init__(self, content):
+        self.content = content
+
+    def read(self, part, offset):
+        return Chunk(self.content[offset : offset + tail.CHUNK_BYTES], part.path)
+
+
+PART = Part(JobRuns(job_id=7, user_id=0, group_id=0, runs=()), "stdout", 0, "n0")
+
+
+def test_next_source_is_read_when_the_node_fails():
+    file = Sources(lambda *_: NODE_UNREACHABLE, FakeSource(b"copy")).open(PART)
+    assert (file.read(0).data, [failure.node for failure in file.failures]) == (b"copy", ["n0"])
+
+
+@pytest.mark.parametrize("content", [b"a\nbb\n\nccc\n", b"a\nbb", b"\n\n", b"abcdefgh"])
+@pytest.mark.parametrize("count", range(6))
+def test_last_lines_are_those_of_tail(content, count, monkeypatch):
+    monkeypatch.setattr(tail, "CHUNK_BYTES", 3)
+    file, lines = b"earlier\n" + content + b"later\n", content.splitlines(keepends=True)
+    start, lacking = tail.find_last_lines(OutputFile(PART, [FakeSource(file)]), 8, 8 + len(content), count)
+    assert file[start : 8 + len(content)] == b"".join(lines[max(0, len(lines) - count) :])
+    assert lacking == max(0, count - len(lines))
