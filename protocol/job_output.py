@@ -13,12 +13,8 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = ["CHUNK_BYTES", "OUTPUT_PREFIX", "FileStatus", "JobOutputRequest", "parse_file_status"]
+__all__ = ["CHUNK_BYTES", "FileStatus", "JobOutputRequest", "parse_file_status"]
 
-OUTPUT_PREFIX = "/dev/null/flurm-output/"
-_ADDRESS_PATTERN = re.compile(
-    OUTPUT_PREFIX + r"([0-9]{1,10})/(stdout|stderr|usage|pulls)/([0-9]{1,18})(/third-party)?(/status)?"
-)
 CHUNK_BYTES = 1 << 20
 
 
@@ -32,18 +28,6 @@ class JobOutputRequest(NamedTuple):
     """Whether the data is for someone other than the job's owner."""
     for_status: bool = False
     """Whether to return the input of `parse_file_status`."""
-
-    @property
-    def address(self) -> str:
-        """The REQUEST_FORWARD_DATA address that encodes this request."""
-        flags = "/third-party" * self.for_third_party + "/status" * self.for_status
-        return f"{OUTPUT_PREFIX}{self.job_id}/{self.stream}/{self.offset}{flags}"
-
-    @classmethod
-    def from_address(cls, address: str | None) -> JobOutputRequest | None:
-        """Parse a REQUEST_FORWARD_DATA address. Return None if it is not a job output request."""
-        match = _ADDRESS_PATTERN.fullmatch(address or "")
-        return cls(int(match[1]), match[2], int(match[3]), bool(match[4]), bool(match[5])) if match else None
 
 
 class FileStatus(NamedTuple):

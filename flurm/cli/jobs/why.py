@@ -20,6 +20,7 @@ from flurm.slurm import state_names
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.container_images import IMAGE_COMMENT
 from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.hostlist import expand, fold_sorted
 from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData, JobDescription, JobInfo, WillRunResponse
@@ -88,7 +89,7 @@ def _find_pulls(job: JobInfo, controller: ControllerClient) -> dict[str, list[st
     if controller.config.slurm_conf is not None and IMAGE_COMMENT not in (job.system_comment or ""):
         return pulls  # A site's nodes may be out of this host's reach.
     nodes = NodeClient(controller, list(expand(job.nodes))[:_MAX_NODES_ASKED])
-    request = ForwardData(JobOutputRequest(job.job_id, "pulls", 0).address)
+    request = encode_request(JobOutputRequest(job.job_id, "pulls", 0))
     for node, reply in nodes.request_all(MessageType.REQUEST_FORWARD_DATA, request).items():
         for image in {*reply.data.decode(errors="replace").splitlines()} if isinstance(reply, ForwardData) else ():
             pulls.setdefault(image, []).append(node)

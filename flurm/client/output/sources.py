@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from flurm.client.output.parts import Part
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.job_output import FileStatus, JobOutputRequest, parse_file_status
 from protocol.messages.launch import ForwardData
 from protocol.schema import Record
@@ -144,7 +145,7 @@ class Sources:
         if name in self._slow_nodes:
             raise SourceError(self._slow_nodes[name], name)
         request = request._replace(for_third_party=self._for_third_party)
-        reply = self._call_node(name, MessageType.REQUEST_FORWARD_DATA, ForwardData(request.address))
+        reply = self._call_node(name, MessageType.REQUEST_FORWARD_DATA, encode_request(request))
         if isinstance(reply, ForwardData):
             return reply
         number = reply if isinstance(reply, int) else Errno.SLURM_UNEXPECTED_MSG_ERROR

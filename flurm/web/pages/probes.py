@@ -29,8 +29,8 @@ from flurm.core.records.nodes import Node
 from flurm.portable.output_file import FOREIGN_LINK
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
+from protocol.extensions import encode_request
 from protocol.job_output import JobOutputRequest
-from protocol.messages import ForwardData
 from protocol.schema import Record
 
 __all__ = ["NodeProbes", "NodeQueryError", "OutputTail", "RefreshingCache"]
@@ -176,7 +176,7 @@ class NodeProbes:
         The RPC is made as the controller, because only the first node knows the owner of a finished job.
         """
         try:
-            request = ForwardData(JobOutputRequest(job.id, "usage", 0).address)
+            request = encode_request(JobOutputRequest(job.id, "usage", 0))
             return bytes(getattr(await self.call_node(name, MessageType.REQUEST_FORWARD_DATA, request), "data", b""))
         except NodeQueryError:
             return b""

@@ -18,9 +18,10 @@ from protocol.auth import ANY, Identity, RestrictedCredential, body_digest, sack
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12, MessageType
 from protocol.errno import Errno
 from protocol.exchange import is_signed_reply
+from protocol.extensions import encode_request
 from protocol.frame import AuthSection, Frame
 from protocol.job_output import JobOutputRequest
-from protocol.messages import ForwardData, ReturnCode
+from protocol.messages import ReturnCode
 from protocol.versions import NEWEST, Version
 from tests.support.controller_environment import make_controller_env
 
@@ -96,7 +97,7 @@ def test_running_flurmd_refuses_a_request_for_another_uid(cluster):
 def test_flurmd_does_not_sign_job_output(cluster):
     cluster.launch(7, "echo chosen by the user")
     cluster.wait_for_completion(7)
-    request = ForwardData(JobOutputRequest(7, "stdout", 0).address)
+    request = encode_request(JobOutputRequest(7, "stdout", 0))
     response = cluster.node.call(MessageType.REQUEST_FORWARD_DATA, request, Version.V22_05)
     assert (response.body.data, response.frame.auth) == (b"chosen by the user\n", None)
 

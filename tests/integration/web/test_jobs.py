@@ -18,8 +18,9 @@ from flurm.web.pages import submit
 from protocol.auth import Signer
 from protocol.constants import JobState, MessageType
 from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.job_output import JobOutputRequest
-from protocol.messages import ForwardData, NodeInfoRequest
+from protocol.messages import NodeInfoRequest
 from tests.support.controller.in_process import running_controller
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient, RpcRejectedError
 from tests.support.web.harness import WebClient, token_of
@@ -101,7 +102,7 @@ def test_usage_is_shown_if_page_is_first_opened_after_job_ends(cluster, admin, t
     node = cluster.client.request(MessageType.REQUEST_NODE_INFO, NodeInfoRequest()).node_array[0]
     other = RpcClient((node.node_addr, node.port), Signer(cluster.client.signer.key, 65534, 65534))
     with pytest.raises(RpcRejectedError) as error:
-        other.request(MessageType.REQUEST_FORWARD_DATA, ForwardData(JobOutputRequest(job_id, "usage", 0).address))
+        other.request(MessageType.REQUEST_FORWARD_DATA, encode_request(JobOutputRequest(job_id, "usage", 0)))
     assert error.value.code == Errno.ESLURM_USER_ID_MISSING
 
 

@@ -17,7 +17,8 @@ from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.slurm.run_records import JobRuns
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState, OpenMode
-from protocol.job_output import CHUNK_BYTES, JobOutputRequest
+from protocol.extensions import TO_NODE, decode_request, find_extension
+from protocol.job_output import CHUNK_BYTES
 from protocol.messages import ForwardData, JobDescription, JobInfo
 
 
@@ -41,7 +42,7 @@ class FakeCluster:
         self.job = replace(self.job, restart_cnt=self.job.restart_cnt + 1, batch_host=host)
 
     def serve(self, node, message):
-        self.requests.append(request := JobOutputRequest.from_address(message.address))
+        self.requests.append(request := decode_request(find_extension(TO_NODE, message), message))
         if isinstance(content := self.files[node], int):
             return RpcError(content)
         if content is None:

@@ -20,7 +20,8 @@ from flurm.web.pages import probes, usage_sampler
 from flurm.web.pages.probes import NodeProbes
 from flurm.web.pages.usage_sampler import UsageSample, merge_shortest_pair, parse_usage_history
 from protocol.auth import NoneSigner
-from protocol.job_output import CHUNK_BYTES, JobOutputRequest
+from protocol.extensions import TO_NODE, decode_request, find_extension
+from protocol.job_output import CHUNK_BYTES
 from protocol.messages import ForwardData, StepStat
 from tests.support.core.world import ALICE, World
 
@@ -47,7 +48,7 @@ class FakeNodes:
             self.release.wait()
             raise rpc.UnreachableError
         self.request_uids.append(signer.uid)
-        request = JobOutputRequest.from_address(record.address)
+        request = decode_request(find_extension(TO_NODE, record), record)
         if request.for_status:
             return rpc.RpcResponse(None, msg_type, ForwardData("/out", 0, b"1 %d" % (self.size + self.hidden_bytes)))
         offset = request.offset
