@@ -106,7 +106,7 @@ class CleanDirectories(msgspec.Struct, Request[directory_cleanup.Reply]):
 
 
 class Callers(enum.Enum):
-    """Who may send a request. The receiving daemon maps each member to one of its own permissions."""
+    """The callers who may send a request. The receiving daemon maps each member to one of its own permissions."""
 
     ANY_USER = enum.auto()
     JOB_VIEWERS = enum.auto()

@@ -1,4 +1,4 @@
-"""What flurmd says about itself in the fields of a node registration that Slurm leaves unused."""
+"""Flags that describe flurmd, in the fields of a node registration that Slurm leaves unused."""
 
 from __future__ import annotations
 

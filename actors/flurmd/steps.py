@@ -9,7 +9,7 @@ Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent, StepOverdue, St
 Effects  starts, signals and terminates steps; runs prologs and epilogs; sends reports to the reporter and task
          events to the srun notifier; removes expired job directories
 
-The logic is in flurm/flurmd: step_launch.py, step_completion.py and prolog_epilog.py, with the state in job_state.py.
+The logic is in `flurm.node.daemon`: step_launch, step_completion and prolog_epilog, with the state in job_state.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from protocol.messages.job_info import JobInfo
 
 @dataclass
 class Part:
-    """What one run wrote to "stdout" or "stderr"."""
+    """The output of one run on "stdout" or "stderr"."""
 
     job: JobRuns
     stream: str

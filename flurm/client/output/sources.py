@@ -62,7 +62,7 @@ class OutputFile:
         """Prepare to read from `sources`, in order of preference."""
         self.part, self._sources = part, sources
         self.failures: list[SourceError] = []
-        """Why the latest request passed over sources."""
+        """The errors of the sources that did not answer the latest request."""
         self._fewest_failures = len(sources)
 
     @property

@@ -30,7 +30,7 @@ _VERSION_CONTROL = frozenset((".git", ".hg", ".svn"))
 
 
 class _Rules(NamedTuple):
-    """What decides about the entries of one directory. Ignore files are listed innermost first."""
+    """The rules that select the entries of one directory. Ignore files are listed innermost first."""
 
     flurm_files: tuple[IgnoreFile, ...] = ()
     git_files: tuple[IgnoreFile, ...] = ()

@@ -1,4 +1,4 @@
-"""What a task does if it cannot enter its working directory, on a cluster without a slurm.conf.
+"""The handling of a task that cannot enter its working directory, on a cluster without a slurm.conf.
 
 Slurm would run it in /tmp or in a new, empty directory, where a program may well succeed with a wrong result. Here, a
 batch script and the tasks on a step's first node fail. Those on its other nodes start in the user's home, because

@@ -84,9 +84,11 @@ def test_supervision_tree_matches_documentation(tmp_path):
 
 def test_every_actor_class_has_a_supervisor():
     """An actor outside the supervision trees would never be started or restarted."""
-    packages = ("actors", "flurm/app", "flurm/controller", "flurm/dbd", "flurm/flurmd", "flurm/net")
+    packages = ("actors", "flurm/app", "flurm/controller", "flurm/accounting/daemon", "flurm/node/daemon", "flurm/net")
     sources = {path: path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")}
-    kinds = {name for text in sources.values() for name in re.findall(r"(?m)^class (\w+)\((?:Gen|Worker)", text)}
+    kinds = {
+        name for text in sources.values() for name in re.findall(r"(?m)^class (\w+)\((?:Gen(?!eric)|Worker)", text)
+    }
     supervisor_source = "".join(path.read_text() for path in (ROOT / "supervisors").glob("*.py"))
     supervisor_source += feeder.CHILD.start + keeper.CHILD.start  # These children are added on demand.
     assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == {"Worker"}

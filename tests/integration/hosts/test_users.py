@@ -20,7 +20,7 @@ def lab():
 
 @pytest.fixture
 def rename_bob(lab):
-    """Give bob's uid to erin on some hosts until the test ends. She keeps his home directory."""
+    """Give bob's uid to erin on some hosts until the test ends. The home directory stays."""
     changed = []
 
     def rename(*hosts, old="bob", new="erin"):

@@ -34,7 +34,7 @@ def test_tree_collapses_to_fit_screen_and_keeps_problems_visible():
         "└ last",
         f"  └ {'x' * 32}…",
     ]
-    assert lines[2].split()[3:] == ["1m01s", "0", "201", "100.5", "201.0", "KiB"]
+    assert lines[2].split()[3:] == ["1m01s", "0", "201", "100.5", "201", "KiB"]
     for width, height in ((80, 24), (20, 3), (1, 1), (300, 300)):
         lines = render_screen([tree_row("top", pool, quiet, troubled)], width, height)
         assert len(lines) <= height and max(map(len, lines)) <= width

@@ -14,8 +14,8 @@ LOGIC_PATHS = (
     "flurm/bridge",
     "flurm/app",
     "flurm/controller",
-    "flurm/dbd",
-    "flurm/flurmd",
+    "flurm/accounting/daemon",
+    "flurm/node/daemon",
     "flurm/net/server",
     "actors",
 )

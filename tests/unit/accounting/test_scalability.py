@@ -15,7 +15,6 @@ from flurm.bridge.accounting.to_wire import RegistryView
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_info
 from flurm.bridge.shares import share_info
-from flurm.cli.admin.backup import CREATE_TIMEOUT_S
 from flurm.client.sreport.query import ReportQuery
 from flurm.client.sreport.usage import UsageReports
 from flurm.console import evaluate
@@ -26,6 +25,7 @@ from flurm.rest.operations.accounting_queries import JOBS
 from flurm.rest.request_context import RequestContext
 from flurm.sched.priority.fair_tree import ShareTree
 from protocol import messages as w
+from protocol.admin_requests import CreateBackup
 from protocol.constants import DbdMessageType as Dbd
 from protocol.versions import NEWEST
 from tests.support.accounting.harness import user_filter
@@ -218,7 +218,7 @@ def test_sreport_sums_cluster_hours_once_for_all_lines():
 
 def test_backup_timeout_allows_hours_for_long_history(monkeypatch):
     monkeypatch.setattr(evaluate._Evaluation, "wait", waits := Mock(return_value=True))
-    evaluate.Evaluator(dict).evaluate("1", timeout_s=CREATE_TIMEOUT_S)
+    evaluate.Evaluator(dict).evaluate("1", timeout_s=CreateBackup.time_limit_s)
     assert waits.call_args.args[0] >= 4 * 3600
 
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.history.query import job_history
+from flurm.client.output.sources import NODE_UNREACHABLE, Sources
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import DbJob, DbStep, DbStepStats
 
@@ -27,7 +28,11 @@ def record(state, number=0, memory_mib=1, gpu_usage="", **fields):
 def history(*records, uid=OWNER):
     tres_ids = {"gres/gpu": 1001, "gres/gpumem": 1002, "gres/gpuutil": 1003}
     source = SimpleNamespace(
-        uid=uid, tres_ids=tres_ids, ask_controller=lambda _: None, ask_accounting=lambda *_: records
+        uid=uid,
+        tres_ids=tres_ids,
+        ask_controller=lambda _: None,
+        ask_accounting=lambda *_: records,
+        output=Sources(lambda *_: NODE_UNREACHABLE),
     )
     return job_history(source, 7)
 

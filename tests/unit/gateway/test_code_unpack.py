@@ -1,4 +1,4 @@
-"""What the first and the later runs of a job find in its directory."""
+"""Tests of the contents of a job's directory at its first and later runs."""
 
 import itertools
 import os

@@ -1,4 +1,4 @@
-"""What a task does if it cannot enter its working directory."""
+"""Tests of a task that cannot enter its working directory."""
 
 import pytest
 
