@@ -137,6 +137,9 @@ def test_laptops_job_runs_with_its_code_after_the_first_controller_is_destroyed(
     assert project.check("flurm run --no-sync pwd") == "/mnt/alice\n"
     from_home = laptop.run("cd; flurm run pwd", USER)
     assert from_home.stdout == "/mnt/alice\n" and "the job runs without a snapshot" in from_home.stderr
+    assert "cannot enter the working directory /mnt/alice/new " in project.run("flurm run --chdir new pwd").stdout
+    for node in three.nodes:
+        node.check("mkdir -p ~/new", "alice")
     assert project.check("flurm run --chdir new pwd").endswith("/mnt/alice/new\n")
     # bob's job keeps the nodes from downloading the snapshot while the first controller lives.
     blocker = three.nodes[0].check("flurm submit --parsable -N2 --exclusive sleep 999", "bob").strip()
