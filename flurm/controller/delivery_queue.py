@@ -45,8 +45,8 @@ class DeliveryQueue(Generic[T]):
     ) -> None:
         """Start a thread that passes batches to `send`, and waits `pause_s` after each.
 
-        `send` raises OSError if a retry may succeed. Any other exception drops the batch. Failures appear in the log
-        and the health status under the name `activity`.
+        `send` raises OSError if a retry may succeed. ValueError drops the batch, as does any other exception,
+        which is logged with its traceback. Failures appear in the log and the health status under the name `activity`.
         """
         self._activity, self._failure_tracker, self._send = activity, failure_tracker, send
         self._batch_size, self._pause_s = batch_size, pause_s
@@ -121,7 +121,13 @@ class DeliveryQueue(Generic[T]):
             self.retry_delay_s = next_delay_s(self.retry_delay_s, FIRST_DELAY_S, MAX_DELAY_S)
             return False
         except Exception as error:  # One unusual item must not exhaust the thread's restart intensity.
-            log.error("delivery failed; dropping it", activity=self._activity, count=len(batch), reason=str(error))
+            log.error(
+                "delivery failed; dropping it",
+                activity=self._activity,
+                count=len(batch),
+                reason=str(error),
+                exc_info=not isinstance(error, ValueError),
+            )
             self._report(error)
             self.drop_batch()
         else:
