@@ -1,14 +1,13 @@
 """`flurm clean` on a joined cluster with default settings whose hosts share no files."""
 
 import json
-import re
 
 import pytest
 
-from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
-from tests.support.hosts.network import Network, needs_hosts
+from tests.support.hosts import laptop_lab
+from tests.support.hosts.laptop import USER, needs_firewall
+from tests.support.hosts.network import needs_hosts
 from tests.support.hosts.project import Project
-from tests.support.hosts.separate_homes import SeparateHomes
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
@@ -21,23 +20,7 @@ print(len(Nodes(client_from_config(), ["node1"], int(sys.argv[1]), print).find()
 """
 
 
-@pytest.fixture(scope="module")
-def lab():
-    with Network(has_slurm=False) as network:
-        lab = SeparateHomes(network, controllers=1)
-        lab.controllers[0].check("flurm remote enable")
-        yield lab
-
-
-@pytest.fixture(scope="module")
-def laptop(lab):
-    log_in(laptop := add_laptop(lab.network), lab.controllers[0], "alice")
-    return laptop
-
-
-@pytest.fixture
-def project(laptop, request):
-    return Project(laptop, re.sub(r"\W", "", request.node.name)[5:45], USER)
+lab, laptop, project = laptop_lab.lab, laptop_lab.laptop, laptop_lab.project
 
 
 def finish(project, arguments):

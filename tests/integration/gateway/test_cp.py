@@ -5,10 +5,10 @@ import re
 import pytest
 
 from flurm.util.file_copy.pages import PAGE_BYTES
-from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
-from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts import laptop_lab
+from tests.support.hosts.laptop import USER, needs_firewall
+from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.project import Project
-from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -27,23 +27,7 @@ print(call(node, "find", "", pattern="train.py")[0].identity)
 """
 
 
-@pytest.fixture(scope="module")
-def lab():
-    with Network(has_slurm=False) as network:
-        lab = SeparateHomes(network, controllers=1)
-        lab.controllers[0].check("flurm remote enable")
-        yield lab
-
-
-@pytest.fixture(scope="module")
-def laptop(lab):
-    log_in(laptop := add_laptop(lab.network), lab.controllers[0], "alice")
-    return laptop
-
-
-@pytest.fixture
-def project(laptop, request):
-    return Project(laptop, re.sub(r"\W", "", request.node.name)[5:45], USER)
+lab, laptop, project = laptop_lab.lab, laptop_lab.laptop, laptop_lab.project
 
 
 def finish(project, arguments):
