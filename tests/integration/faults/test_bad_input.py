@@ -146,8 +146,9 @@ def send_and_drain(cluster: Daemons, data: bytes) -> None:
 
 
 def read_restart_counts(cluster: Daemons) -> dict[str, float]:
+    """Return the counts that are not 0. Some children, such as scheduler plugins, start after the first request."""
     lines = [line for line in cluster.fetch("/metrics").splitlines() if line.startswith("flurm_process_restarts_total")]
-    return {line.split('"')[1]: float(line.split()[-1]) for line in lines}
+    return {line.split('"')[1]: count for line in lines if (count := float(line.split()[-1]))}
 
 
 def make_frame(cluster: Daemons, auth: AuthSection | None, body: bytes = b"", msg_type: int = PING) -> bytes:

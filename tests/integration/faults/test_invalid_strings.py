@@ -55,11 +55,11 @@ def fill_string_fields(record_type, text, depth=3):
 
 
 def restart_counts(children):
-    """Return the restart count of every process in a supervision tree, by child ID."""
+    """Return the restart counts that are not 0, by child ID. Scheduler plugins may start after the first request."""
     counts = {}
     for child in children:
         counts |= {child["id"]: child["restarts"], **restart_counts(child["children"])}
-    return counts
+    return {child_id: count for child_id, count in counts.items() if count}
 
 
 @pytest.mark.parametrize("uid", [0, USER])
