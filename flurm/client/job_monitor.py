@@ -27,7 +27,7 @@ from protocol.errno import Errno
 
 if TYPE_CHECKING:
     from flurm.client.output.reader import OutputReader
-    from flurm.core.records.fault_tolerance import JobRun
+    from flurm.slurm.run_records import JobRuns
 
 __all__ = [
     "fetch_all_jobs",
@@ -196,14 +196,14 @@ def open_output(
         name = jobs.format_job_id(job)
         return single_batch_record(name, fetch_with_history(name, controller))
 
-    def fetch_ended_runs(job: wire.JobInfo) -> tuple[JobRun, ...]:
+    def fetch_runs(job: wire.JobInfo) -> JobRuns | None:
         from flurm.client.history import query  # Slow to import, and most jobs run once.
 
-        return query.fetch_ended_runs(job, controller)
+        return query.fetch_runs_of(job, controller)
 
     return OutputReader(
         controller, streams, tail=tail, follows=follows, log=log, announce=announce or log,
-        fetch_latest=fetch_latest, fetch_ended_runs=fetch_ended_runs,
+        fetch_latest=fetch_latest, fetch_runs=fetch_runs,
     )  # fmt: skip
 
 

@@ -447,6 +447,14 @@ class NodesProbed(Command, frozen=True):
     rebooted: tuple[str, ...] = ()
 
 
+class RecordOutputStart(Command, frozen=True):
+    """Record where the output of a job's first run begins in the files to which it appends. Reply: Done."""
+
+    job_id: int
+    stdout_start: int
+    stderr_start: int
+
+
 class RecordOutputEnd(Command, frozen=True):
     """Record where the output of an ended run stops in the job's files. Reply: Done."""
 
@@ -1011,7 +1019,7 @@ FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
-    | NodesProbed | PrologAccepted | RecordOutputEnd
+    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys

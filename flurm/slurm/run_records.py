@@ -43,6 +43,10 @@ class JobRuns(msgspec.Struct, kw_only=True):
     work_dir: str | None = None
     std_out: str | None = None
     std_err: str | None = None
+    output_start: tuple[int, int] | None = None
+    """The sizes of stdout and stderr when the first run opened them, if it appended and its node reported them."""
+    awaits_output_start: bool = False
+    """Whether that report is still to come."""
     memory_per_node_mib: int = 0
     time_limit_min: int = 0
     retries: int = 0
@@ -57,6 +61,13 @@ class JobRuns(msgspec.Struct, kw_only=True):
         """The job ID as squeue shows it."""
         return str(self.job_id) if self.task_id is None else f"{self.array_job_id}_{self.task_id}"
 
+    def first_start(self, stream: str) -> int | None:
+        """Return the offset at which the first run's "stdout" or "stderr" begins, if that is recorded."""
+        if self.output_start is None:
+            return None
+        stdout_start, stderr_start = self.output_start
+        return stderr_start if stream == "stderr" else stdout_start
+
 
 class RunComment(msgspec.Struct, omit_defaults=True):
     """The facts about a run that its accounting record has no columns for."""
@@ -67,6 +78,7 @@ class RunComment(msgspec.Struct, omit_defaults=True):
     output_ends: dict[int, tuple[int | None, int | None]] = {}
     """The `stdout_end` and `stderr_end` of earlier runs, by run number. They were unknown when those runs ended."""
     idle_gpus: IdleGpus | None = None
+    output_start: tuple[int, int] | None = None
 
 
 def encode_reply_item(job: JobRuns) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from flurm.bridge.authorization import may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
+from flurm.bridge.nodes.run_options import awaits_output_start
 from flurm.bridge.replies import rc_response
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.records.cluster import Cluster
@@ -30,7 +31,9 @@ def job_runs(request: GetJobRuns, context: Context) -> RpcResponse:
             continue
         if not context.may_modify(job):
             return rc_response(Errno.ESLURM_ACCESS_DENIED)
-        items.append(encode_reply_item(to_job_runs(job)))
+        runs = to_job_runs(job)
+        runs.awaits_output_start = awaits_output_start(job, cluster)
+        items.append(encode_reply_item(runs))
         if (size := size + len(items[-1])) > MAX_REPLY_CHARS:
             break
     return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(f"[{','.join(items)}]")
@@ -58,6 +61,7 @@ def to_job_runs(job: Job) -> JobRuns:
         work_dir=script.work_dir,
         std_out=script.std_out,
         std_err=script.std_err,
+        output_start=job.output_start,
         memory_per_node_mib=max((share.held.memory_mib for share in shares), default=spec.memory_per_node_mib or 0),
         time_limit_min=limit_min if limit_min < UNLIMITED else 0,
         retries=spec.fault_tolerance.retries or 0,
@@ -71,11 +75,13 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
     if job is None or not job.runs or job.runs[-1].number != number:
         return None
     options, last = job.spec.fault_tolerance, job.runs[-1]
-    shares_files = any(run.stdout_end or run.stderr_end for run in job.runs)
+    shares_files = any(job.output_start or ()) or any(run.stdout_end or run.stderr_end for run in job.runs)
     has_positions = shares_files and cluster.settings.accounts_output_positions
     if options == NO_FAULT_TOLERANCE and not has_positions and last.cause is not RunCause.IDLE_GPUS:
         return None
     ends = {run.number: (run.stdout_end, run.stderr_end) for run in job.runs[:-1]}
     return encode_comment(
-        RunComment(last.cause, options.retries or 0, options.stall_timeout_s or 0, ends, last.idle_gpus)
+        RunComment(
+            last.cause, options.retries or 0, options.stall_timeout_s or 0, ends, last.idle_gpus, job.output_start
+        )
     )

@@ -1,5 +1,6 @@
 """The options that a job's nodes must enforce during its current run."""
 
+from flurm.core.compat.capabilities import supports_output_start
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
@@ -9,6 +10,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.registry import GPU_USAGE_TRES
 from flurm.slurm.launch.sections import RunOptions
 from flurm.slurm.sanitize import restore_text
+from protocol.constants import OpenMode
 
 
 def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
@@ -29,7 +31,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
     if job.spec.image_options is not None:
         options["image"] = restore_text(job.spec.image_options)
-    if job.runs:
+    if job.runs or awaits_output_start(job, cluster):
         options["reports_output"] = True
     if _has_gpus(job) and (tres_ids := gpu_usage_tres(cluster)):
         options["gpu_tres"] = tres_ids
@@ -37,6 +39,12 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         return {}
     options["number"] = job.restarts
     return options
+
+
+def awaits_output_start(job: Job, cluster: Cluster) -> bool:
+    """Return whether a job's first run appends to its output files, and its node is yet to report their sizes."""
+    is_unknown = job.spec.open_mode == OpenMode.APPEND and not job.restarts and job.output_start is None
+    return is_unknown and job.is_batch and supports_output_start(cluster) and is_supervised(job, cluster)
 
 
 def is_supervised(job: Job, cluster: Cluster) -> bool:

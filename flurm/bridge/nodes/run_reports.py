@@ -5,7 +5,8 @@ import re
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.nodes.run_options import time_left_s
-from flurm.core.commands import BatchEnded, RecordOutputEnd
+from flurm.core.commands import BatchEnded, RecordOutputEnd, RecordOutputStart
+from flurm.core.compat.capabilities import supports_output_start
 from flurm.core.effects import Done
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
@@ -27,6 +28,8 @@ def handle_run_message(message: RunReport, context: Context) -> RpcResponse | Ac
         case RunTimedOut(job_id, run) if job and is_current and job.is_interactive:  # A batch script reports itself.
             host = job.batch_host or ""
             return to_job_manager(BatchEnded(job_id, host, 0, run=run, cause=RunCause.TIMEOUT, now_s=now_s))
+        case OutputOpened(job_id, 0, stdout_bytes, stderr_bytes) if supports_output_start(cluster):
+            return to_job_manager(RecordOutputStart(job_id, stdout_bytes, stderr_bytes, now_s=now_s))
         case OutputOpened(job_id, run, stdout_bytes, stderr_bytes) if job:
             stdout_end = stdout_bytes if _runs_share_file(job, job.script.std_out) else None
             stderr_end = stderr_bytes if _runs_share_file(job, job.script.std_err or job.script.std_out) else None

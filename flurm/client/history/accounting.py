@@ -74,6 +74,7 @@ def _to_job_runs(records: list[DbJob], tres_ids: dict[str, int]) -> JobRuns:
         work_dir=last.work_dir,
         std_out=last.std_out or None,
         std_err=last.std_err or None,
+        output_start=comments[-1].output_start if comments else None,
         memory_per_node_mib=parse_amounts(last.tres_alloc_str).get(MEMORY, 0) // len(runs[-1].nodes),
         time_limit_min=last.timelimit if last.timelimit < NO_VAL else 0,
         retries=comments[-1].retries if comments else 0,

@@ -37,16 +37,15 @@ def history_of_records(records: Sequence[wire.JobInfo], controller: ControllerCl
     return job_history(source, job.job_id, job.array_task_id if job.job_id == job.array_job_id else None)
 
 
-def fetch_ended_runs(job: wire.JobInfo, controller: ControllerClient) -> tuple[JobRun, ...]:
-    """Return a job's ended runs, which are unknown to anyone but its owner and operators. Raises RpcError."""
+def fetch_runs_of(job: wire.JobInfo, controller: ControllerClient) -> JobRuns | None:
+    """Return a job's runs, which are unknown to anyone but its owner and operators. Raises RpcError."""
     task_id = job.array_task_id if job.job_id == job.array_job_id and job.array_task_id != NO_VAL else None
     try:
-        known = fetch_runs(ClientSource(controller), job.job_id, task_id).get(job.job_id)
+        return fetch_runs(ClientSource(controller), job.job_id, task_id).get(job.job_id)
     except RpcError as error:
         if error.number != Errno.ESLURM_ACCESS_DENIED:
             raise
-        return ()
-    return known.runs if known else ()
+        return None
 
 
 def job_history(source: HistorySource, job_id: int, task_id: int | None = None, *, output: bool = True) -> JobHistory:

@@ -1,8 +1,9 @@
 """Works out which part of which output file each run of a job wrote.
 
-A node reports the size of the files when a later run opens them, and the controller records that as the start of the
-run's output. With a shared file system, all runs write to one file. Without one, each node has its own file of that
-name. Nothing in the configuration tells the two apart, so the nodes are asked for the status of the file.
+A node reports the size of the files when a later run opens them, or a first run with `--open-mode=append`, and the
+controller records that as the start of the run's output. With a shared file system, all runs write to one file. Without
+one, each node has its own file of that name. Nothing in the configuration tells the two apart, so the nodes are asked
+for the status of the file.
 """
 
 from __future__ import annotations
@@ -76,6 +77,7 @@ def batch_hosts(job: JobRuns) -> dict[int, str]:
 def find_parts(job: JobRuns, stream: str, hosts: Mapping[int, str], status_on_host: StatusOnHost) -> list[Part]:
     """Return the part of each run in `hosts`, oldest first."""
     starts = {run.number + 1: run.stderr_end if stream == "stderr" else run.stdout_end for run in job.runs}
+    starts[0] = job.first_start(stream)
     parts = [Part(job, stream, run, host, start=starts.get(run)) for run, host in sorted(hosts.items())]
     parts_by_path: dict[Path, list[Part]] = {}
     for part in parts:

@@ -27,7 +27,6 @@ from flurm.client.output.parts import Part, batch_hosts, find_parts, later_start
 from flurm.client.output.paths import STREAMS, expand_job_path, job_streams, stream_path
 from flurm.client.output.sources import SourceError, Sources
 from flurm.client.output.spans import OVERLAP_BYTES, Position, Span, keep_last_lines
-from flurm.core.records.fault_tolerance import JobRun
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState, OpenMode
 from protocol.fault_tolerance import reported_options
@@ -53,16 +52,16 @@ class OutputReader:
     def __init__(
         self, controller: ControllerClient, streams: Sequence[str], *, tail: int | None, follows: bool,
         log: Callable[[str], None], announce: Callable[[str], None],
-        fetch_latest: Callable[[JobInfo], JobInfo], fetch_ended_runs: Callable[[JobInfo], tuple[JobRun, ...]],
+        fetch_latest: Callable[[JobInfo], JobInfo], fetch_runs: Callable[[JobInfo], JobRuns | None],
     ) -> None:  # fmt: skip
         """Prepare to read `streams`, of whose existing output only the last `tail` lines if that is given.
 
         `log` reports missing output, and `announce` introduces runs that wrote to separate files. `fetch_latest`
-        returns a job's current record, and `fetch_ended_runs` its earlier runs.
+        returns a job's current record, and `fetch_runs` what the cluster has recorded of its runs.
         """
         self._controller, self._streams, self._tail, self._follows = controller, streams, tail, follows
         self._log, self._announce = log, announce
-        self._fetch_latest, self._fetch_ended_runs = fetch_latest, fetch_ended_runs
+        self._fetch_latest, self._fetch_recorded_runs = fetch_latest, fetch_runs
         self.unreachable_node: str | None = None
         """The node of the latest run, if it did not answer the latest request."""
         self._run: int | None = None
@@ -74,16 +73,20 @@ class OutputReader:
         self._is_split = False
         """Whether the runs wrote to more than one file for a stream."""
         self._submitted_to_append = False
-        self._positions_at_submission: dict[str, Position] = {}
+        self._first_positions: dict[str, Position] = {}
+        """Where the output of a job that was submitted to append begins, by stream."""
         self._announced_run: int | None = None
         self._requeues_seen = 0
 
     def skip_existing_content(self, submission: JobDescription) -> None:
-        """Skip what this host finds in the output files of a job that is about to be submitted, if it will append."""
+        """Skip what is already in the output files of a job that is about to be submitted, if it will append.
+
+        The ends of this host's files stand in for the recorded start where there is none, as with Slurm's slurmd.
+        """
         default_mode = OpenMode.APPEND if self._controller.config.job_file_append else OpenMode.TRUNCATE
         self._submitted_to_append = (submission.open_mode or default_mode) == OpenMode.APPEND
         if self._submitted_to_append and not self._controller.is_remote_login:
-            self._positions_at_submission = _find_local_ends(submission)
+            self._first_positions = _find_local_ends(submission)
 
     def read_new(self, job: JobInfo, *, is_last: bool) -> Chunks:
         """Yield what the job has written since the last call. Raises RpcError or CommandError.
@@ -149,6 +152,10 @@ class OutputReader:
         cluster = self._sibling_of(job) or self._controller
         ended_sources, latest_sources = client_sources(cluster, ENDED_RUN_TIMEOUT_S), client_sources(cluster)
         runs = self._fetch_runs(job)
+        if runs.awaits_output_start and _may_still_report(job):
+            return False
+        if self._submitted_to_append and runs.output_start is not None:
+            self._first_positions = dict(zip(STREAMS, map(Position, runs.output_start), strict=True))
         hosts = _earlier_hosts(runs, job) | {job.restart_cnt: job.batch_host or ""}
         streams = [stream for stream in job_streams(job) if stream in self._streams]
         parts_by_stream = {stream: find_parts(runs, stream, hosts, ended_sources.status_on_host) for stream in streams}
@@ -207,7 +214,7 @@ class OutputReader:
 
     def _position_so_far(self, stream: str) -> Position:
         span = self._latest.get(stream)
-        return span.position if span else self._positions_at_submission.get(stream, Position())
+        return span.position if span else self._first_positions.get(stream, Position())
 
     def _read_planned(self, job: JobInfo, confirm: Callable[[], None], *, must_exist: bool) -> Chunks:
         while self._backlog:
@@ -249,11 +256,14 @@ class OutputReader:
         self.unreachable_node = node
 
     def _fetch_runs(self, job: JobInfo) -> JobRuns:
+        recorded = self._fetch_recorded_runs(job) if job.restart_cnt or self._submitted_to_append else None
         return JobRuns(
             job_id=job.job_id, array_job_id=job.array_job_id, user_id=job.user_id, group_id=job.group_id,
             task_id=job.array_task_id if job.array_job_id and job.array_task_id != NO_VAL else None,
             name=job.name or "", work_dir=job.work_dir, std_out=job.std_out, std_err=job.std_err,
-            runs=self._fetch_ended_runs(job) if job.restart_cnt else (),
+            runs=recorded.runs if recorded and job.restart_cnt else (),
+            output_start=recorded.output_start if recorded else None,
+            awaits_output_start=recorded is not None and recorded.awaits_output_start,
         )  # fmt: skip
 
     def _sibling_of(self, job: JobInfo) -> ControllerClient | None:
@@ -280,8 +290,11 @@ def _earlier_hosts(runs: JobRuns, job: JobInfo) -> dict[int, str]:
 
 def _is_opening(job: JobInfo, latest: Part) -> bool:
     """Return whether the latest run may have a file of its own, and its node has not reported on that yet."""
-    is_unconfirmed = latest.start is None and latest.is_path_ambiguous
-    return is_unconfirmed and not jobs.is_finished(job) and time.time() < job.start_time + OPEN_TIMEOUT_S
+    return latest.start is None and latest.is_path_ambiguous and _may_still_report(job)
+
+
+def _may_still_report(job: JobInfo) -> bool:
+    return not jobs.is_finished(job) and time.time() < job.start_time + OPEN_TIMEOUT_S
 
 
 def _find_local_ends(submission: JobDescription) -> dict[str, Position]:

@@ -23,6 +23,11 @@ def supports_reported_end_times(cluster: Cluster) -> bool:
     return cluster.machine_version >= 8
 
 
+def supports_output_start(cluster: Cluster) -> bool:
+    """Return whether a job can record where the output of its first run begins."""
+    return cluster.machine_version >= 8
+
+
 def supports_lost_runs(cluster: Cluster) -> bool:
     """Return whether a job can wait for the nodes that it has lost, and its owner can end that wait."""
     return cluster.machine_version >= 8

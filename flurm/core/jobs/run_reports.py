@@ -1,6 +1,6 @@
 """The measurements that nodes add to a job's run: its end time, peak memory and the positions of its output."""
 
-from flurm.core.commands import RecordOutputEnd
+from flurm.core.commands import RecordOutputEnd, RecordOutputStart
 from flurm.core.compat.dispatch import versioned
 from flurm.core.outcome import Outcome
 from flurm.core.policy import usage
@@ -11,6 +11,13 @@ from flurm.core.records.registry import MEMORY
 from flurm.core.records.step_usage import MAX_USAGE, StepUsage
 from flurm.core.records.steps import NO_STEPS
 from flurm.core.records.tables import put_job
+
+
+def record_output_start(cluster: Cluster, command: RecordOutputStart) -> Outcome:
+    """Store the start of the first run's output. A job that has been forgotten is ignored."""
+    if (job := cluster.jobs.get(command.job_id)) is None:
+        return Outcome(cluster)
+    return Outcome(put_job(cluster, job.with_(output_start=(command.stdout_start, command.stderr_start))))
 
 
 def record_output_end(cluster: Cluster, command: RecordOutputEnd) -> Outcome:

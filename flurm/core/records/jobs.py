@@ -542,6 +542,8 @@ class Job(Record, frozen=True):
     """When a finished job's end was recorded, if that was later than `end_s`. MinJobAge counts from then."""
     lost_nodes: tuple[str, ...] = ()
     """The nodes that the latest run has left without their cleanup (`flurm.core.fencing.lost_runs`)."""
+    output_start: tuple[int, int] | None = None
+    """The sizes of stdout and stderr when the first run opened them to append. Later starts are in `runs`."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

@@ -74,6 +74,13 @@ def test_output_is_attributed_to_its_run(flurm_cluster, tmp_path, options, outpu
     assert [run.output for run in job.history().runs] == outputs
 
 
+def test_earlier_content_of_a_file_is_not_attributed_to_the_first_run(flurm_cluster, tmp_path):
+    (tmp_path / "out").write_text("of another job\n")
+    job = flurm_cluster.submit("echo own; exit 3", chdir=tmp_path, output="out", open_mode="append")
+    assert job.wait(TIMEOUT_S) == 3
+    assert [run.output for run in job.history().runs] == [("own",)]
+
+
 def test_array_summary_names_the_bad_node(flurm_cluster, tmp_path):
     script = "[ $SLURMD_NODENAME = n1 ] || { echo no data; exit 2; }"
     job = flurm_cluster.submit(script, chdir=tmp_path, array="1-4", cpus=2, mem=100)

@@ -98,6 +98,7 @@ JOB_FIELD_VALUES = {
     "federation": (None, JobFederationState(1), JobFederationState(3, active=1), JobFederationState(3, active=2)),
     "ending_steps": ((),),
     "lost_nodes": ((), ("n1",)),
+    "output_start": (None, (4, 0)),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),
     "retries_used": (0, 1),

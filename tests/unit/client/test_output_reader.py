@@ -2,6 +2,7 @@
 
 import errno
 import os
+import time
 
 import pytest
 from msgspec.structs import replace
@@ -31,6 +32,7 @@ class FakeCluster:
             work_dir=str(directory), std_out="out", user_id=os.geteuid(),
         )  # fmt: skip
         self.runs, self.messages, self.requests = (), [], []
+        self.recorded = {}
         self.files = {}
         """By node: the content, None before the run has opened the file, or an error number."""
         self.controller = ControllerClient([], NoneSigner(0, 0, "here"))
@@ -51,10 +53,13 @@ class FakeCluster:
             return ForwardData("out", data=b"%d %d" % (hash(content), len(content)))
         return ForwardData("out", data=content[request.offset : request.offset + CHUNK_BYTES])
 
+    def fetch_runs(self, job):
+        return JobRuns(job_id=job.job_id, user_id=job.user_id, group_id=0, runs=self.runs, **self.recorded)
+
     def open(self, tail=None):
         self.reader = OutputReader(
             self.controller, ["stdout"], tail=tail, follows=True, log=self.messages.append,
-            announce=self.messages.append, fetch_latest=lambda _: self.job, fetch_ended_runs=lambda _: self.runs,
+            announce=self.messages.append, fetch_latest=lambda _: self.job, fetch_runs=self.fetch_runs,
         )  # fmt: skip
 
     def poll(self, job=None, **files):
@@ -91,6 +96,18 @@ def test_appended_output_is_returned_exactly_once(cluster, tmp_path):
         cluster.job = replace(cluster.job, restart_cnt=run)
         outputs.append(cluster.poll(n0=content))
     assert outputs == [b"", b"a", b"", b"b", b"another disk"]
+
+
+def test_first_run_that_appends_is_read_from_its_recorded_start(cluster, tmp_path):
+    (tmp_path / "out").write_bytes(b"a file that the node does not share")
+    cluster.reader.skip_existing_content(
+        JobDescription(work_dir=str(tmp_path), std_out="out", open_mode=OpenMode.APPEND)
+    )
+    cluster.job = replace(cluster.job, start_time=int(time.time()))
+    cluster.recorded = {"awaits_output_start": True}
+    assert cluster.poll(n0=b"old\nnew\n") == b""
+    cluster.recorded = {"output_start": (4, 4)}
+    assert cluster.poll() == b"new\n"
 
 
 def test_run_that_truncates_the_file_is_printed_even_if_it_repeats_the_earlier_output(cluster):
