@@ -37,7 +37,6 @@ __all__ = [
     "QosFlag",
     "ResourceFlag",
     "ResourceType",
-    "RollupInterval",
     "UpdateType",
     "UserFlag",
     "WckeyFlag",
@@ -137,14 +136,6 @@ class Oversubscribe(IntEnum):
     NO = 0
     YES = 1
     OK = 2
-
-
-class RollupInterval(IntEnum):
-    """Index of an interval in the roll-up statistics."""
-
-    HOUR = 0
-    DAY = 1
-    MONTH = 2
 
 
 class FederationState(IntEnum):

@@ -78,16 +78,15 @@ def format_ctime(now_s: float) -> str:
     return time.strftime("%a %b %d %H:%M:%S %Y", time.localtime(now_s))
 
 
-def format_quantity(value: float, unit: str = "", *, exact: bool = True) -> str:
+def format_quantity(value: float, unit: str = "") -> str:
     """Format a value given in `unit` with the largest binary unit that fits, such as 2048M as 2G.
 
-    With `exact`, only whole and half units are converted (1536M to 1.50G). Otherwise the result is rounded to two
-    decimals.
+    Only whole and half units are converted (1536M to 1.50G).
     """
     if value == 0:
         return f"{0}"
     index = _UNITS.find(unit) if unit else -1
-    while value >= 1024 and index < len(_UNITS) - 1 and not (exact and value % 512):
+    while value >= 1024 and index < len(_UNITS) - 1 and not value % 512:
         value /= 1024
         index += 1
     number = str(int(value)) if value == math.floor(value) else f"{value:.2f}"

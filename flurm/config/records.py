@@ -434,11 +434,6 @@ class Config(SiteSettings, frozen=True, kw_only=True):
         return len(self.nodes) if self.slurm_conf is not None else 65536
 
     @property
-    def default_partition(self) -> str | None:
-        """The name of the partition for jobs that request none, or None if there is no default."""
-        return next((partition.name for partition in self.partitions if partition.default), None)
-
-    @property
     def embedded_node_name(self) -> str | None:
         """The name of the compute node that runs inside this process, or None if there is none."""
         return self.slurmd.node_name if self.embedded_node else None

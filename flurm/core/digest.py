@@ -28,7 +28,7 @@ from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 
-__all__ = ["Digester", "canonical", "digest_of"]
+__all__ = ["Digester", "canonical"]
 
 DIGEST_BYTES = 16
 ROWS_BETWEEN_PAUSES = 20
@@ -74,11 +74,6 @@ class Digester:
         while removed:  # Otherwise, dropping the previous state would free all of these in one long C call.
             removed.pop()
         return self._sum.to_bytes(DIGEST_BYTES)
-
-
-def digest_of(cluster: Cluster) -> bytes:
-    """Return the digest of a state, hashing all of it."""
-    return Digester().digest(cluster)
 
 
 def _changed_rows(

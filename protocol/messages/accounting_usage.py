@@ -60,7 +60,7 @@ class DbRollup(Record):
 
 
 class DbRollupStats(Record):
-    """A cluster's rollup statistics, indexed by `RollupInterval`."""
+    """A cluster's rollup statistics, for hours, days and months."""
 
     cluster_name: str | None = None
     rollup: list[DbRollup] = []

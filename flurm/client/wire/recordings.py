@@ -34,7 +34,6 @@ __all__ = [
 COLUMNS = ("off", "len", "t", "conn", "dir", "client", "server", "port", "service", "kind", "name", "type", "version")
 
 _U32 = Struct(">I")
-_U16 = Struct(">H")
 _HEX = re.compile(rb"[0-9a-fA-F\s:]+")
 
 

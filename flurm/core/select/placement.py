@@ -1,7 +1,7 @@
 """The entry point to node selection: feasibility checks, selection and revalidation.
 
 It combines `demand` (a job's needs), `free_resources` (what is available) and `packing` (`select_nodes`). Submission
-calls `check_submission`, or `find_infeasibility` to distinguish rejections from pending reasons. Applying a plan calls
+calls `find_infeasibility`, which distinguishes rejections from pending reasons. Applying a plan calls
 `is_still_free`.
 """
 
@@ -34,7 +34,6 @@ __all__ = [
     "NodeLayout",
     "ResourceRequest",
     "are_cores_available",
-    "check_submission",
     "demand_of",
     "eligible_for",
     "eligible_nodes",
@@ -73,15 +72,6 @@ class Infeasibility(NamedTuple):
     text: str | None = None
     too_few_nodes: bool = False
     """Whether the job's maximum node count is below the partition's MinNodes."""
-
-
-def check_submission(cluster: Cluster, request: ResourceRequest, partition: Partition) -> Refusal | None:
-    """Return the error if a partition can never run a request, or None if the job is accepted.
-
-    An accepted job may still have to wait for a change to the partition.
-    """
-    problem = find_infeasibility(cluster, request, partition)
-    return problem.refusal if problem is not None else None
 
 
 def find_infeasibility(

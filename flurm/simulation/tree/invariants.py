@@ -35,10 +35,6 @@ BUG_EVENTS = (
 """Log events that always indicate a bug, and therefore fail a simulation."""
 
 
-class InvariantViolationError(Exception):
-    """An invariant of the cluster simulation was violated."""
-
-
 class InvariantChecker:
     """Observes the events of one cluster simulation and records the invariants that they violate."""
 

@@ -125,7 +125,7 @@ def test_partitions_take_the_documented_keys(tmp_path):
     assert (len(batch.nodes), batch.nodes[0], batch.max_time, batch.max_nodes) == (100, "node001", 1440, 50)
     assert (batch.state, batch.preempt_mode, batch.default) == ("UP", "REQUEUE", True)
     assert (gpu.features_required, gpu.max_jobs_per_user, gpu.default, gpu.max_time) == (("gpu",), 2, False, 43200)
-    assert (config.embedded_node, config.default_partition) == (False, "batch")
+    assert config.embedded_node is False
 
 
 def test_host_is_added_to_partitions_in_slurmd_section(tmp_path):

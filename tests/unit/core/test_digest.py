@@ -5,7 +5,7 @@ from immutables import Map
 
 from flurm.core import commands as c
 from flurm.core import digest, snapshot
-from flurm.core.digest import Digester, canonical, digest_of
+from flurm.core.digest import Digester, canonical
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.record import Record
 from tests.support.core.world import World
@@ -21,7 +21,7 @@ def test_incremental_digest_equals_that_of_a_reloaded_snapshot():
     ):
         step()
         seen.add(incremental := digester.digest(world.cluster))
-        assert incremental == digest_of(snapshot.load(snapshot.dump(world.cluster)))
+        assert incremental == Digester().digest(snapshot.load(snapshot.dump(world.cluster)))
     assert len(seen) == 4
     assert 1 not in world.cluster.jobs
 
@@ -30,14 +30,14 @@ def test_equal_states_with_different_snapshot_bytes_have_one_digest():
     first = Cluster(usage=Map({1: {1: 2.0, 2: 0.5}}))
     second = Cluster(usage=Map({1: {2: 0.5, 1: 2}}), settings=Settings(min_job_age_s=int("300")))
     assert snapshot.dump(first) != snapshot.dump(second)
-    assert digest_of(first) == digest_of(second)
+    assert Digester().digest(first) == Digester().digest(second)
 
 
 def test_one_changed_field_of_one_job_changes_the_digest():
     world = World()
     job = world.job(world.submit())
     changed = world.cluster.jobs.set(job.id, job.with_(spec=job.spec.with_(nice=1)))
-    assert digest_of(world.cluster.with_(jobs=changed)) != digest_of(world.cluster)
+    assert Digester().digest(world.cluster.with_(jobs=changed)) != Digester().digest(world.cluster)
 
 
 def test_compatible_changes_to_a_record_keep_its_canonical_form():
@@ -73,7 +73,7 @@ def test_scan_of_unchanged_rows_pauses_and_misses_no_change(monkeypatch):
     job_ids = [world.submit() for _ in range(100)]
     digester.digest(world.cluster)
     world.kill(job_ids[50])
-    expected = digest.digest_of(world.cluster)
+    expected = Digester().digest(world.cluster)
     pauses.clear()
     monkeypatch.setattr(digest, "SCANNED_ROWS_BETWEEN_PAUSES", 7)
     assert digester.digest(world.cluster) == expected

@@ -5,7 +5,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import apply
-from flurm.core.digest import digest_of
+from flurm.core.digest import Digester
 from tests.support.core.fault_walk import FaultWalk
 from tests.support.core.world import EMPTY_CLUSTER, ROOT
 
@@ -28,4 +28,4 @@ def test_history_frees_all_nodes_and_replays_through_snapshots(seed):
         if index % 20 == 0:
             before, replica = replica, snapshot.load(snapshot.dump(replica))
             assert replica == before, "the snapshot differs"
-    assert digest_of(replica) == digest_of(walk.cluster)
+    assert Digester().digest(replica) == Digester().digest(walk.cluster)

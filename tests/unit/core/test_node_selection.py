@@ -11,7 +11,6 @@ from flurm.core.records.resources import Resources
 from flurm.core.select.placement import (
     FreeResources,
     Infeasibility,
-    check_submission,
     demand_of,
     eligible_nodes,
     find_infeasibility,
@@ -243,7 +242,7 @@ def expect_unsatisfiable(**spec: Any) -> Infeasibility:
 def test_request_that_fits_idle_cluster_is_accepted():
     cluster = mixed_cluster()
     assert (
-        check_submission(cluster.state, resource_request_of(make_spec(tasks=8)), cluster.state.partitions["debug"])
+        find_infeasibility(cluster.state, resource_request_of(make_spec(tasks=8)), cluster.state.partitions["debug"])
         is None
     )
 
