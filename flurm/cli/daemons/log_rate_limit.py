@@ -6,11 +6,12 @@ Any client can trigger most of them with a bad request, and the log must not fil
 from __future__ import annotations
 
 import time
-from collections import Counter
 from collections.abc import Callable, MutableMapping
 from typing import Any
 
 import structlog
+
+from flurm.util.repeat_limiter import RepeatLimiter
 
 __all__ = ["MAX_REPEATS", "WINDOW_S", "LogRateLimiter"]
 
@@ -25,22 +26,12 @@ class LogRateLimiter:
 
     def __init__(self, now_s: Callable[[], float] = time.monotonic) -> None:
         """Start with no log events counted. `now_s` is the clock that times the rate limit's window."""
-        self._now_s = now_s
-        self._window_end_s = 0.0
-        self._counts: Counter[str] = Counter()
-        self._dropped: Counter[str] = Counter()
+        self._limiter = RepeatLimiter(MAX_REPEATS, WINDOW_S, now_s)
 
     def __call__(self, logger: Any, method: str, event_dict: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
         """Return the event, or raise DropEvent if it exceeds the limit."""
         if event_dict.get("level") not in ("warning", "error"):
             return event_dict
-        now_s, event = self._now_s(), str(event_dict.get("event"))
-        if now_s >= self._window_end_s:
-            self._window_end_s = now_s + WINDOW_S
-            self._counts.clear()
-        self._counts[event] += 1
-        if self._counts[event] > MAX_REPEATS:
-            self._dropped[event] += 1
+        if (dropped := self._limiter.admit(str(event_dict.get("event")))) is None:
             raise structlog.DropEvent
-        dropped = self._dropped.pop(event, 0)
         return {**event_dict, "left_out": dropped} if dropped else event_dict

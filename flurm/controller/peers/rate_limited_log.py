@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable
 from typing import Any
 
 import structlog
 
+from flurm.util.repeat_limiter import RepeatLimiter
+
 INTERVAL_S = 60.0
-MAX_KEYS = 256
-"""The number of distinct warnings tracked. Beyond it, the oldest is discarded and may be logged again early."""
 
 WARN_DAYS, DAY_S = 30, 86400
 
@@ -23,20 +22,11 @@ class RateLimitedLog:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         """Start with no warnings logged. `clock` returns the seconds by which repeats are timed."""
-        self._clock = clock
-        self._history: dict[tuple[str, ...], tuple[float, int]] = {}  # (time last logged, repeats since)
-        self._lock = threading.Lock()
+        self._limiter = RepeatLimiter(1, INTERVAL_S, clock)
 
     def warn(self, event: str, *key: str, **fields: Any) -> None:
         """Log a warning, unless one with this key was logged within the last minute."""
-        now_s = self._clock()
-        with self._lock:
-            logged_s, repeats = self._history.pop((event, *key), (-INTERVAL_S, 0))
-            is_due = now_s - logged_s >= INTERVAL_S
-            self._history[(event, *key)] = (now_s, 0) if is_due else (logged_s, repeats + 1)
-            if len(self._history) > MAX_KEYS:
-                del self._history[next(iter(self._history))]
-        if is_due:
+        if (repeats := self._limiter.admit((event, *key))) is not None:
             log.warning(event, **fields, **({"repeated": repeats} if repeats else {}))
 
     def warn_if_expiring(self, name: str, expires_s: float, now_s: float) -> None:
