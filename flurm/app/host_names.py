@@ -16,6 +16,7 @@ import structlog
 from flurm.app import etc_hosts, host_changes
 from flurm.bridge.host_addresses import AddressTable, HostAddress, parse_alias_list
 from flurm.config import Config
+from flurm.util.file_stamp import file_stamp
 
 HOSTS_FILE = Path("/etc/hosts")
 
@@ -70,9 +71,9 @@ class HostNames:
 
     def _write(self) -> None:
         try:
-            if self._table is not None and self._written != (self._table, _file_state()):
+            if self._table is not None and self._written != (self._table, file_stamp(HOSTS_FILE)):
                 write_names(self._config, self._table.hosts)
-                self._written, self._problem = (self._table, _file_state()), ""
+                self._written, self._problem = (self._table, file_stamp(HOSTS_FILE)), ""
         except OSError as error:
             self._report(error)
 
@@ -118,14 +119,6 @@ def _edit(change: Callable[[str], str]) -> bool:
     if (new := change(old)) != old:
         etc_hosts.write(HOSTS_FILE, new)
     return new != old
-
-
-def _file_state() -> tuple[int, ...]:
-    try:
-        info = HOSTS_FILE.stat()
-    except FileNotFoundError:
-        return ()
-    return info.st_ino, info.st_size, info.st_ctime_ns
 
 
 def _is_local(address: str) -> bool:

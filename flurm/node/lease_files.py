@@ -18,6 +18,7 @@ from typing import Self
 
 from flurm.node import processes
 from flurm.node.lease_state import REVOKED, LeaseState
+from flurm.portable.files import try_lock
 from flurm.portable.machine import boot_id
 
 _DIRECTORY = "leases"
@@ -87,9 +88,7 @@ class LeaseFile:
 
     def is_held(self) -> bool:
         """Return whether any step may still execute under this lease."""
-        try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not try_lock(self._fd):
             return True
         fcntl.flock(self._fd, fcntl.LOCK_UN)
         return False

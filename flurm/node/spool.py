@@ -29,7 +29,6 @@ Standard library only, because stepds are forked from a small process.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import shutil
@@ -39,6 +38,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from flurm.portable import files, trusted_paths
+from flurm.util.output_errors import write_all
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
@@ -156,9 +156,7 @@ def is_corrupt(directory: Path) -> bool:
 def take_lock(directory: Path) -> int | None:
     """Try to lock a step and return the lock's descriptor, or None if a stepd holds it."""
     fd = os.open(directory / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not files.try_lock(fd):
         os.close(fd)
         return None
     return fd
@@ -196,8 +194,7 @@ def _write(path: str, content: bytes, mode: int) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
     try:
         os.fchmod(fd, mode)
-        while content:
-            content = content[os.write(fd, content) :]
+        write_all(fd, content)
     finally:
         os.close(fd)
 

@@ -24,6 +24,7 @@ import structlog
 from flurm.node.daemon_startup import SpoolLock
 from flurm.otp.upgrade import UpgradeError
 from flurm.portable import processes, trusted_paths
+from flurm.portable.files import try_lock
 from flurm.upgrade.manager import ReleaseManager
 from flurm.upgrade.requests import MARGIN_S, TIMEOUT_S, await_outcome
 
@@ -93,7 +94,7 @@ def serve_requests(spool_dir: Path, manager: ReleaseManager) -> None:
                     raise PermissionError("only root and the daemon's user may request an upgrade")
                 if (line := file.read(MAX_BYTES)).endswith(b"\n"):
                     path.unlink()
-                    if _is_client_waiting(file.fileno()):
+                    if not try_lock(file.fileno()):  # A request that a killed client left must not run later.
                         file.write(msgspec.json.encode(_execute(line, manager)) + b"\n")
         except FileNotFoundError:  # The client has given up.
             continue
@@ -104,15 +105,6 @@ def serve_requests(spool_dir: Path, manager: ReleaseManager) -> None:
 def _notify_daemon(lock: SpoolLock) -> None:
     if pid := lock.holder_pid():
         processes.send_signal(pid, SIGNAL, lambda: processes.has_open(pid, lock.path))
-
-
-def _is_client_waiting(fd: int) -> bool:
-    """Return whether a request is still locked. One that a killed client left behind must not run later."""
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
-    return False
 
 
 def _execute(line: bytes, manager: ReleaseManager) -> dict[str, Any]:

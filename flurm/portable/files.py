@@ -29,6 +29,7 @@ __all__ = [
     "read_symlink",
     "sync",
     "sync_data",
+    "try_lock",
 ]
 
 O_LOOKUP = os.O_PATH if IS_LINUX else os.O_RDONLY
@@ -175,3 +176,12 @@ def overwrite_in_place(fd: int, data: bytes) -> None:
     os.lseek(fd, 0, os.SEEK_SET)
     write_all(fd, data[: info.st_size])
     os.ftruncate(fd, len(data))
+
+
+def try_lock(fd: int) -> bool:
+    """Take the exclusive `flock` of a file without waiting, and return whether it was free."""
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True

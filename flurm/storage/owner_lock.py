@@ -17,6 +17,7 @@ import signal
 from pathlib import Path
 
 from flurm.portable import trusted_paths
+from flurm.portable.files import try_lock
 from flurm.util import inherited_fds
 
 __all__ = ["acquire"]
@@ -70,8 +71,7 @@ def _replace(path: Path, old_fd: int, cleanup: contextlib.ExitStack) -> int:
 
 def _is_held_by_daemon(fd: int) -> bool:
     """Return whether a daemon holds the file's lock. If not, none can take it until `fd` is closed."""
-    with contextlib.suppress(BlockingIOError):
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    if try_lock(fd):
         return False
     reader = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
     os.dup2(reader, fd, inheritable=False)  # This process must not count as a writer.

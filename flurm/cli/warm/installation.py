@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
+
+from flurm.util.file_stamp import FileStamp, file_stamp
 
 __all__ = ["Installation"]
 
 FULL_CHECK_INTERVAL_S = 1.0
-
-_Stamp = tuple[int, int, int] | None
 
 
 class Installation:
@@ -23,8 +22,8 @@ class Installation:
     def __init__(self) -> None:
         # The search path itself may contain a user's project, which changes all the time.
         candidates = (f"{entry}/flurm" for entry in sys.path)
-        self._directories = {path: _stamp(path) for path in (sys.executable, *candidates)}
-        self._files: dict[str, _Stamp] = {}
+        self._directories = {path: file_stamp(path) for path in (sys.executable, *candidates)}
+        self._files: dict[str, FileStamp] = {}
         self._module_count = 0
         self._full_check_s = time.monotonic()
         self.add_loaded_modules()
@@ -36,21 +35,13 @@ class Installation:
         self._module_count = len(sys.modules)
         for module in list(sys.modules.values()):
             if (path := getattr(module, "__file__", None)) and path not in self._files:
-                self._files[path] = _stamp(path)
+                self._files[path] = file_stamp(path)
                 if (directory := path.rpartition("/")[0]) not in self._directories:
-                    self._directories[directory] = _stamp(directory)
+                    self._directories[directory] = file_stamp(directory)
 
     def has_changed(self) -> bool:
         """Return whether a fresh process might load other code."""
         stamps = self._directories
         if (now_s := time.monotonic()) > self._full_check_s + FULL_CHECK_INTERVAL_S:
             stamps, self._full_check_s = stamps | self._files, now_s
-        return any(_stamp(path) != stamp for path, stamp in stamps.items())
-
-
-def _stamp(path: str) -> _Stamp:
-    try:
-        status = os.stat(path)  # noqa: PTH116
-    except OSError:
-        return None
-    return status.st_ino, status.st_size, status.st_ctime_ns
+        return any(file_stamp(path) != stamp for path, stamp in stamps.items())

@@ -10,6 +10,7 @@ import structlog
 
 from flurm.controller.job_submit.plugins import SubmitRequest
 from flurm.slurm.script_permissions import check_script_permissions
+from flurm.util.file_stamp import file_stamp
 
 __all__ = ["LoadedScript", "ScriptPlugin"]
 
@@ -33,7 +34,7 @@ class ScriptPlugin:
         `load` is called again whenever the file changes.
         """
         self._path, self._load = path, load
-        self._stamp = self._file_stamp()
+        self._stamp = file_stamp(self._path)
         check_script_permissions(path)
         self._loaded = load(path)
         self.expired: Callable[[], bool] = lambda: False
@@ -45,7 +46,7 @@ class ScriptPlugin:
 
     def _reload_if_changed(self) -> None:
         """Reload the job submit script if its file has changed. On failure, log and keep the old version."""
-        stamp = self._file_stamp()
+        stamp = file_stamp(self._path)
         if stamp == self._stamp:
             return
         self._stamp = stamp
@@ -59,11 +60,3 @@ class ScriptPlugin:
                 file=str(self._path),
                 reason=str(error),
             )
-
-    def _file_stamp(self) -> tuple[int, ...] | None:
-        """Return the script's mtime, ctime and inode, or None if stat fails."""
-        try:
-            info = self._path.stat()
-        except OSError:
-            return None
-        return info.st_mtime_ns, info.st_ctime_ns, info.st_ino

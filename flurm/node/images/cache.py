@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any, NotRequired, TypedDict
 
 from flurm.node import spool
+from flurm.portable.files import try_lock
 from flurm.portable.syscalls import call_libc
 
 _POLL_S = 0.1
@@ -85,7 +86,7 @@ class Cache:
     def locked(self, on_wait: Callable[[], None]) -> Iterator[None]:
         """Keep the user's other steps from changing the cache. `on_wait` is called until they are done."""
         with (self.directory / "lock").open("w") as file:
-            while not _try_lock(file.fileno()):
+            while not try_lock(file.fileno()):
                 on_wait()
                 time.sleep(_POLL_S)
             yield
@@ -106,7 +107,7 @@ class Cache:
         for path in sorted(evictable, key=lambda path: not path.name.startswith(_REPLACED)):
             if path.name.startswith(_REPLACED) or 0 < self._limit_bytes < sum(sizes[id_] for id_ in remaining()):
                 with path.open() as file:
-                    if _try_lock(file.fileno()):
+                    if try_lock(file.fileno()):
                         path.unlink()
                         del entries[path]
         return remaining()
@@ -132,7 +133,7 @@ class Cache:
             with contextlib.suppress(FileNotFoundError):
                 fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
                 try:
-                    if os.fstat(fd).st_mtime < time.time() - _NEW_STEP_S and _try_lock(fd):
+                    if os.fstat(fd).st_mtime < time.time() - _NEW_STEP_S and try_lock(fd):
                         yield path
                 finally:
                     os.close(fd)
@@ -143,14 +144,6 @@ def _parse(fd: int) -> Entry | None:
         entry: Entry = json.load(file)
         return entry
     return None
-
-
-def _try_lock(fd: int) -> bool:
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 def _disk_usage(directory: Path) -> int:

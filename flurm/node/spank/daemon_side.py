@@ -16,13 +16,13 @@ import sys
 import threading
 import time
 from collections.abc import Mapping
-from pathlib import Path
 
 import structlog
 
 from flurm.config import ConfigError
 from flurm.slurm.launch.sections import SpankStackSettings
 from flurm.slurm.site_programs import retry_on_shortage
+from flurm.util.file_stamp import FileStamp, file_stamp
 from flurm.util.interpreter import package_environment
 
 __all__ = ["PluginCrashError", "SlurmdPlugins", "check_plugins_load", "run_hook"]
@@ -78,7 +78,7 @@ class SlurmdPlugins:
         """Start with no SPANK plugins in the slurmd context. `reload` loads them in a subprocess."""
         self.hooks: list[str] = []
         self._stack: SpankStackSettings = {}
-        self._fingerprints: list[object] = []
+        self._fingerprints: list[FileStamp] = []
         self._helper: _HelperProcess | None = None
         self._failure_reason = ""
         self._lock = threading.RLock()
@@ -91,7 +91,7 @@ class SlurmdPlugins:
         with self._lock:
             previous, fingerprints = (
                 self._stack,
-                [_file_fingerprint(plugin["path"]) for plugin in stack.get("plugins", ())],
+                [file_stamp(plugin["path"]) for plugin in stack.get("plugins", ())],
             )
             if (stack, fingerprints) == (previous, self._fingerprints):
                 return
@@ -123,15 +123,6 @@ class SlurmdPlugins:
             self._failure_reason = helper.errors
             helper.stop(_EXIT_TIMEOUT_S)
         return succeeded
-
-
-def _file_fingerprint(path: str) -> object:
-    """Return a value that changes when the file is replaced, or None if it is missing."""
-    try:
-        status = Path(path).stat()
-    except OSError:
-        return None
-    return status.st_ino, status.st_mtime_ns, status.st_size
 
 
 class _HelperProcess:
