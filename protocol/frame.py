@@ -27,6 +27,7 @@ from protocol.constants import (
     MAX_MESSAGE_SIZE,
     HeaderFlag,
 )
+from protocol.encode_cache import encode_string
 from protocol.errors import DecodeError, EncodeError, UnknownVersionError
 from protocol.schema import Record
 from protocol.versions import Version
@@ -291,7 +292,7 @@ def _write_header(out: bytearray, frame: Frame, body_size: int) -> None:
     out += _U16.pack(len(frame.ret_list))
     for item in frame.ret_list:
         out += _RET.pack(item.error, item.msg_type)
-        _write_string(out, item.node_name)
+        out += encode_string(item.node_name)
         out += encode_body(item.msg_type, item.body, frame.version)
     write_address(out, frame.orig_addr)
 
@@ -312,10 +313,10 @@ def _read_forward(data: bytes, offset: int, version: int, flags: int, count: int
 
 def _write_forward(out: bytearray, forward: Forward, version: int, flags: int) -> None:
     """Append a message header's forwarding section, except for the node count that precedes it."""
-    _write_string(out, forward.nodes)
+    out += encode_string(forward.nodes)
     out += _FORWARD.pack(forward.timeout_ms, forward.tree_width)
     if version >= Version.V23_11 and flags & _PACK_ADDRS:
-        _write_string(out, forward.net_cred)
+        out += encode_string(forward.net_cred)
     if version >= Version.V24_11:
         out += _U16.pack(forward.tree_depth)
 
@@ -353,11 +354,11 @@ def _write_auth(out: bytearray, auth: AuthSection) -> None:
     out += _U32.pack(auth.plugin_id)
     if auth.plugin_id == AUTH_PLUGIN_NONE:
         out += _UID_GID.pack(auth.uid, auth.gid)
-        _write_string(out, auth.hostname)
+        out += encode_string(auth.hostname)
         return
-    _write_string(out, auth.token)
+    out += encode_string(auth.token)
     if auth.plugin_id == AUTH_PLUGIN_JWT:
-        _write_string(out, auth.user_name)
+        out += encode_string(auth.user_name)
 
 
 def _read_string(data: bytes, offset: int, field: str) -> tuple[str | None, int]:
@@ -374,14 +375,3 @@ def _read_string(data: bytes, offset: int, field: str) -> tuple[str | None, int]
     if data[end - 1]:
         raise DecodeError("frame", field, offset, "the string is not NUL-terminated")
     return data[offset : end - 1].decode("utf-8", "surrogateescape"), end
-
-
-def _write_string(out: bytearray, text: str | None) -> None:
-    """Append a length-prefixed, NUL-terminated string. None is written as length 0."""
-    if text is None:
-        out += b"\0\0\0\0"
-        return
-    raw = text.encode("utf-8", "surrogateescape")
-    out += _U32.pack(len(raw) + 1)
-    out += raw
-    out += b"\0"

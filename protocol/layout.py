@@ -84,7 +84,7 @@ def _resolve_entries(entries: tuple[Entry, ...], version: int) -> tuple[Entry, .
     """Recursively drop the layout entries that do not exist in `version`."""
     resolved: list[Entry] = []
     for entry in entries:
-        if not _is_in_version_range(entry.since, entry.until, version):
+        if not is_in_version_range(entry.since, entry.until, version):
             continue
         match entry:
             case If(condition, then, otherwise):
@@ -98,7 +98,7 @@ def _resolve_entries(entries: tuple[Entry, ...], version: int) -> tuple[Entry, .
     return tuple(resolved)
 
 
-def _is_in_version_range(since: str | None, until: str | None, version: int) -> bool:
+def is_in_version_range(since: str | None, until: str | None, version: int) -> bool:
     """Return whether a protocol version lies within two inclusive release names. None means no bound."""
     if since is not None and version < versions.by_name(since):
         return False

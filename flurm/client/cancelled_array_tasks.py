@@ -16,6 +16,7 @@ import msgspec
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.job_targets import array_task_ids
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState
 from protocol.errno import Errno
@@ -111,9 +112,4 @@ def requested_task_ids(job: wire.JobDescription) -> list[int]:
 
 def _task_ids(records: Iterable[wire.JobInfo]) -> set[int]:
     """Return the IDs of all array tasks that the job records represent."""
-    return {
-        task
-        for job in records
-        if job.array_job_id
-        for task in (jobs.parse_task_ids(job.array_task_str) if job.array_task_str else [job.array_task_id])
-    }
+    return {task for job in records for task in array_task_ids(job)}

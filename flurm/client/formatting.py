@@ -11,13 +11,14 @@ from functools import cache
 
 from flurm.client import users
 from flurm.util.durations import format_full_duration
-from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL16
+from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL16, SHARED_FORCE
 
 __all__ = [
     "count_or_star",
     "format_ctime",
     "format_duration",
     "format_memory",
+    "format_oversubscribe",
     "format_quantity",
     "format_time",
     "group_name",
@@ -76,6 +77,15 @@ def is_time_format(text: str) -> bool:
 def format_ctime(now_s: float) -> str:
     """Format the date line that precedes long listings."""
     return time.strftime("%a %b %d %H:%M:%S %Y", time.localtime(now_s))
+
+
+def format_oversubscribe(max_share: int) -> str:
+    """Format a partition's OverSubscribe setting: `EXCLUSIVE`, `NO`, `YES:N` or `FORCE:N`."""
+    if (share := max_share & ~SHARED_FORCE) == 0:
+        return "EXCLUSIVE"
+    if max_share & SHARED_FORCE:
+        return f"FORCE:{share}"
+    return "NO" if share == 1 else f"YES:{share}"
 
 
 def format_quantity(value: float, unit: str = "") -> str:

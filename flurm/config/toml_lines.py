@@ -7,12 +7,13 @@ strings and brackets. Entries of an inline table or array get the line of the en
 import re
 from collections.abc import Iterator
 
+from flurm.util.bounded_toml import TOKEN
+
 Path = tuple[str | int, ...]
 
 _HEADER = re.compile(r"""\s*+(\[\[?+)((?:[^\]"']|"(?:\\.|[^"\\])*+"|'[^']*+')++)\]\]?\s*+(?:#.*)?$""")
 _KEY = re.compile(r"""\s*((?:[\w-]+|"[^"]*"|'[^']*')(?:\s*\.\s*(?:[\w-]+|"[^"]*"|'[^']*'))*)\s*=""")
 _PART = re.compile(r"""[\w-]+|"[^"]*"|'[^']*'""")
-_TOKEN = re.compile(r"""\"\"\"|'{3}|"(?:\\.|[^"\\])*+"?|'[^']*+'?|\#.*|[\[\]{}]""")
 
 
 def locate_keys(text: str) -> dict[Path, int]:
@@ -62,37 +63,13 @@ def _open_table(is_array: bool, parts: Path, counts: dict[Path, int]) -> Path:
 
 def _statement_lines(text: str) -> Iterator[tuple[int, str]]:
     """Yield (line number, line) for each TOML line that is not inside a multi-line string or bracket."""
-    depth, quote = 0, ""
-    for number, line in enumerate(text.split("\n"), 1):
-        if not depth and not quote:
-            yield number, line
-            if _HEADER.match(line):
-                continue
-        depth, quote = _scan_line(line, depth, quote)
-
-
-def _scan_line(line: str, depth: int, quote: str) -> tuple[int, str]:
-    """Return the bracket depth and any open multi-line quote at the end of a TOML line.
-
-    `depth` and `quote` are those at its start.
-    """
-    position = 0
-    while position < len(line):
-        if quote:
-            end = line.find(quote, position)
-            if end < 0:
-                return depth, quote
-            position, quote = end + 3, ""
-            continue
-        match = _TOKEN.search(line, position)
-        if match is None:
-            break
-        position = match.end()
-        token = match[0]
-        if token in ('"""', "'''"):
-            quote = token
-        elif token in "[{":  # noqa: S105  # a TOML token, not a password
+    depth, number, start = 0, 1, 0
+    for token in TOKEN.finditer(text + "\n"):
+        if token.lastgroup == "open":
             depth += 1
-        elif token in "]}":  # noqa: S105  # a TOML token, not a password
-            depth -= 1
-    return max(depth, 0), quote
+        elif token.lastgroup == "close":
+            depth = max(depth - 1, 0)
+        elif token[0] == "\n" and not depth:
+            lines = text[start : token.start()].split("\n")
+            yield number, lines[0]
+            number, start = number + len(lines), token.end()

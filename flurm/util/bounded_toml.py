@@ -10,14 +10,14 @@ import re
 import tomllib
 from typing import Any
 
-__all__ = ["TomlError", "check_limits", "loads"]
+__all__ = ["TOKEN", "TomlError", "check_limits", "loads"]
 
 MAX_DEPTH = 12
 """The limit on the parts of a dotted key, and on the nesting of arrays and inline tables."""
 MAX_WORD_LENGTH = 1000
 """The limit on a number or an unquoted key."""
 # Closing quotes are optional, so that an unfinished string is scanned only once.
-_TOKEN = re.compile(
+TOKEN = re.compile(
     r'"""(?:[^"\\]|\\[\s\S]|"(?!""))*+"{0,5}|"(?:[^"\\\n]|\\.)*+"?'
     r"|'''(?:[^']|'(?!''))*+'{0,5}|'[^'\n]*+'?"
     r"|#.*|(?P<word>[\w-]+)|(?P<dot>\.)|(?P<open>[\[{])|(?P<close>[\]}])|(?P<separator>[=,\n])"
@@ -40,7 +40,7 @@ def loads(text: str) -> dict[str, Any]:
 def check_limits(text: str) -> None:
     """Raise TomlError if the text has a key, number or nested value that is too large to parse."""
     depth = dots = 0
-    for token in _TOKEN.finditer(text):
+    for token in TOKEN.finditer(text):
         match token.lastgroup:
             case "word" if len(token[0]) > MAX_WORD_LENGTH:
                 raise _error(f"a key or number has more than {MAX_WORD_LENGTH} characters", token)

@@ -53,7 +53,7 @@ def command(
       flurm wire decode --frame 1 recording
     """
     key = key_path.read_bytes() if key_path else None
-    version = _parse_version(release)
+    version = parse_release(release)
     is_ok = True
     try:
         for item in _read_messages(file, version):
@@ -78,16 +78,16 @@ def _read_messages(file: Path, version: int | None) -> Iterable[RecordingItem]:
     return from_bytes(file.read_bytes(), str(file), version)
 
 
-def _parse_version(release: str | None) -> int | None:
+def parse_release(release: str | None, hint: str = "") -> int | None:
     """Return the protocol version of a Slurm release such as "24.11", or None if none is given.
 
-    Raises UsageError for an unknown release.
+    Raises UsageError for an unknown release. Its message ends with `hint`.
     """
     try:
         return None if release is None else versions.by_name(release)
     except KeyError as error:
         names = ", ".join(versions.name(version) for version in versions.Version)
-        raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names}") from error
+        raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names}{hint}") from error
 
 
 def _print_text(item: RecordingItem, key: bytes | None, show_all: bool) -> bool:

@@ -10,6 +10,7 @@ import click
 import msgspec
 
 import protocol.messages  # noqa: F401  (registers every body)
+from flurm.cli.debug.wire_decode import parse_release
 from flurm.client.wire.show import LayoutRow, SchemaInfo, UnknownSchemaError, codec_sources, find_schema, layout_rows
 from protocol import versions
 from protocol.describe_values import list_enum_members
@@ -32,7 +33,7 @@ def command(message: str, release: str, source: bool, as_json: bool) -> None:
     Example:
       flurm wire show --version 24.11 REQUEST_JOB_INFO
     """
-    version = _parse_version(release)
+    version = None if release == "all" else parse_release(release, " or all")
     try:
         subject = find_schema(message)
     except UnknownSchemaError as error:
@@ -50,17 +51,6 @@ def command(message: str, release: str, source: bool, as_json: bool) -> None:
         _print_enum_values(subject.record, version)
         if source:
             _print_sources(subject.record, version or versions.NEWEST)
-
-
-def _parse_version(release: str) -> int | None:
-    """Return the protocol version of a Slurm release name, or None for "all"."""
-    if release == "all":
-        return None
-    try:
-        return versions.by_name(release)
-    except KeyError as error:
-        names = ", ".join(versions.name(version) for version in versions.Version)
-        raise click.UsageError(f"unknown Slurm release {release!r}; expected one of {names} or all") from error
 
 
 def _format_title(subject: SchemaInfo, release: str) -> str:

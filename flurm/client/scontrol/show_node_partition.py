@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from flurm.client.formatting import format_quantity, format_time, or_null, user_name
+from flurm.client.formatting import format_oversubscribe, format_quantity, format_time, or_null, user_name
 from flurm.client.preempt_mode import format_preempt_mode
 from flurm.client.scontrol.show_job import join_lines
 from flurm.config.cpu_bind import format_cpu_bind_flags
@@ -16,7 +16,6 @@ from protocol.constants import (
     NO_VAL,
     NO_VAL16,
     NO_VAL64,
-    SHARED_FORCE,
     NodeState,
     NodeStateFlag,
     PartitionFlag,
@@ -169,7 +168,7 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
     yield (
         f"PriorityJobFactor={part.priority_job_factor} PriorityTier={part.priority_tier}"
         f" RootOnly={yes_no(PartitionFlag.ROOT_ONLY)} ReqResv={yes_no(PartitionFlag.REQ_RESV)} "
-        f"OverSubscribe={_format_oversubscribe(part)}"
+        f"OverSubscribe={format_oversubscribe(part.max_share)}"
     )
     over_time = {NO_VAL16: "NONE", 0xFFFF: "UNLIMITED"}.get(part.over_time_limit, str(part.over_time_limit))
     yield f"OverTimeLimit={over_time} PreemptMode={format_preempt_mode(part.preempt_mode)}"
@@ -194,14 +193,6 @@ def format_job_defaults(defaults: Sequence[JobDefaults] | None) -> str:
     return (
         ",".join(f"{_JOB_DEFAULTS.get(entry.type, entry.type)}={entry.value}" for entry in defaults or ()) or "(null)"
     )
-
-
-def _format_oversubscribe(part: PartitionInfo) -> str:
-    """Format a partition's OverSubscribe setting: `EXCLUSIVE`, `NO`, `YES:N` or `FORCE:N`."""
-    share = part.max_share & ~SHARED_FORCE
-    if part.max_share & SHARED_FORCE:
-        return f"FORCE:{share}"
-    return "EXCLUSIVE" if share == 0 else "NO" if share == 1 else f"YES:{share}"
 
 
 def _format_select_type(cr_type: int) -> str:

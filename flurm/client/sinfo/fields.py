@@ -6,11 +6,11 @@ import pwd
 from collections.abc import Callable
 
 from flurm.client.format_strings import FormatField, Truncation
-from flurm.client.formatting import format_duration, format_time, or_null
+from flurm.client.formatting import format_duration, format_oversubscribe, format_time, or_null
 from flurm.client.preempt_mode import format_preempt_mode
 from flurm.client.sinfo.groups import NodeGroup
 from flurm.slurm.state_names import format_node_state, format_node_state_complete, format_partition_state
-from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag
+from protocol.constants import INFINITE, NO_VAL, NO_VAL64, PartitionFlag
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo
 from protocol.versions import Version
@@ -75,16 +75,6 @@ def _format_job_size(part: PartitionInfo) -> str:
     return str(low) if low == part.max_nodes else f"{low}-{part.max_nodes}"
 
 
-def _format_oversubscribe(part: PartitionInfo) -> str:
-    """Format a partition's OverSubscribe setting: `EXCLUSIVE`, `NO`, `YES:N` or `FORCE:N`."""
-    share, force = part.max_share & ~SHARED_FORCE, part.max_share & SHARED_FORCE
-    if share == 0:
-        return "EXCLUSIVE"
-    if force:
-        return f"FORCE:{share}"
-    return "NO" if share == 1 else f"YES:{share}"
-
-
 def _format_partition_name(part: PartitionInfo) -> str:
     """Return a partition's name, followed by `*` if it is the default partition."""
     return (part.name or "") + ("*" if part.flags & PartitionFlag.DEFAULT else "")
@@ -133,7 +123,7 @@ FIELDS_BY_LETTER = {
     "F": _group_field("NODES(A/I/O/T)", lambda group: _join_with_slashes(group.node_counts())),
     "g": _partition_field("GROUPS", lambda part: part.allow_groups or "all"),
     "G": _node_field("GRES", lambda node: or_null(node.gres)),
-    "h": _partition_field("OVERSUBSCRIBE", _format_oversubscribe),
+    "h": _partition_field("OVERSUBSCRIBE", lambda part: format_oversubscribe(part.max_share)),
     "H": _node_field("TIMESTAMP", _format_reason_time, "Unknown"),
     "i": _node_field("RESERVATION", lambda node: node.resv_name or "", "")._replace(min_version=Version.V23_11),
     "I": _partition_field("PRIO_JOB_FACTOR", lambda part: str(part.priority_job_factor)),

@@ -9,7 +9,6 @@ from __future__ import annotations
 import difflib
 import linecache
 from collections.abc import Iterator
-from typing import Any
 
 import msgspec
 
@@ -17,6 +16,7 @@ from protocol import versions
 from protocol.codec import message_name
 from protocol.compiler import get_codec
 from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
+from protocol.layout import is_in_version_range
 from protocol.schema import (
     BODIES,
     Array,
@@ -182,7 +182,7 @@ def _walk_entries(entries: tuple[Entry, ...], version: int | None, depth: int) -
     """
     for entry in entries:
         since, until = entry.since, entry.until
-        if not _exists_in_version(since, until, version):
+        if version is not None and not is_in_version_range(since, until, version):
             continue
         match entry:
             case Field(name, wire_type, means=means, unit=unit):
@@ -199,15 +199,3 @@ def _walk_entries(entries: tuple[Entry, ...], version: int | None, depth: int) -
                 for values, branch in cases:
                     yield LayoutRow(depth, f"if {field} is {' or '.join(map(str, values))}:", "", since, until)
                     yield from _walk_entries(branch, version, depth + 1)
-
-
-def _exists_in_version(since: str | None, until: str | None, version: Any) -> bool:
-    """Return whether protocol `version` lies within the named Slurm releases, inclusive.
-
-    A bound of None is open, and a `version` of None always matches.
-    """
-    if version is None:
-        return True
-    return (since is None or versions.by_name(since) <= version) and (
-        until is None or version <= versions.by_name(until)
-    )
