@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from flurm.client.errors import RpcError
+from flurm.util.backoff import next_delay_s
 from flurm.util.deferred_imports import load_deferred_modules
 
 __all__ = ["TIMEOUT_S", "retry_while_busy"]
@@ -43,4 +44,4 @@ def retry_while_busy(
         # jitter spreads out a burst of retries
         sleep_s = min(timeout_s, delay_s * random.uniform(0.5, 1))  # noqa: S311
         (sleep or time.sleep)(sleep_s)
-        timeout_s, delay_s = timeout_s - sleep_s, min(2 * delay_s, MAX_DELAY_S)
+        timeout_s, delay_s = timeout_s - sleep_s, next_delay_s(delay_s, INITIAL_DELAY_S, MAX_DELAY_S)

@@ -33,6 +33,7 @@ from flurm.client.sbatch.request import Options, Script, build_job_description
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.submit_retry import retry_while_busy
 from flurm.slurm import name_service
+from flurm.util.backoff import next_delay_s
 from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
@@ -370,7 +371,7 @@ def _wait_for_job(job_id: int, controller: ControllerClient) -> int:
     delay_s = _FIRST_POLL_S
     statuses: dict[int, int] = {}
     while True:
-        delay_s = min(delay_s * 2, _MAX_POLL_S)
+        delay_s = next_delay_s(delay_s, _FIRST_POLL_S, _MAX_POLL_S)
         time.sleep(delay_s)
         try:
             records = federation.fetch_federated_job(job_id, controller, ShowFlag.ALL | ShowFlag.STRUCK_OUT)
