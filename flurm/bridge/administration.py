@@ -39,6 +39,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.select import extra_constraints
 from flurm.core.select.demand import features_of
 from flurm.core.select.node_names import known_nodes
+from flurm.util.comma_lists import split_commas
 from protocol import messages as wire
 from protocol.constants import (
     INFINITE,
@@ -135,8 +136,8 @@ def _has_valid_active_features(record: wire.NodeUpdate, nodes: str, cluster: Clu
     if record.features is None and record.features_act is None:
         return True
     for node in map(cluster.nodes.__getitem__, known_nodes(cluster, nodes) or ()):
-        available = node.features if record.features is None else _split_commas(record.features)
-        active = features_of(node) if record.features_act is None else _split_commas(record.features_act)
+        available = node.features if record.features is None else split_commas(record.features)
+        active = features_of(node) if record.features_act is None else split_commas(record.features_act)
         if not set(active) <= set(available):
             return False
     return True
@@ -198,10 +199,10 @@ def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
         if text is not None:
             changes[name] = text or None
     if record.features is not None:
-        changes["features"] = _split_commas(record.features)
+        changes["features"] = split_commas(record.features)
         changes["active_features"] = None
     if record.features_act is not None:
-        changes["active_features"] = _split_commas(record.features_act)
+        changes["active_features"] = split_commas(record.features_act)
     if record.weight != NO_VAL:
         changes["weight"] = record.weight
     if record.node_addr:
@@ -221,11 +222,6 @@ def _resume_after_change(after_s: int, state: str | None, now_s: int) -> dict[st
     if after_s == INFINITE:
         return {"resume_s": 0}
     return {"resume_s": now_s + after_s} if after_s != NO_VAL and state in ("down", "drain") else {}
-
-
-def _split_commas(text: str) -> tuple[str, ...]:
-    """Split a comma-separated list, dropping empty items."""
-    return tuple(item for item in text.split(",") if item)
 
 
 def create_nodes(record: wire.NodeUpdate, context: Context) -> Action:

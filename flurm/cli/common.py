@@ -37,7 +37,7 @@ from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 from flurm.util.os_errors import format_os_error
-from flurm.util.terminal_text import sanitize_text
+from flurm.util.terminal_text import align_columns, sanitize_text
 from protocol.fault_tolerance import parse_duration_s
 
 CONTROLLER_LOG = "flurm.log"
@@ -368,8 +368,7 @@ def format_table(rows: Sequence[Mapping[str, object]]) -> str:
     names = list(dict.fromkeys(name for row in fullest_first for name in row))
     table = [[name.replace("_", " ").upper() for name in names]]
     table += [["-" if row.get(name) in (None, "") else sanitize_text(str(row[name])) for name in names] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in table) if rows else ""
+    return align_columns(table) if rows else ""
 
 
 def single_member_configuration(config: Config) -> Configuration | None:

@@ -11,7 +11,7 @@ import msgspec
 
 from flurm.core.records.notifications import Secret
 from flurm.core.records.record import stored_names
-from flurm.util.terminal_text import sanitize_text
+from flurm.util.terminal_text import align_columns, sanitize_text
 
 __all__ = ["format_value", "to_jsonable"]
 
@@ -73,11 +73,7 @@ def _is_scalar(value: Any) -> bool:
 def _format_table(rows: list[dict[str, Any]]) -> str:
     """Format rows as aligned columns, headed by the keys of the first row."""
     columns = list(rows[0])
-    cells = [columns, *([_format_cell(row[name]) for name in columns] for row in rows)]
-    widths = [max(len(line[i]) for line in cells) for i in range(len(columns))]
-    return "\n".join(
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in cells
-    )
+    return align_columns([columns, *([_format_cell(row[name]) for name in columns] for row in rows)])
 
 
 def _format_cell(value: Any) -> str:

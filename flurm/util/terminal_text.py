@@ -1,4 +1,4 @@
-"""Sanitizing of user-supplied text for display on another user's terminal.
+"""Text for a terminal: aligned columns, and the sanitizing of what another user has supplied.
 
 Job names, comments and reasons can contain control characters that hide or forge lines or change the window title.
 Slurm's commands print them unchanged. On a terminal, FLURM's commands print a question mark instead, as ls does.
@@ -6,9 +6,11 @@ Slurm's commands print them unchanged. On a terminal, FLURM's commands print a q
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from flurm.util.lazy_pattern import lazy_pattern
 
-__all__ = ["sanitize_text"]
+__all__ = ["align_columns", "sanitize_text"]
 
 _CONTROL_CHARACTERS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069"
 _UNSAFE_IN_TEXT = lazy_pattern(f"[{_CONTROL_CHARACTERS}]")
@@ -18,3 +20,9 @@ _UNSAFE_IN_LINE = lazy_pattern(rf"[\t\n{_CONTROL_CHARACTERS}]")
 def sanitize_text(text: str, *, multiline: bool = False) -> str:
     """Replace control characters with "?". With `multiline`, keep newlines and tabs."""
     return text if text.isprintable() else (_UNSAFE_IN_TEXT if multiline else _UNSAFE_IN_LINE).sub("?", text)
+
+
+def align_columns(rows: Sequence[Sequence[str]]) -> str:
+    """Format rows of equal length as lines of left-aligned columns."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)

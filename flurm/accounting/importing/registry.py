@@ -10,6 +10,7 @@ from flurm.accounting.importing.source import SlurmdbdReader
 from flurm.bridge.accounting import limits
 from flurm.core.records import registry as r
 from flurm.core.records.name_case import ascii_lower
+from flurm.util.comma_lists import split_commas
 from protocol.dbd_constants import AccountFlag, AssocFlag
 from protocol.messages import DbAssocMembers, DbQos
 
@@ -51,7 +52,7 @@ def read_registry(
                 "fed_id": row["fed_id"],
                 "fed_state": row["fed_state"],
             }
-            rows += [*cluster_rows, cluster.with_(features=_split_commas(row["features"]), **membership)]
+            rows += [*cluster_rows, cluster.with_(features=split_commas(row["features"]), **membership)]
     for row in source.rows("acct_coord"):
         if not row["deleted"]:
             coordinated[ascii_lower(row["user"])].append(ascii_lower(row["acct"]))
@@ -77,11 +78,6 @@ def _read_limits(row: dict[str, Any], record_type: Any) -> r.Limits:
     )
 
 
-def _split_commas(text: str | None) -> tuple[str, ...]:
-    """Split a comma-separated list, dropping empty items. None gives an empty tuple."""
-    return tuple(filter(None, (text or "").split(",")))
-
-
 def _note_users_are_coords(source: SlurmdbdReader, account: str, row: dict[str, Any], flag: int) -> None:
     """Record as skipped the UsersAreCoords flag of an account, or of its association on one cluster."""
     if (row.get("flags") or 0) & flag and not row["deleted"]:
@@ -99,7 +95,7 @@ def _read_global_rows(source: SlurmdbdReader) -> Iterator[r.Row]:
         _note_users_are_coords(source, ascii_lower(row["name"]), row, AccountFlag.USER_COORD)
         yield r.Account(ascii_lower(row["name"]), row["description"], row["organization"], deleted=bool(row["deleted"]))
     for row in source.rows("qos"):
-        preempts = tuple(map(int, _split_commas(row["preempt"]))), row["preempt_mode"] or 0
+        preempts = tuple(map(int, split_commas(row["preempt"]))), row["preempt_mode"] or 0
         identity = ascii_lower(row["name"]), row["id"], row["description"] or "", row["flags"] or 0
         yield r.Qos(*identity, *preempts, _read_limits(row, DbQos), deleted=bool(row["deleted"]))
     shares = [row for row in source.rows("clus_res") if not row["deleted"]]
@@ -133,7 +129,7 @@ def _read_cluster_rows(
             partition,
             row["id_assoc"],
             "" if user else parent,
-            _split_commas(row["qos"]) + _split_commas(row["delta_qos"]),
+            split_commas(row["qos"]) + split_commas(row["delta_qos"]),
             _read_limits(row, DbAssocMembers),
             row.get("comment") or "",
             deleted=bool(row["deleted"]),

@@ -17,6 +17,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.extensions import ask
 from flurm.client.users import find_uid
 from flurm.config.notifications import MAIL, MAX_TARGET_CHARS, SERVICE_NAMES, parse_target
+from flurm.util.terminal_text import align_columns
 from protocol.notifications import AddRequest, DestinationInfo, ListRequest, ProbeRequest, RemoveRequest
 
 TEST_TIMEOUT_S, POLL_S = 90.0, 0.25
@@ -92,9 +93,7 @@ def list_destinations(config_path: Path | None, user: str | None, as_json: bool)
         (item.name, item.service, item.host, "yes" if item.sends_output else "no", _describe_status(item))
         for item in listing.destinations
     ]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
-    click.echo(table if listing.destinations else _NO_DESTINATIONS)
+    click.echo(align_columns(rows) if listing.destinations else _NO_DESTINATIONS)
     click.echo(f"\nAllowed on this cluster (notify_allow): {', '.join(listing.allowed) or 'nothing'}")
 
 

@@ -20,6 +20,7 @@ from flurm.core.records.gres import parse_node_gres
 from flurm.core.records.nodes import CREATED, UNKNOWN_DEFINITION, Node, NodeFacts, Partition, Reboot
 from flurm.core.records.record import UNLIMITED
 from flurm.migrate.convert.allocations import parse_node_list
+from flurm.util.comma_lists import split_commas
 from protocol.constants import (
     INFINITE16,
     MEM_PER_CPU,
@@ -142,10 +143,10 @@ def _run_time_changes(info: NodeInfo, node: Node) -> dict[str, object]:
         changes["weight"] = info.weight
     if info.cpu_bind != expected.cpu_bind:
         changes["cpu_bind"] = info.cpu_bind
-    if _split_commas(info.features) != _split_commas(expected.features):
-        changes["features"] = _split_commas(info.features)
-    if _split_commas(info.features_act) != _split_commas(info.features):
-        changes["active_features"] = _split_commas(info.features_act)
+    if split_commas(info.features) != split_commas(expected.features):
+        changes["features"] = split_commas(info.features)
+    if split_commas(info.features_act) != split_commas(info.features):
+        changes["active_features"] = split_commas(info.features_act)
     is_invalid = node.flags & NodeFlag.INVALID_REG or (node.reason or "").startswith("gres/")
     if not is_invalid and _gres_counts(info.gres) != _gres_counts(node.gres):
         changes["gres"] = info.gres or None
@@ -155,11 +156,6 @@ def _run_time_changes(info: NodeInfo, node: Node) -> dict[str, object]:
 def _gres_counts(gres: str | None) -> Counter[str]:
     """Count GRES by name only, because slurmctld adds the types and sockets that slurmd detected."""
     return sum((Counter({item.name: item.count}) for item in parse_node_gres(gres)), Counter())
-
-
-def _split_commas(text: str | None) -> tuple[str, ...]:
-    """Split a comma-separated list, dropping empty items. None gives an empty tuple."""
-    return tuple(item for item in (text or "").split(",") if item)
 
 
 def _registration_info(info: NodeInfo) -> NodeFacts | None:
@@ -233,7 +229,7 @@ def build_dynamic_node(info: NodeInfo, index: int) -> Node:
         tmp_disk_mib=info.tmp_disk,
         weight=info.weight,
         cpu_bind=info.cpu_bind,
-        features=_split_commas(info.features),
+        features=split_commas(info.features),
         gres=info.gres or None,
         flags=NodeFlag.DYNAMIC_NORM | NodeFlag(info.node_state & NodeFlag.CLOUD),
         declared=f"{CREATED} {UNKNOWN_DEFINITION}" if info.version else CREATED,
@@ -259,10 +255,10 @@ def convert_partition(
     configured = cluster.partitions.get(info.name or "")
     base = configured or Partition(name=info.name or "", nodes=info.nodes or "")
     changes = _changed_partition_fields(info, partition_info(cluster, base), is_new=configured is None)
-    features = tuple(filter(None, map(set_features.get, _split_commas(info.nodesets))))
+    features = tuple(filter(None, map(set_features.get, split_commas(info.nodesets))))
     if features and set(features) != set(base.dynamic_features):
         changes["dynamic_features"] = features
-    if sets := tuple(item for item in _split_commas(info.nodesets) if item in set_features):
+    if sets := tuple(item for item in split_commas(info.nodesets) if item in set_features):
         changes["node_sets"] = sets
     elif "nodes" in changes:
         changes["node_sets"] = ()
