@@ -10,12 +10,16 @@ import contextlib
 import os
 import re
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import protocol.messages.dbd_cond as dbd_cond
+from flurm.client import caller
 from flurm.client.errors import CommandError, RpcError
 from flurm.core.records.name_case import ascii_lower
+from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import SELECT_CONS_TRES, MessageType
 from protocol.messages.accounting import DbCluster, DbFederation
 from protocol.messages.job_submit import JobDescription, WillRunResponse
@@ -35,6 +39,7 @@ __all__ = [
     "lookup_registered_addresses",
     "requested_clusters",
     "show_each_cluster",
+    "show_listing",
     "single_cluster",
     "wants_federation",
 ]
@@ -89,6 +94,27 @@ def show_each_cluster(
             print(error, file=sys.stderr)
             status = max(status, error.status)
     return status
+
+
+def show_listing(program: str, options: Options, local: ControllerFactory, show: Callable[..., None]) -> int:
+    """Print the listing of squeue or sinfo for the selected clusters, and return the exit status.
+
+    `show` gets a cluster's client, and `is_named=True` if `-M` chose it. With `--iterate`, this repeats forever.
+    """
+    if (period_s := options.get("iterate")) is not None:
+        caller.require_own_process()
+    while True:
+        if clients := requested_clusters(program, options, local):
+            header = not any(name in options for name in ("noheader", "json", "yaml"))
+            status = show_each_cluster(clients, partial(show, is_named=True), header=header)
+        else:
+            show(local())
+            status = 0
+        if period_s is None:
+            return status
+        print(flush=True)
+        load_deferred_modules()
+        time.sleep(int(period_s))
 
 
 def choose_cluster(

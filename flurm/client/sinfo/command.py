@@ -9,7 +9,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from flurm.client import caller, cluster_selection, federation, help_lists
+from flurm.client import cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import (
@@ -30,7 +30,6 @@ from flurm.client.sinfo.fields import FIELDS_BY_LETTER, FIELDS_BY_NAME
 from flurm.client.sinfo.filters import STATE_NAMES, SinfoRequest, build_request
 from flurm.client.sinfo.group_keys import node_group_key, partition_group_key
 from flurm.client.sinfo.groups import NodeGroup, group_nodes, sort_groups
-from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import MessageType, ShowFlag
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo, PartitionInfoRequest, PartitionInfoResponse
@@ -104,20 +103,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     request = parse_request(argv)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
-    if (period_s := request.options.get("iterate")) is not None:
-        caller.require_own_process()
-    while True:
-        if clients := cluster_selection.requested_clusters("sinfo", request.options, controller):
-            header = not any(map(request.has, ("noheader", "json", "yaml")))
-            status = cluster_selection.show_each_cluster(clients, partial(_show, request, is_named=True), header=header)
-        else:
-            _show(request, controller())
-            status = 0
-        if period_s is None:
-            return status
-        print(flush=True)
-        load_deferred_modules()
-        time.sleep(int(period_s))
+    return cluster_selection.show_listing("sinfo", request.options, controller, partial(_show, request))
 
 
 def parse_request(argv: list[str]) -> SinfoRequest:

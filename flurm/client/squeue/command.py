@@ -12,7 +12,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from flurm.client import caller, cluster_selection, federation, help_lists
+from flurm.client import cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import (
@@ -50,7 +50,6 @@ from flurm.client.users import current_uid
 from flurm.core.records.name_case import ascii_lower
 from flurm.slurm.state_names import JOB_STATE_NAMES
 from flurm.slurm.times import parse_seconds
-from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, sort_hostnames
@@ -158,22 +157,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient], *, is_for_t
     request = replace(parse_request(argv), is_for_terminal=is_for_terminal)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
-    if (period_s := request.value("iterate")) is not None:
-        caller.require_own_process()
-    while True:
-        if clients := cluster_selection.requested_clusters("squeue", request.options, controller):
-            is_text = not (request.has("json") or request.has("yaml"))
-            status = cluster_selection.show_each_cluster(
-                clients, partial(_show, request, is_named=True), header=request.header and is_text
-            )
-        else:
-            _show(request, controller())
-            status = 0
-        if period_s is None:
-            return status
-        print(flush=True)
-        load_deferred_modules()
-        time.sleep(int(period_s))
+    return cluster_selection.show_listing("squeue", request.options, controller, partial(_show, request))
 
 
 def parse_request(argv: list[str]) -> SqueueRequest:
