@@ -87,11 +87,13 @@ def test_every_actor_class_has_a_supervisor():
     packages = ("actors", "flurm/app", "flurm/controller", "flurm/accounting/daemon", "flurm/node/daemon", "flurm/net")
     sources = {path: path.read_text() for package in packages for path in (ROOT / package).rglob("*.py")}
     kinds = {
-        name for text in sources.values() for name in re.findall(r"(?m)^class (\w+)\((?:Gen(?!eric)|Worker)", text)
+        name
+        for text in sources.values()
+        for name in re.findall(r"(?m)^class (\w+)\((?:Gen(?!eric)|Worker|Checker)", text)
     }
     supervisor_source = "".join(path.read_text() for path in (ROOT / "supervisors").glob("*.py"))
     supervisor_source += feeder.CHILD.start + keeper.CHILD.start  # These children are added on demand.
-    assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == {"Worker"}
+    assert {kind for kind in kinds if f":{kind}" not in supervisor_source} == {"Worker", "Checker"}
 
 
 def test_metrics_have_the_documented_names_and_types(tmp_path):

@@ -23,7 +23,7 @@ TIMEOUT_S = 60
 
 @pytest.fixture
 def three(tmp_path, monkeypatch):
-    monkeypatch.setattr(replica_checker, "INTERVAL_S", 0.1)
+    monkeypatch.setattr(replica_checker.ReplicaChecker, "interval_s", 0.1)
     monkeypatch.setattr(replica_comparison, "SAMPLE_PERIOD_S", 1)
     monkeypatch.setattr(replica_verifier, "MIN_REPAIR_DELAY_S", 0.1)
     monkeypatch.setattr(replica_repair, "CHUNK_BYTES", 300)

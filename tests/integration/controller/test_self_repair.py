@@ -30,7 +30,7 @@ pytestmark = pytest.mark.timeout(180)
 
 @pytest.fixture(autouse=True)
 def frequent_checks(monkeypatch):
-    monkeypatch.setattr("actors.storage_checker.INTERVAL_S", 0.2)
+    monkeypatch.setattr("actors.storage_checker.StorageChecker.interval_s", 0.2)
     for name in ("MIN_INTERVAL_S", "MAX_INTERVAL_S"):
         monkeypatch.setattr(f"flurm.controller.ha.scrubber.{name}", 0.5)
 
