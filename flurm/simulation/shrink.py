@@ -2,21 +2,36 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from flurm.simulation.faults import Plan
+if TYPE_CHECKING:
+    from flurm.simulation import faults as raft_plan
+    from flurm.simulation.tree import plan as tree_plan
+
+PlanT = TypeVar("PlanT", "raft_plan.Plan", "tree_plan.Plan")
 
 
-def shrink(plan: Plan, fails: Callable[[Plan], bool]) -> Plan:
-    """Remove faults from a failing plan one at a time, as long as `fails` stays true."""
-    reduced = True
-    while reduced:
-        reduced = False
-        for position in reversed(range(len(plan.faults))):
-            faults = plan.faults[:position] + plan.faults[position + 1 :]
-            candidate = msgspec.structs.replace(plan, faults=faults)
-            if fails(candidate):
-                plan, reduced = candidate, True
-    return plan
+def shrink(plan: PlanT, fails: Callable[[PlanT], bool], tries: float = math.inf) -> PlanT:
+    """Return a simulation plan with fewer faults that still fails, using at most `tries` runs.
+
+    The search removes half of the faults at a time, then quarters, and so on down to single faults.
+    """
+    faults = list(plan.faults)
+    chunk_size = max(len(faults) // 2, 1)
+    while tries > 0 and faults:
+        start, dropped = 0, False
+        while start < len(faults) and tries > 0:
+            candidate = faults[:start] + faults[start + chunk_size :]
+            tries -= 1
+            if fails(msgspec.structs.replace(plan, faults=tuple(candidate))):
+                faults, dropped = candidate, True
+            else:
+                start += chunk_size
+        if chunk_size == 1 and not dropped:
+            break
+        chunk_size = max(chunk_size // 2, 1)
+    return msgspec.structs.replace(plan, faults=tuple(faults))

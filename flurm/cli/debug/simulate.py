@@ -211,10 +211,10 @@ def _print_report(report: Any, show_log: bool) -> bool:
 
 def _print_minimized_plan(report: Any) -> None:
     """Reduce a failed run's fault plan to a smaller one that still fails, and print it."""
-    from flurm.simulation.tree import plan as plans
+    from flurm.simulation.shrink import shrink
     from flurm.simulation.tree.world import run
 
-    smaller = plans.shrink_plan(report.plan, lambda plan: run(plan).failed, tries=60)
+    smaller = shrink(report.plan, lambda plan: run(plan).failed, tries=60)
     click.echo(
         f"reduced the {len(report.plan.faults)} faults to this plan, which still fails (replay it with `flurm "
         "simulate --plan FILE`):"

@@ -1,13 +1,13 @@
 """Fault plans for the cluster simulation.
 
 A plan lists faults with their start time, target and duration. It is plain data generated from a seed, so a run can be
-saved and repeated. `shrink_plan` removes the faults that a failure does not depend on.
+saved and repeated. `shrink.shrink` removes the faults that a failure does not depend on.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -165,25 +165,3 @@ def _random_fault(rng: random.Random, kind: str, at_s: float, controllers: Seque
         amount=round(rng.random(), 3),
         steps=rng.randrange(60) if rng.random() < 0.7 else 0,
     )
-
-
-def shrink_plan(plan: Plan, fails: Callable[[Plan], bool], tries: int = 200) -> Plan:
-    """Return a simulation plan with fewer faults that still fails, using at most `tries` runs.
-
-    The search removes half of the faults at a time, then quarters, and so on down to single faults.
-    """
-    faults = list(plan.faults)
-    chunk_size = max(len(faults) // 2, 1)
-    while tries > 0 and faults:
-        start, dropped = 0, False
-        while start < len(faults) and tries > 0:
-            candidate = faults[:start] + faults[start + chunk_size :]
-            tries -= 1
-            if fails(msgspec.structs.replace(plan, faults=tuple(candidate))):
-                faults, dropped = candidate, True
-            else:
-                start += chunk_size
-        if chunk_size == 1 and not dropped:
-            break
-        chunk_size = max(chunk_size // 2, 1)
-    return msgspec.structs.replace(plan, faults=tuple(faults))

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from flurm.cli.debug import simulate
+from flurm.simulation.shrink import shrink
 from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.slurm import name_service
@@ -59,7 +60,7 @@ def test_simulation_does_not_ask_the_name_service_of_the_host(site, monkeypatch)
 def test_a_shrunk_plan_keeps_only_the_faults_that_matter():
     full_plan = plan.generate_plan(3, seconds=120)
     culprits = {full_plan.faults[1], full_plan.faults[-2]}
-    assert set(plan.shrink_plan(full_plan, lambda p: culprits <= set(p.faults)).faults) == culprits
+    assert set(shrink(full_plan, lambda p: culprits <= set(p.faults)).faults) == culprits
 
 
 def test_plan_round_trips_through_encoding():
