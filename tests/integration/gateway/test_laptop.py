@@ -66,6 +66,11 @@ def test_job_runs_as_the_cluster_user_and_streams_its_output(laptop):
     assert (result.stdout, result.exit) == ("alice\n0\n", 3)
 
 
+def test_job_that_appends_to_a_file_on_its_node_streams_only_its_own_output(laptop):
+    run = "flurm run --nodelist gpu1 --output kept.out --open-mode append echo"
+    assert laptop.check(f"{run} first; {run} second", USER) == "first\nsecond\n"
+
+
 def test_job_gets_the_login_environment_and_only_the_named_variables(lab, laptop):
     lab.check("echo export FROM_PROFILE=yes > .profile; cp .profile .bash_profile", "alice")
     command = "SECRET=1 NAMED=2 flurm run --env NAMED --env GIVEN=a,b 'echo $FROM_PROFILE/$SECRET/$NAMED/$GIVEN $HOME'"
