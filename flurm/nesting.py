@@ -99,5 +99,6 @@ def copy(directory: Path, to: Path, nested: bool, others: Iterable[str] = ()) ->
                 target.write_bytes(
                     convert_source(content.decode(), nested).encode() if path.suffix == ".py" else content
                 )
+                target.chmod(target.stat().st_mode | path.stat().st_mode & 0o111)
     for package in others:
         shutil.copytree(directory / package, to / package)

@@ -14,6 +14,9 @@ from protocol.request import Reply, Request
 PATH = "/control/request/"
 MAX_REQUEST_BYTES = 4 << 20
 
+PACKAGE_NAME = r"flurm-[0-9][A-Za-z0-9.!+]{0,60}((-[A-Za-z0-9_.]{1,100}){3,4}\.whl|\.tar\.gz)"
+"""The file names of FLURM's wheels and source distributions."""
+
 Report = dict[str, Any]
 """A JSON object that a command prints, as text or unchanged with --json."""
 
@@ -65,6 +68,19 @@ class AccountingStatus(TypedDict):
 
     fault: str | None
     rebuilding: bool
+
+
+class RolloutStatus(TypedDict):
+    """The progress of an upgrade of all hosts to `release`, or of the rollback that `undoes` one."""
+
+    id: str
+    release: str
+    undoes: str
+    failure: str
+    is_done: bool
+    hosts: list[dict[str, str]]
+    unmanaged: list[str]
+    """The nodes that take no part, because they were not added with `flurm join`."""
 
 
 class GetStatus(AdminRequest[Report], tag="status"):
@@ -373,6 +389,33 @@ class RunUpgradeStep(AdminRequest[str], tag="fleet.start"):
     restart: bool
     timeout_s: float
     time_limit_s = 60
+
+
+class StorePackageChunk(AdminRequest[str], tag="rollouts.store"):
+    """Store a part of a package, given in Base64, and get its digest."""
+
+    chunk: str
+    time_limit_s = 60
+
+
+class StartRollout(AdminRequest[str], tag="rollouts.start"):
+    """Start to upgrade all hosts to a stored package."""
+
+    filename: str
+    digest: str
+    chunks: list[str]
+    timeout_s: float
+    time_limit_s = 60
+
+
+class UndoRollout(AdminRequest[str], tag="rollouts.rollback"):
+    """Start to roll all hosts back."""
+
+    time_limit_s = 60
+
+
+class GetRolloutStatus(AdminRequest[RolloutStatus], tag="rollouts.status"):
+    """Get the progress of each host."""
 
 
 TABLE: dict[str, type[AdminRequest[Any]]] = {kind.call_name(): kind for kind in AdminRequest.__subclasses__()}

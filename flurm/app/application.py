@@ -23,7 +23,6 @@ import structlog
 
 import flurm.bridge.configure as configure
 import flurm.bridge.runtime_changes as runtime_changes
-from flurm import __version__
 from flurm.app import admin_requests, client_conf, notification_text, startup
 from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.app.embedded_node import EmbeddedNode
@@ -63,6 +62,7 @@ from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
 from flurm.slurm.name_service import set_lifetimes
 from flurm.storage.layout import Store
+from flurm.upgrade.catalog import running_version
 from flurm.util import inherited_fds
 from flurm.util.threads import rename_current_thread
 from protocol.auth import Authenticator, Signer, sack
@@ -262,7 +262,7 @@ class Application:
             env.deferred_history.connect(env.accounts)
         env.scheduler_plugins = startup.discover_site_plugins(self.config)
         self._loader = startup.create_code_loader(env.scheduler_plugins)
-        env.upgrader = Upgrader(system, self._loader, __version__, accept=self._check_machine_version)
+        env.upgrader = Upgrader(system, self._loader, running_version(), accept=self._check_machine_version)
         env.releases = self._upgrades = ControllerUpgrades(system, self._read_config, self._stop.set)
         env.offered_machine_versions = self._upgrades.machine_versions
         return system

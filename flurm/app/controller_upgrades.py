@@ -43,12 +43,14 @@ class ControllerUpgrades(ReleaseManager):
     def machine_versions(self) -> tuple[int, int]:
         """Return the state machine versions to report to the leader, which activates the newest common one.
 
-        Activation rules out a rollback, so an upgraded controller offers a newer version only while it is healthy.
+        Activation rules out a rollback, so an upgraded controller offers a newer version only while it is healthy,
+        and not before the other hosts have followed.
         """
         oldest, newest = versions.supported_range()
         published = self._system.env.published
         active = cluster.machine_version if (cluster := published.known_cluster) is not None else oldest
-        if active < newest and (self.is_unconfirmed or (self.previous and not self._is_ready())):
+        is_rolling_out = cluster is not None and cluster.rollout is not None and not cluster.rollout.is_done
+        if active < newest and (self.is_unconfirmed or is_rolling_out or (self.previous and not self._is_ready())):
             return oldest, max(versions.OLDEST_LIVE_VERSION, active)
         return oldest, newest
 

@@ -17,6 +17,7 @@ import structlog
 from flurm.app import client_conf
 from flurm.app.host_names import HostNames
 from flurm.app.key_sync import KeySync
+from flurm.app.release_sync import ReleaseSync
 from flurm.bridge.cluster_config import HOSTS_FLAG, MANAGED_HOST_FLAG, MIN_POLL_INTERVAL_S, ConfigUpdate, decode_update
 from flurm.bridge.host_addresses import AddressTable
 from flurm.config import Config, ConfigError, create_signer, load
@@ -54,6 +55,7 @@ class HostSync:
         self._problem = self._hosts_digest = ""
         self._closed = threading.Event()
         self._keys = KeySync(self._closed)
+        self._releases = ReleaseSync()
         self.names = HostNames(config)
 
     def start(self, on_change: Callable[[], None]) -> None:
@@ -116,6 +118,7 @@ class HostSync:
             current, self._interval_s, self._hosts_digest = update.cluster, update.interval_s, update.hosts_digest
             if update.has_new_keys:
                 self._keys.check(config, is_urgent=True)
+            self._releases.follow(config, update.rollout_id)
         if current != cached or (current.text, current.controllers) != (config.cluster_text, config.controllers):
             config = load(config.source, cluster=current, role=ConfigRole.NODE)
         if current != cached:

@@ -6,6 +6,7 @@ import secrets
 import threading
 import time
 from pathlib import Path
+from typing import Any
 
 import structlog
 
@@ -39,14 +40,23 @@ def fetch_delivery(config: Config, credential: HostCredential, timeout_s: float)
 
     JoinRejectedError means that the host must enrol again.
     """
+    return call_as_host(config, credential, Step.FETCH, timeout_s).response.delivery
+
+
+def call_as_host(
+    config: Config, credential: HostCredential, step: Step, timeout_s: float, first: str = "", **fields: Any
+) -> client.Answer:
+    """Send the leader's join server a request that this host has signed, trying the address `first` first."""
     is_controller = config.host_role == CONTROLLER
     name = config.member_name if is_controller else config.slurmd.node_name
     host_id, attempt = format_host_id(config.host_role or "", name), secrets.token_urlsafe(24)
-    request = JoinRequest("", name, attempt, Step.FETCH, host_id=host_id, signature=credential.sign(host_id, attempt))
+    request = JoinRequest(
+        "", name, attempt, step, host_id=host_id, signature=credential.sign(host_id, attempt), **fields
+    )
     authorities = tokens.load_ca_certificates(config.raft_ca if is_controller else _authorities_path(config))
     addresses = tuple(f"{bracket_ipv6(entry.host)}:{config.join_port}" for entry in config.all_controllers)
-    claims = JoinClaims(config.cluster_name, "", 0, authorities, addresses, ())
-    return client.call(claims, request, timeout_s=timeout_s).response.delivery
+    claims = JoinClaims(config.cluster_name, "", 0, authorities, tuple(sorted(addresses, key=first.__ne__)), ())
+    return client.call(claims, request, timeout_s=timeout_s)
 
 
 def replace_keys(config: Config, stopped: threading.Event) -> None:

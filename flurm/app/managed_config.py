@@ -19,6 +19,7 @@ from flurm.app import client_conf
 from flurm.app.controller_keys import ControllerKeys
 from flurm.app.host_names import HostNames
 from flurm.app.reconfigure import ConfigReloader
+from flurm.app.release_sync import ReleaseSync
 from flurm.app.startup import StartupError, discover_site_plugins
 from flurm.bridge import configure, runtime_changes
 from flurm.bridge.cluster_config import current_cluster_config
@@ -56,6 +57,7 @@ class ManagedConfig:
         self._system, self._env, self._reloader, self._stop = system, system.env, reloader, stop
         self._adopted: ClusterConfig | None = None
         self._names, self._keys = HostNames(self._env.config), ControllerKeys(stop)
+        self._releases = ReleaseSync()
 
     def start(self, is_caught_up: Callable[[], bool]) -> None:
         """Follow the changes that other controllers make, except while this one is replaying older log entries."""
@@ -68,6 +70,8 @@ class ManagedConfig:
                 if self._env.config.host_role:
                     self._keys.follow_state(self._system)
                     self._sync_names()
+                    if rollout := self._env.published.cluster.rollout:
+                        self._releases.follow(self._env.config, rollout.id)
                 if self.sync():
                     self._stop.wait(RETRY_DELAY_S)
 

@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import Callable
 from pathlib import Path
 
 import pykka
 
-from flurm import __version__
 from flurm.config import ConfigError
 from flurm.node import upgrade_requests as node_requests
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon_startup import LOCK_FILE
 from flurm.otp import OtpError, System, debug
-from flurm.otp.code import CodeError, Loader
-from flurm.otp.release import PACKAGES, read_release
+from flurm.otp.code import Loader
+from flurm.otp.release import PACKAGES
 from flurm.otp.upgrade import UpgradeError, Upgrader
 from flurm.upgrade import handover
-from flurm.upgrade.catalog import running_directory
+from flurm.upgrade.catalog import running_version
 from flurm.upgrade.manager import ReleaseManager
 
 CALL_TIMEOUT_S = 20.0
@@ -39,11 +37,7 @@ class NodeUpgrades(ReleaseManager):
     ) -> None:
         """`check` validates the configuration, and `interrupt` ends the wait of the daemon's main thread."""
         self._system, self._check, self._spool_dir = system, check, Path(system.env.settings.spool_dir)
-        version = __version__
-        if handover.received is None:
-            with contextlib.suppress(CodeError):  # An upgraded controller starts its embedded node from the release.
-                version = read_release(running_directory()).version
-        upgrader = Upgrader(system, Loader(PACKAGES, lambda cls: issubclass(cls, pykka.Actor)), version)
+        upgrader = Upgrader(system, Loader(PACKAGES, lambda cls: issubclass(cls, pykka.Actor)), running_version())
         super().__init__(system, upgrader, self._spool_dir, self._spool_dir / LOCK_FILE, interrupt)
         self._serving = threading.Lock()
 

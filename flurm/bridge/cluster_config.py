@@ -50,6 +50,8 @@ class ConfigUpdate(msgspec.Struct, frozen=True):
     hosts: tuple[HostAddress, ...] = ()
     has_new_keys: bool = False
     """Whether the host should ask the join server for new keys."""
+    rollout_id: str = ""
+    """The latest upgrade of all hosts, about which the host asks the join server."""
 
 
 def poll_interval_s(node_count: int) -> float:
@@ -71,12 +73,15 @@ def encode_update(
     table: AddressTable = _NO_TABLE,
     *,
     has_new_keys: bool = False,
+    rollout_id: str = "",
 ) -> wire.ConfigResponse:
     """Build the response to a managed host's REQUEST_CONFIG.
 
     Slurm's responses carry no credential. This one names programs that run as root, so it includes a signature.
     """
-    update = ConfigUpdate(current, now_s, poll_interval_s(node_count), table.digest, table.hosts, has_new_keys)
+    update = ConfigUpdate(
+        current, now_s, poll_interval_s(node_count), table.digest, table.hosts, has_new_keys, rollout_id
+    )
     text = msgspec.json.encode(update).decode()
     files = {"update.json": text, "update.sig": _sign(text, signer)}
     return wire.ConfigResponse(

@@ -163,6 +163,7 @@ def _managed_config(context: Context, *, with_hosts: bool) -> RpcResponse:
         context.authority.signer,
         table,
         has_new_keys=is_rotating(context.cluster, context.now_s),
+        rollout_id=context.cluster.rollout.id if context.cluster.rollout else "",
     )
 
 

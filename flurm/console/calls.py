@@ -33,6 +33,7 @@ from flurm.console.nodes import NodeManagerCalls
 from flurm.console.processes import Observer, Recon, Sys, find_process
 from flurm.console.refused import CallRefusedError
 from flurm.console.releases import Releases
+from flurm.console.rollouts import Rollouts
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.names import SCHEDULER
@@ -79,6 +80,7 @@ def build_namespace(system: ControllerSystem) -> dict[str, Any]:
         "accounting": Accounting(system),
         "backup": Backups(system),
         "releases": Releases(system),
+        "rollouts": Rollouts(system),
         "fleet": Fleet(system),
         "versions": Releases(system).versions,
         "sys": Sys(system),

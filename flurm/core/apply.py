@@ -40,7 +40,16 @@ from flurm.core.jobs import (
     updates,
 )
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import failure_probes, future, host_credentials, job_boot_tick, join_tokens, partitions, reboots
+from flurm.core.nodes import (
+    failure_probes,
+    future,
+    host_credentials,
+    job_boot_tick,
+    join_tokens,
+    partitions,
+    reboots,
+    rollout,
+)
 from flurm.core.nodes import registration as nodes
 from flurm.core.nodes import updates as node_updates
 from flurm.core.nodes.health import quarantine
@@ -156,6 +165,9 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.EnrolHost: host_credentials.enrol,
     c.RotateKeys: host_credentials.rotate,
     c.DeliverKeys: host_credentials.deliver,
+    c.StorePackageChunk: rollout.store_chunk,
+    c.SetRollout: rollout.replace,
+    c.SetHostProgress: rollout.record_progress,
     c.RevokeLogin: logins.revoke_login,
     c.IssueLoginCode: personal_credentials.issue_code,
     c.RedeemLoginCode: personal_credentials.redeem_code,

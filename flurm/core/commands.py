@@ -28,6 +28,7 @@ from flurm.core.records.personal_credentials import PersonalCredential
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
 from flurm.core.records.reservations import ReservationRequest
+from flurm.core.records.rollout import HostProgress, Rollout
 from flurm.core.records.scheduling import PriorityState, SchedulingSettings
 from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import Srun, StepSpec
@@ -722,6 +723,27 @@ class DeliverKeys(Command, frozen=True):
     id: str
 
 
+class StorePackageChunk(Command, frozen=True):
+    """Store a part of a release's package on every controller. Reply: Done."""
+
+    blobs: dict[str, bytes]
+
+
+class SetRollout(Command, frozen=True):
+    """Replace the upgrade of all hosts whose ID is `replaces`. Reply: Done or Rejected."""
+
+    rollout: Rollout
+    replaces: str
+
+
+class SetHostProgress(Command, frozen=True):
+    """Record how far a host has got with an upgrade. Reply: Done or Rejected."""
+
+    rollout_id: str
+    host_id: str
+    progress: HostProgress
+
+
 class RevokeLogin(Command, frozen=True, tag="EndLogin"):
     """Revoke a user's HTTP token, identified by its issue and expiry times. Reply: Done."""
 
@@ -1027,6 +1049,7 @@ AnyCommand = (
     | IssueLoginCode | RedeemLoginCode | RevokeCredentials
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
+    | StorePackageChunk | SetRollout | SetHostProgress
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SetQuota | SuspendJob | GangTick | SuspendAcked
@@ -1060,7 +1083,9 @@ def build_receive_command(
 
 def get_blobs(command: AnyCommand) -> dict[str, bytes]:
     """Return the blobs (such as scripts and environments) that a command carries, by digest."""
-    return command.blobs if isinstance(command, SubmitJob | CreateStep | SetCrontab | ReceiveSiblingMessages) else {}
+    if isinstance(command, (SubmitJob, CreateStep, SetCrontab, ReceiveSiblingMessages, StorePackageChunk)):
+        return command.blobs
+    return {}
 
 
 def encode(command: AnyCommand) -> bytes:

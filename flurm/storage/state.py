@@ -62,10 +62,11 @@ def replay(
 
 
 def referenced_blobs(cluster: Cluster) -> DigestSet:
-    """Return the digests of all scripts and environments that the cluster's jobs and steps refer to."""
+    """Return the digests of all scripts and environments of the cluster's jobs and steps, and of its packages."""
     steps = (step for job_steps in cluster.steps.values() for step in (*job_steps.running, *job_steps.queued))
     groups = chain((step.spec.launch_digests for step in steps), map(job_blob_digests, cluster.jobs.values()))
-    return DigestSet(chain.from_iterable(yielding(groups)))
+    packages = cluster.rollout.blob_digests if cluster.rollout else ()
+    return DigestSet(chain(packages, chain.from_iterable(yielding(groups))))
 
 
 def job_blob_digests(job: Job) -> set[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import shutil
 import time
@@ -15,6 +16,7 @@ from flurm.otp.release import MANIFEST, Release, read_release
 from flurm.otp.release_layout import convert_layout
 from flurm.otp.upgrade import Generation, UpgradeError
 from flurm.upgrade import handover
+from flurm.upgrade.installation import selected_release
 from flurm.upgrade.trust import resolve_trusted
 
 DIRECTORY = "releases"
@@ -27,6 +29,15 @@ _VERSION = re.compile(r'^__version__ = "(.+)"$', re.M)
 def running_directory() -> Path:
     """Return the directory from which this process currently imports the `flurm` package."""
     return Path(flurm.__path__[0]).parent
+
+
+def running_version() -> str:
+    """Return the version of the running code, which in a release's directory is that of its manifest."""
+    if handover.received is not None:
+        return handover.received.release.version
+    with contextlib.suppress(CodeError):
+        return read_release(running_directory()).version
+    return flurm.__version__
 
 
 class Catalog:
@@ -82,10 +93,11 @@ class Catalog:
 
     def list_releases(self, generations: Sequence[Generation]) -> list[dict[str, str]]:
         """Return the rows of `flurm versions`, starting with the running and the previous release."""
-        installed, rows = self.installed_version(), []
+        selected, rows = selected_release(), []
+        installed = selected or self.installed_version()
         for number, generation in enumerate(generations):
             origin = str(generation.directory)
-            if generation.directory in (None, self.installed):
+            if generation.directory in (None, self.installed) or generation.version == selected:
                 is_current = generation.version == installed
                 origin = _INSTALLED_LABEL if is_current else "package that was installed when the daemon started"
             rows.append(_make_row(generation.version, "before" if number else "runs", origin, generation.since_s))

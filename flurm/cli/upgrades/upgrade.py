@@ -9,9 +9,11 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import SECONDS, ControlPermissionError, NoResponseError, NoSocketError, read_config
+from flurm.cli.common import SECONDS, ControlPermissionError, read_config
 from flurm.cli.control import ask, ask_and_print
 from flurm.cli.group import config_option
+from flurm.cli.upgrades import rollout
+from flurm.cli.upgrades.local_controller import switch_controller
 from flurm.cli.upgrades.local_node import local_node, node_options
 from flurm.cli.upgrades.rolling_upgrade import MemberError, OutcomeUnknownError, RollingUpgrade, RollingUpgradeError
 from flurm.config import Config
@@ -28,7 +30,10 @@ from protocol.request import Reply
 @click.command(name="upgrade")
 @config_option
 @click.option(
-    "--cluster", "whole_cluster", is_flag=True, help="Upgrade all controllers one at a time, the leader last."
+    "--cluster",
+    "whole_cluster",
+    is_flag=True,
+    help="Upgrade all hosts with a package, or all controllers with a directory.",
 )
 @click.option("--rollback", is_flag=True, help="Roll back to the previous release.")
 @click.option("--dry-run", is_flag=True, help="Check the upgrade and show the plan without changing anything.")
@@ -46,20 +51,21 @@ def command(
     config_path: Path | None, whole_cluster: bool, rollback: bool, dry_run: bool, release: str | None,
     node: bool, spool_dir: Path | None, restart: bool, timeout_s: float,
 ) -> None:  # fmt: skip
-    """Upgrade the running controller or node daemon to RELEASE without interrupting jobs or clients.
+    """Upgrade the cluster, its local controller or its local node daemon without interrupting jobs.
 
-    The daemon loads the new code while it runs if it can. Otherwise it restarts in place, keeping its PID and its
-    listening sockets. The command says which method is used.
+    With --cluster, RELEASE is a wheel or source distribution. Every host installs it, switches its daemons to it, and
+    runs it from then on. A host that is off catches up when it returns.
 
-    RELEASE is a directory prepared with `flurm release make`, or the version of a release in STATE_DIR/releases. With
-    --cluster, the release must be at the same path on every controller.
+    RELEASE can also be a directory prepared with `flurm release make`, or the version of a release in
+    STATE_DIR/releases. That changes only running daemons, which load the new code if they can and otherwise restart in
+    place. With --cluster, it must be at the same path on every controller, and nodes are not upgraded.
 
-    If the new release fails or does not become healthy, the daemon returns to its current release and the exit status
-    is 1. With --cluster, controllers that were already upgraded are rolled back.
+    If the new release fails or does not become healthy, the daemons return to their current release and the exit
+    status is 1.
 
     \b
     Examples:
-      flurm upgrade --cluster /opt/flurm/1.2.0
+      flurm upgrade --cluster dist/flurm-1.2.0.tar.gz
       flurm upgrade --cluster --rollback
       flurm upgrade --node /opt/flurm/1.2.0
     """
@@ -68,7 +74,14 @@ def command(
     if rollback and dry_run:
         raise click.UsageError("--rollback has no --dry-run; run `flurm versions` to see the previous release")
     if whole_cluster and (node or spool_dir):
-        raise click.UsageError("--cluster upgrades the controllers; run `flurm upgrade --node` on each node")
+        raise click.UsageError("specify either --cluster or --node")
+    if release and (Path(release).is_file() or release.endswith((".whl", ".tar.gz"))):
+        if dry_run or not whole_cluster:
+            raise click.UsageError("a package needs --cluster, and has no --dry-run because every host checks it first")
+        rollout.upgrade(read_config(config_path), Path(release), timeout_s)
+        return
+    if whole_cluster and rollback and rollout.roll_back(read_config(config_path)):
+        return
     if node or spool_dir:
         with local_node(config_path, spool_dir) as spool:
             action = "dry_run" if dry_run else "rollback" if rollback else "upgrade"
@@ -84,9 +97,9 @@ def command(
         elif dry_run:
             ask_and_print(config, admin.PlanUpgrade(location, restart), formatter=_format_plan)
         elif rollback:
-            _switch_local(config, admin.Rollback(restart, timeout_s))
+            click.echo(switch_controller(config, admin.Rollback(restart, timeout_s), click.echo))
         else:
-            _switch_local(config, admin.Upgrade(location, restart, timeout_s))
+            click.echo(switch_controller(config, admin.Upgrade(location, restart, timeout_s), click.echo))
     if not (dry_run or rollback):
         click.echo(
             "An ordinary restart runs the installed package, so install this release once you want to keep it.",
@@ -105,35 +118,6 @@ def _change_node(spool_dir: Path, request: NodeRequest) -> None:
         click.echo(_format_plan(node_requests.send_request(spool_dir, request)))
     else:
         click.echo(node_requests.change_release(spool_dir, request, click.echo))
-
-
-def _switch_local(config: Config, request: admin.Upgrade | admin.Rollback) -> None:
-    """Upgrade or roll back the local controller, and print the progress and the result.
-
-    A timeout ends only the wait, not the change of release.
-    """
-
-    def poll() -> str | None:
-        """Return the outcome so far, or None if the restart has interrupted the request."""
-        with contextlib.suppress(NoResponseError, NoSocketError):
-            return ask(config, admin.GetUpgradeOutcome())
-        return None
-
-    try:
-        try:
-            reply = ask(config, request)
-        except NoResponseError as error:
-            if not isinstance(error.__cause__, ConnectionError | ValueError):
-                raise
-            reply = f"{requests.IN_PROGRESS}the controller closed the connection; waiting for the outcome"
-        click.echo(requests.await_outcome(reply, poll, click.echo, request.timeout_s))
-    except TimeoutError as error:
-        raise click.ClickException(str(error)) from error
-    except click.ClickException as error:
-        if isinstance(error, NoResponseError) or error.message.startswith("no result in"):
-            reason = error.message.removesuffix("; it was stopped")
-            raise click.ClickException(f"{reason}; the release may still change: check `flurm versions`") from error
-        raise
 
 
 def resolve_release(release: str, releases_dir: Path) -> str:

@@ -10,6 +10,7 @@ import click
 from flurm.cli.common import read_config, to_local_time
 from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from flurm.cli.upgrades import rollout
 from flurm.cli.upgrades.local_node import local_node, node_options
 from flurm.console.formatting import format_value
 from flurm.node.upgrade_requests import NodeRequest, send_request
@@ -19,8 +20,9 @@ from protocol import admin_requests as admin
 @click.command(name="versions")
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--cluster", "whole_cluster", is_flag=True, help="Show each host's part in the latest upgrade.")
 @node_options
-def command(config_path: Path | None, as_json: bool, node: bool, spool_dir: Path | None) -> None:
+def command(config_path: Path | None, as_json: bool, whole_cluster: bool, node: bool, spool_dir: Path | None) -> None:
     """List the running, previous and available releases of this controller or node daemon.
 
     The state of a release is `runs` (active), `before` (the rollback target), `installed` (used after a restart) or
@@ -30,6 +32,9 @@ def command(config_path: Path | None, as_json: bool, node: bool, spool_dir: Path
     Example:
       flurm versions
     """
+    if whole_cluster:
+        ask_and_print(read_config(config_path), admin.GetRolloutStatus(), as_json, rollout.format_status)
+        return
     if node or spool_dir:
         with local_node(config_path, spool_dir) as spool:
             rows = send_request(spool, NodeRequest("versions"))

@@ -14,6 +14,7 @@ from typing import Annotated
 import msgspec
 
 from flurm.config.managed.cache import ClusterConfig
+from flurm.core.records.rollout import HostProgress, Package
 
 MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES = 64 << 10, 32 << 20
 """Line length limits. Requests are unauthenticated, whereas a response carries the whole key."""
@@ -36,6 +37,28 @@ class Step(enum.Enum):
     """Change the address of a controller, which signs the token itself."""
     FETCH = "fetch"
     """Return a host's new keys. The host's signature takes the place of the token."""
+    UPGRADE = "upgrade"
+    """Record a host's progress in an upgrade, and return its order. It is signed like FETCH."""
+
+
+class UpgradeReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A host's progress in the rollout that it last heard of, or its request for a `chunk` of the package."""
+
+    rollout_id: str = ""
+    progress: HostProgress = HostProgress()
+    chunk: str = ""
+
+
+class UpgradeOrder(msgspec.Struct, frozen=True):
+    """The fields of a `Rollout` that concern one host, which reports again after `interval_s`."""
+
+    rollout_id: str
+    package: Package | None
+    undoes: str
+    timeout_s: float
+    progress: HostProgress
+    is_done: bool
+    interval_s: float
 
 
 class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -55,6 +78,7 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """The credential of a node or login host."""
     host_id: str = ""
     signature: bytes = b""
+    upgrade: UpgradeReport = UpgradeReport()
 
 
 class Inspection(msgspec.Struct, frozen=True):
@@ -103,6 +127,8 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     is_jwt_key_supplied: bool = False
     warning: str = ""
     delivery: KeyDelivery | None = None
+    upgrade: UpgradeOrder | None = None
+    chunk: bytes = b""
 
 
 class MessageTooLongError(Exception):

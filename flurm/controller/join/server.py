@@ -29,6 +29,7 @@ from flurm.controller import messages as m
 from flurm.controller.join import messages, rotation, tokens
 from flurm.controller.join.enrolment import Enrolment, redirect_to_leader
 from flurm.controller.join.messages import JoinRequest, JoinResponse, MessageTooLongError, Step
+from flurm.controller.join.rollout import RolloutService
 from flurm.controller.join.slots import ConnectionSlots
 from flurm.controller.join.tokens import InvalidJoinTokenError
 from flurm.controller.names import JOB_MANAGER
@@ -98,6 +99,7 @@ class JoinServer:
         self._system = system
         self._is_managed = config.host_role is not None
         self._enrolment = Enrolment(system, self._redeem_token, self._commit)
+        self._rollouts = RolloutService(system.env, self._commit)
         self._slots = ConnectionSlots(MAX_CONNECTIONS)
         self._closed = False
         self._sockets = listen_on_families(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
@@ -194,7 +196,7 @@ class JoinServer:
                 raise InvalidJoinTokenError(
                     "invalid join request: expected a node name and an attempt ID of 16 to 64 letters and digits"
                 )
-            if request.step is Step.FETCH:
+            if request.step in (Step.FETCH, Step.UPGRADE):
                 return self._deliver_keys(request, sock, peer)
             role = tokens.decode_unverified(request.token).role
             if role != tokens.NODE and request.step is None:
@@ -234,7 +236,7 @@ class JoinServer:
         return self._commit(command) or JoinResponse(munge_key=self.munge_key)
 
     def _deliver_keys(self, request: JoinRequest, sock: socket.socket, peer: str) -> JoinResponse:
-        """Answer a host that asks for new keys."""
+        """Answer a host that asks for new keys, or reports on an upgrade."""
         published = self._system.env.published
         if not published.is_active_leader:
             return redirect_to_leader(self._system.env)
@@ -242,6 +244,9 @@ class JoinServer:
             log.warning("request for new keys refused: unknown credential", node=request.node, peer=peer)
             return JoinResponse(error=STALE)
         self._slots.mark_authenticated(sock)
+        if request.step is Step.UPGRADE:
+            hosts = rotation.find_recipients(published.cluster, published.members.members, self.munge_key)
+            return self._rollouts.handle(host, request.upgrade, hosts) if host in hosts else JoinResponse(error=STALE)
         return rotation.deliver(published.cluster, host, self.munge_key, self._commit)
 
     def _commit(self, command: AnyCommand) -> JoinResponse | None:

@@ -13,6 +13,11 @@ def supports_user_names(cluster: Cluster) -> bool:
     return cluster.machine_version >= 8
 
 
+def supports_rollouts(cluster: Cluster) -> bool:
+    """Return whether the state can hold an upgrade of all hosts."""
+    return cluster.machine_version >= 8
+
+
 def supports_coordinator_limits(cluster: Cluster) -> bool:
     """Return whether an association can record which of its limits a coordinator set."""
     return cluster.machine_version >= 8

@@ -31,6 +31,7 @@ from flurm.core.records.power import PowerSaving, RecentPowerRuns
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import INITIAL_REGISTRY, Registry
 from flurm.core.records.reservations import Reservation
+from flurm.core.records.rollout import Rollout
 from flurm.core.records.scheduling import LimitKey, PriorityState, SchedulingSettings, SubmittedCount
 from flurm.core.records.singleton_index import SingletonIndex
 from flurm.core.records.steps import JobSteps
@@ -401,6 +402,8 @@ class Cluster(Record, frozen=True):
     """The nodes that each uid's jobs avoid or have recently avoided."""
     quarantines: Map[str, Quarantine] = Map()
     """The latest quarantine by node name."""
+    rollout: Rollout | None = None
+    """The latest upgrade of all hosts with a package (`flurm.core.nodes.rollout`)."""
 
     @property
     def job_retention_s(self) -> int:
