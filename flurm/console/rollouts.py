@@ -42,7 +42,7 @@ class Rollouts(ConsoleObject):
         self._find_hosts()
         if not re.fullmatch(PACKAGE_NAME, filename) or not re.fullmatch("[0-9a-f]{64}", digest):
             raise CallRefusedError("invalid package: expected the name of a wheel or sdist of FLURM, and its SHA-256")
-        package, current = Package(filename, digest, tuple(chunks)), find_rollout(self._system.env)
+        package, current = Package(filename, digest, tuple(chunks)), self._find_rollout()
         if current is not None and not current.is_done:
             if current.package != package or current.undoes:
                 raise CallRefusedError(_BUSY)
@@ -55,7 +55,7 @@ class Rollouts(ConsoleObject):
 
     def rollback(self) -> str:
         """Start to undo the latest upgrade. Return the ID of the rollback, or "" if it did not use a package."""
-        if (current := find_rollout(self._system.env)) is None:
+        if (current := self._find_rollout()) is None:
             return ""
         if current.undoes and not current.is_done:
             return current.id
@@ -63,13 +63,13 @@ class Rollouts(ConsoleObject):
             raise CallRefusedError(f"release {current.undoes} has been rolled back already")
         if current.undoes:
             return ""
-        if current.machine_version != (active := self._cluster.machine_version):
+        if current.start_version != (active := self._cluster.machine_version):
             raise CallRefusedError(f"the upgrade has activated state machine version {active}, which cannot be undone")
         return self._replace(rollback_of(current))
 
     def status(self) -> RolloutStatus:
         """Show how far each host has got with the latest upgrade."""
-        if (rollout := find_rollout(self._system.env)) is None:
+        if (rollout := self._find_rollout()) is None:
             raise CallRefusedError("the cluster does not run a release from `flurm upgrade --cluster PACKAGE`")
         hosts = self._find_hosts()
         rows = [_describe(host, rollout.hosts.get(host.id)) for host in hosts]
@@ -83,6 +83,9 @@ class Rollouts(ConsoleObject):
             "hosts": rows,
             "unmanaged": unmanaged,
         }
+
+    def _find_rollout(self) -> Rollout | None:
+        return find_rollout(self._system.env, self._system.env.release)
 
     def _replace(self, rollout: Rollout) -> str:
         latest = self._cluster.rollout

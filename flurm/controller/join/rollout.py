@@ -9,11 +9,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 import structlog
 
 from flurm.bridge.cluster_config import poll_interval_s
+from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.join.messages import JoinResponse, UpgradeOrder, UpgradeReport
 from flurm.controller.join.tokens import CONTROLLER
 from flurm.core.commands import AnyCommand, SetHostProgress, SetRollout
@@ -22,9 +22,6 @@ from flurm.core.records.cluster import EnrolledHost, format_host_id
 from flurm.core.records.rollout import HostProgress, Rollout, Stage
 from flurm.storage.errors import StorageError
 
-if TYPE_CHECKING:
-    from flurm.controller.environment import ControllerEnvironment
-
 SILENCE_S = 20.0
 """A host that has not reported for this long, plus two polls, counts as off."""
 MAX_ERROR_CHARS = 2000
@@ -32,18 +29,18 @@ MAX_ERROR_CHARS = 2000
 log = structlog.get_logger(__name__)
 
 
-def find_rollout(env: ControllerEnvironment) -> Rollout | None:
-    """Return the latest rollout, unless this controller has taken part in it and was given another release since."""
+def find_rollout(env: BaseEnvironment, release: str) -> Rollout | None:
+    """Return the latest rollout, unless this controller has taken part in it and was given another `release` since."""
     if (rollout := env.published.cluster.rollout) is None:
         return None
     own = rollout.hosts.get(format_host_id(CONTROLLER, env.config.member_name))
-    return rollout if own != HostProgress(Stage.RUNNING) or rules.is_in_force(rollout, env.release) else None
+    return rollout if own != HostProgress(Stage.RUNNING) or rules.is_in_force(rollout, release) else None
 
 
 class RolloutService:
     """Answers the updaters of authenticated hosts. Thread-safe."""
 
-    def __init__(self, env: ControllerEnvironment, commit: Callable[[AnyCommand], JoinResponse | None]) -> None:
+    def __init__(self, env: BaseEnvironment, commit: Callable[[AnyCommand], JoinResponse | None]) -> None:
         """Serve a controller. `commit` returns a response only if a command fails."""
         self._env, self._commit = env, commit
         self._lock = threading.Lock()
@@ -52,12 +49,17 @@ class RolloutService:
         self._since_s = 0.0
         self._heard_s: dict[str, float] = {}
 
-    def handle(self, host: EnrolledHost, report: UpgradeReport, hosts: Iterable[EnrolledHost]) -> JoinResponse:
-        """Record the report of one of the cluster's `hosts`, and return its order or the chunk that it asks for."""
+    def handle(
+        self, host: EnrolledHost, report: UpgradeReport, hosts: Iterable[EnrolledHost], release: str
+    ) -> JoinResponse:
+        """Record the report of one of the cluster's `hosts`, and return its order or the chunk that it asks for.
+
+        `release` is the one that this controller runs.
+        """
         if report.chunk:
             return self._read_chunk(report.chunk)
         with self._lock:
-            if (rollout := find_rollout(self._env)) is None:
+            if (rollout := find_rollout(self._env, release)) is None:
                 return JoinResponse()
             up = self._take_attendance(rollout, host.id, hosts)
             reported = report.progress if report.rollout_id == rollout.id else HostProgress()

@@ -246,7 +246,9 @@ class JoinServer:
         self._slots.mark_authenticated(sock)
         if request.step is Step.UPGRADE:
             hosts = rotation.find_recipients(published.cluster, published.members.members, self.munge_key)
-            return self._rollouts.handle(host, request.upgrade, hosts) if host in hosts else JoinResponse(error=STALE)
+            if host not in hosts:
+                return JoinResponse(error=STALE)
+            return self._rollouts.handle(host, request.upgrade, hosts, self._system.env.release)
         return rotation.deliver(published.cluster, host, self.munge_key, self._commit)
 
     def _commit(self, command: AnyCommand) -> JoinResponse | None:

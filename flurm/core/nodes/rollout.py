@@ -84,7 +84,7 @@ def rollback_of(upgrade: Rollout, failure: str = "") -> Rollout:
         f"{upgrade.id}-rollback",
         upgrade.previous,
         upgrade.timeout_s,
-        upgrade.machine_version,
+        upgrade.start_version,
         undoes=upgrade.package.release,
         failure=failure,
     )

@@ -49,7 +49,7 @@ class Rollout(Record, frozen=True):
     """In a rollback, None means that each host returns to the release that it ran before."""
     timeout_s: float
     """The time in which each daemon must become healthy."""
-    machine_version: int
+    start_version: int
     """The state machine version at the start. A newer one rules out a rollback."""
     previous: Package | None = None
     """The package of the upgrade before this one, if the cluster still ran it."""

@@ -20,6 +20,10 @@ import socket as _socket, sys as _sys
 if _socket.gethostname() == "three" and _sys.argv[1:2] == ["run"]:
     raise RuntimeError("this build does not start here")
 """
+ASK_WITHOUT_CREDENTIAL = """python -c '
+from flurm.app.key_installation import HostCredential, Step, call_as_host
+from flurm.config import load
+call_as_host(load("/etc/flurm/flurm.toml"), HostCredential(), Step.UPGRADE, 1)'"""
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +64,8 @@ def versions(host):
 
 def test_one_command_upgrades_a_loaded_lab_and_a_host_that_was_off(lab, packages):
     one, two, three, desk = lab
-    wheel = packages.build("9.1", requires="tomli-w")
+    assert desk.run("python -c 'import itsdangerous'").exit
+    wheel = packages.build("9.1", requires="itsdangerous")
     one.check("rm -f ends", "alice")
     for host in (one, two, three):
         one.check(f'sbatch -w {host.name} -o /dev/null --wrap "{UNTIL_RELEASED}"', "alice")
@@ -68,13 +73,14 @@ def test_one_command_upgrades_a_loaded_lab_and_a_host_that_was_off(lab, packages
 
     assert one.run(f"flurm upgrade --cluster {wheel}", "alice").exit
     assert desk.run(f"flurm upgrade --cluster {wheel}").exit
+    assert "no valid credential" in desk.run(ASK_WITHOUT_CREDENTIAL).stderr
     status, output = upgrade(one, wheel)
 
     assert status == 0 and "4 of 4 hosts run release 9.1+" in output, output
     assert [versions(host) for host in (one, two, three)] == [("9.1", "9.1")] * 3
-    desk.check("python -c 'import tomli_w'", "alice")
+    desk.check("python -c 'import itsdangerous'", "alice")
     assert "9.1" in desk.check("flurm --version", "alice")
-    wait_for(desk, 'grep -q "restarting with the cluster\'s release" /var/log/flurm/flurmd.log')
+    wait_for(desk, "[ $(grep -c 'daemon ready' /var/log/flurm/flurmd.log) = 2 ]")
     one.check("touch ends", "alice")
     assert submitter.wait(120) == 0, desk.check("tail submitted.log", "alice")
     wait_for(one, "! squeue -h | grep .")
@@ -108,7 +114,7 @@ def test_release_that_fails_on_one_host_is_rolled_back_on_all(lab, packages):
     status, output = upgrade(one, packages.build("9.3", {"flurm/release_entry.py": "\nsyntax error"}))
     assert status == 1 and "cannot be imported" in output and "4 of 4 hosts run their previous" in output, output
 
-    status, output = upgrade(one, packages.build("9.4", {"flurm/upgrade/catalog.py": FAILS_ON_THREE}))
+    status, output = upgrade(one, packages.build("9.4", {"flurm/upgrade/handover.py": FAILS_ON_THREE}))
 
     assert status == 1 and "this build does not start here" in output, output
     assert [versions(host) for host in (one, two, three)] == [original] * 3

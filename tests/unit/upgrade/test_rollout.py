@@ -103,6 +103,6 @@ def test_host_gets_the_package_but_no_other_blob():
     service = RolloutService(SimpleNamespace(published=published, store=SimpleNamespace(blobs=blobs)), None)
     host = EnrolledHost("node", "n1", "10.0.0.1", 0, b"", "")
 
-    responses = [service.handle(host, UpgradeReport(chunk=digest), [host]) for digest in blobs]
+    responses = [service.handle(host, UpgradeReport(chunk=digest), [host], "1.0") for digest in blobs]
 
     assert [(response.chunk, bool(response.error)) for response in responses] == [(b"package", False), (b"", True)]
