@@ -43,7 +43,7 @@ def is_file(image: str) -> bool:
 
 
 def full_reference(image: str) -> str:
-    """Return REGISTRY/NAME:TAG for the name of an image in a registry. Raises ValueError."""
+    """Return REGISTRY/NAME:TAG or REGISTRY/NAME@DIGEST for the name of an image in a registry. Raises ValueError."""
     text = image.removeprefix("docker://")
     registry, separator, name = text.partition("#" if "#" in text else "/")
     if separator != "#" and not (separator and re.search("[.:]|^localhost$", registry)):
@@ -56,6 +56,7 @@ def full_reference(image: str) -> str:
         raise ValueError("expected [REGISTRY/]NAME[:TAG] with NAME in lower case, or the path of an image file")
     if registry == _DOCKER_HUB and "/" not in name:
         name = f"library/{name}"
+    name = re.sub(":[^@]*@", "@", name)  # A digest overrides the tag, and runtimes refuse docker:// with both.
     return f"{registry}/{name}{'' if ':' in name else ':latest'}"
 
 

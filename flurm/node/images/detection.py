@@ -73,10 +73,10 @@ def includes_pyxis(plugins: Iterable[PluginLine]) -> bool:
     return any(PYXIS in Path(plugin["path"]).name for plugin in plugins)
 
 
-def read_cdi_specs() -> str:
-    """Return the text of the node's CDI specifications for NVIDIA GPUs."""
+def read_cdi_specs() -> dict[str, str]:
+    """Return the text of the node's CDI specifications for NVIDIA GPUs, by path."""
     paths = (path for directory in CDI_DIRS for path in Path(directory).glob("*") if path.suffix in (".yaml", ".json"))
-    return "\n".join(text for text in map(_read, paths) if CDI_KIND in text)
+    return {str(path): text for path in paths if CDI_KIND in (text := _read(path))}
 
 
 def has_subordinate_ids(name: str, uid: int) -> bool:

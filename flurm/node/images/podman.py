@@ -50,6 +50,7 @@ ignore_chown_errors = {flattens_owners}
 _RUN_OPTIONS = (
     "--detach", "--interactive", "--pull=never", "--user=0:0", "--workdir=/", "--entrypoint=/bin/sh",
     "--network=host", "--uts=host", "--cgroupns=host", "--cgroups=disabled",
+    "--group-add=keep-groups",  # Otherwise crun cannot reach a directory or device that only a group may use.
     "--no-hosts", "--no-healthcheck", "--image-volume=ignore", "--log-driver=none",
     "--security-opt=label=disable", "--security-opt=seccomp=unconfined", "--security-opt=unmask=ALL",
 )  # fmt: skip
@@ -95,6 +96,7 @@ class Podman(Driver):
         """Start a container whose shell waits for input, take its mount namespace, and end Podman's processes."""
         pid_files = [self.scratch / name for name in ("conmon.pid", "container.pid")]
         shared = [mount for mount in _HOST_MOUNTS if all(other.target != mount.target for other in mounts)]
+        self._replace_cdi_specs()
         self._podman(
             _RUNNING, "run", *_RUN_OPTIONS, f"--conmon-pidfile={pid_files[0]}", f"--pidfile={pid_files[1]}",
             *map(_mount_option, [*shared, *mounts]), *(f"--device={name}" for name in self._devices()),
@@ -127,6 +129,16 @@ class Podman(Driver):
             super().remove_tree(path)
         except PermissionError:
             self._podman(_PULLING, "unshare", "rm", "-rf", str(path))
+
+    def _replace_cdi_specs(self) -> None:
+        """Mount the plan's copies over the node's CDI specifications, in the mount namespace of this step's Podman."""
+        for number, (path, text) in enumerate(self.section["cdi_copies"].items()):
+            (copy := self.scratch / f"cdi{number}").write_text(text)
+            arguments = ["--no-mtab", "--bind", str(copy), path]
+            if os.geteuid():
+                self._podman(_RUNNING, "unshare", "mount", *arguments)
+            else:
+                self.run(arguments, {}, program="mount")
 
     def _devices(self) -> list[str]:
         files = self.section["device_files"]

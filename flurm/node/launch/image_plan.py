@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from flurm.node import scratch
-from flurm.node.images import detection
+from flurm.node.images import cdi, detection
 from flurm.node.images.detection import RuntimeSettings
 from flurm.node.launch.plan_types import CommonPlan, ImageSection
 from flurm.node.launch.srun_spec import SrunSpec
@@ -82,9 +82,10 @@ def _device_entries(spec: LaunchSpec | SrunSpec, kind: str) -> ImageSection:
     devices = spec.gres_access.devices
     files = [file for _, device in devices for file in device.files]
     nvidia = [(index, device) for index, device in devices if device.is_nvidia_gpu]
-    specs = detection.read_cdi_specs() if nvidia and kind == detection.PODMAN else ""
+    specs = detection.read_cdi_specs() if nvidia and kind == detection.PODMAN else {}
     return {
-        "nvidia_gpus": [_cdi_name(index, device, specs) for index, device in nvidia],
+        "nvidia_gpus": [_cdi_name(index, device, "\n".join(specs.values())) for index, device in nvidia],
+        "cdi_copies": cdi.compatible_copies(specs),
         "device_files": [file for file in files if not re.match("/dev/(nvidia|dxg)", file)],
         # Podman gives a container only the step's devices, and drivers number what they find from 0.
         "task_variables": list(spec.gres_access.renumbered) if kind == detection.PODMAN else [],

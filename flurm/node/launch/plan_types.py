@@ -57,6 +57,8 @@ class ImageSection(TypedDict, total=False):
     cache_mib: int
     nvidia_gpus: list[str]
     """The CDI names of the step's NVIDIA GPUs."""
+    cdi_copies: dict[str, str]
+    """The text that Podman is to read in place of CDI specifications, by path."""
     device_files: list[str]
     """The files of the step's other devices."""
     task_variables: list[dict[str, str]]

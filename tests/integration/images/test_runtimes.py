@@ -113,6 +113,23 @@ def test_mounts_and_working_directory(lab):
     assert result.exit == 125 and "/nowhere does not exist" in result.stderr
 
 
+@pytest.mark.parametrize("user", ["alice", "bob"])
+def test_directory_of_a_group_is_mounted_only_for_its_members(lab, user):
+    project, other = f"/var/lib/of-{user}/project", {"alice": "bob", "bob": "alice"}[user]
+    lab.check(f"install -d -m 2770 -g of-{user} /var/lib/of-{user} {project}; echo shared > {project}/file", "root")
+    as_member = f"setpriv --reuid {user} --regid {user} --init-groups env -C {project} HOME=/mnt/{user}"
+    assert lab.check(f"{as_member} {SRUN} sh -c 'touch new; cat file'", "root") == "shared\n"
+    mounted = f"{SRUN} --container-mounts {project}:/data cat /data/file"
+    assert lab.check(f"{as_member} {mounted}", "root") == "shared\n"
+    assert "you cannot reach it" in lab.run(mounted, other).stderr
+
+
+def test_digest_overrides_the_tag(lab):
+    image = f"{lab.push('pinned')}@{lab.last_digest()}"
+    lab.push("moved", tag="pinned")
+    assert lab.check(f"flurm srun -w node1 --container-image {image} cat /etc/image") == "pinned\n"
+
+
 def test_home_is_mounted_on_request(lab):
     lab.check("touch private")
     find = "sh -c 'ls ~/private || echo absent'"
@@ -374,6 +391,13 @@ def test_container_has_only_the_jobs_gpus(lab, runtime):
     state_of(lab, lab.submit("--gpus 1 sleep 600"), "RUNNING")
     assert lab.check(f"{RUN} --gpus 2 {show}") == "/dev/nvidia1 /dev/nvidia2 0,1\n"
     assert lab.check(f"{SRUN} {show}") == "/dev/nvidia*\n"
+
+
+@pytest.mark.deselect(when=lambda runtime, **_: runtime != "podman")
+@pytest.mark.parametrize("user", ["bob", "root"])
+def test_newer_cdi_specification_works_and_stays_unchanged_on_the_node(lab, runtime, user):
+    assert lab.check(f"{SRUN} --gpus 1 sh -c 'echo /dev/nvidia*'", user) == "/dev/nvidia0\n"
+    assert "additionalGids" in lab.check("cat /etc/cdi/nvidia.json", user)
 
 
 @pytest.mark.deselect(when=lambda runtime, **_: runtime != "apptainer")

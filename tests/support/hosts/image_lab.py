@@ -3,8 +3,8 @@
     with ImageLab.create(directory) as lab:
         assert lab.check(f"flurm srun -Q --container-image {IMAGE} cat /etc/image").endswith("base\\n")
 
-Users have no login session. alice has a subuid range, and bob has none. node1 has four simulated GPUs. The controller
-runs no jobs.
+Users have no login session. alice has a subuid range, and bob has none. Each is in a group of-USER. node1
+has four simulated GPUs. The controller runs no jobs.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ needs_podman = pytest.mark.skipif(
     reason="needs podman, crun, uidmap, docker-registry and python3",
 )
 _HTPASSWD = "alice:$2b$04$bxH92KSWsoy68UI0jiUSyugZyYrmqhbFSAxew1I96NH4ZelzzP5my"
+_ADD_GROUPS = "printf '%s\\n' of-alice:x:4001:alice of-bob:x:4002:bob >> /etc/group"
 _SET_UP = """
 mkdir -p {disk}/{{lib,spool,alice,bob}} /etc/containers/registries.conf.d /etc/flurm /etc/cdi
 for name in lib spool; do mount --bind {disk}/$name /var/$name; done
@@ -54,6 +55,7 @@ class ImageLab:
     def __init__(self, network: Network, directory: Path, settings: dict[str, str]) -> None:
         self.network, self.directory, self._base = network, directory, image_files.base_layer()
         self.controller = network.add("ctl1")
+        self.controller.check(_ADD_GROUPS)
         self._join = self.controller.init()
         for key, value in settings.items():
             self.controller.check(f"flurm config set {key} {value}")
@@ -102,8 +104,12 @@ class ImageLab:
         """Put a new image into the registry and return its reference."""
         reference = f"{REGISTRY}/lab/{tag or name}:1"
         image_id = f"$({_ROOT_PODMAN} pull -q docker-archive:{self.write_archive(name, padding_mib)})"
-        self.check(f"{_ROOT_PODMAN} push -q {image_id} docker://{reference}", "root")
+        self.check(f"{_ROOT_PODMAN} push -q --digestfile /run/digest {image_id} docker://{reference}", "root")
         return reference
+
+    def last_digest(self) -> str:
+        """Return the digest of the image that was pushed last."""
+        return self.check("cat /run/digest", "root")
 
     def count_pulls(self, node: Host, name: str) -> int:
         """Return how often a node has fetched the manifest of an image."""
@@ -138,6 +144,7 @@ class ImageLab:
 
     def _add_node(self, name: str, *, has_gpus: bool) -> Host:
         node = self.network.add(name)
+        node.check(_ADD_GROUPS)
         node.check(_SET_UP.format(disk=self.directory / name, registries=f"{REGISTRY} {PRIVATE_REGISTRY}"))
         if has_gpus:
             install_gpus(node, *range(GPUS))
@@ -158,12 +165,12 @@ class ImageLab:
 
 
 def _write_cdi_spec(node: Host) -> None:
-    """Make the simulated GPUs character devices, and describe them as nvidia-ctk would."""
+    """Make the simulated GPUs character devices, and describe them as nvidia-ctk 1.19 would."""
     devices = []
     for index in range(GPUS):
         (path := node.path(f"/dev/nvidia{index}")).unlink()
         node.check(f"mknod -m 666 /dev/{path.name} c 1 3")
-        edits = {"deviceNodes": [{"path": f"/dev/{path.name}"}]}
+        edits = {"deviceNodes": [{"path": f"/dev/{path.name}"}], "additionalGids": [44]}
         devices += [{"name": name, "containerEdits": edits} for name in (str(index), uuid_of(index))]
-    spec = {"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": devices}
+    spec = {"cdiVersion": "0.7.0", "kind": "nvidia.com/gpu", "devices": devices}
     node.path("/etc/cdi/nvidia.json").write_text(json.dumps(spec))

@@ -1,12 +1,13 @@
 """The launch plan that a node derives from a step's container options and devices."""
 
+import json
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-from flurm.node.images import apptainer, detection
+from flurm.node.images import apptainer, cdi, detection
 from flurm.node.images.entry import ContainerError
 from flurm.node.launch.image_plan import add_image
 from flurm.slurm.gres_device import GresDevice
@@ -21,7 +22,7 @@ SPEC = LaunchSpec(job_id=1, uid=1, gid=1, script=b"", run={"image": "--container
 
 def plan_of(spec, runtime, monkeypatch):
     monkeypatch.setattr(detection, "find_runtime", lambda settings: runtime)
-    monkeypatch.setattr(detection, "read_cdi_specs", lambda: "name: GPU-listed")
+    monkeypatch.setattr(detection, "read_cdi_specs", lambda: {"/etc/cdi/nvidia.yaml": "name: GPU-listed"})
     add_image(plan := {}, spec, detection.RuntimeSettings())
     return plan
 
@@ -55,3 +56,23 @@ def test_apptainer_gets_nv_only_for_a_step_with_gpus(gpus, tmp_path, monkeypatch
     with pytest.raises(ContainerError) as error:
         driver.start({"id": "1"}, [], is_named=False)
     assert ("--nv" in str(error.value).split()) == bool(gpus)
+
+
+def test_newer_cdi_specification_keeps_only_what_older_podman_knows():
+    edits = {"deviceNodes": [{"path": "/dev/nvidia0"}], "hooks": [{"hookName": "createContainer", "path": "/hook"}]}
+    shared = {"env": ["A=b"], "mounts": [{"hostPath": "/lib/libcuda.so", "containerPath": "/lib/libcuda.so"}]}
+    device = {"name": "0", "containerEdits": edits}
+    old = {"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": [device], "containerEdits": shared}
+    new = old | {
+        "cdiVersion": "1.1.0",
+        "annotations": {"a": "b"},
+        "devices": [device | {"annotations": {"a": "b"}, "containerEdits": edits | {"additionalGids": [44]}}],
+        "containerEdits": shared | {"netDevices": []},
+    }
+    copies = cdi.compatible_copies({"new": json.dumps(new), "old": json.dumps(old)})
+    assert {path: json.loads(text) for path, text in copies.items()} == {"new": old}
+
+
+@pytest.mark.parametrize("text", ["", "{", "[]", "cdiVersion: 0.7.0", "{cdiVersion: 0.7.0, devices: [1]}"])
+def test_broken_cdi_specification_is_left_to_podman(text):
+    assert cdi.compatible_copies({"broken": text}) == {}

@@ -28,6 +28,8 @@ DIGEST = "sha256:" + "a" * 64
         ("nvcr.io/nvidia/pytorch:24.10-py3", "nvcr.io/nvidia/pytorch:24.10-py3"),
         ("localhost:5000/lab", "localhost:5000/lab:latest"),
         (f"ghcr.io/a/b@{DIGEST}", f"ghcr.io/a/b@{DIGEST}"),
+        (f"localhost:5000/lab:1.0@{DIGEST}", f"localhost:5000/lab@{DIGEST}"),
+        (f"ubuntu:24.04@{DIGEST}", f"docker.io/library/ubuntu@{DIGEST}"),
     ],
 )
 def test_image_name_is_completed_as_in_docker(image, reference):
