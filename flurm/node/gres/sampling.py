@@ -79,9 +79,12 @@ class GpuSampler:
     def _sample_amd(self, gpus: list[GresDevice]) -> Iterator[GpuSample]:
         for index, device in enumerate(gpus):
             directory = self._host.root / "sys/class/drm" / Path(device.files[0]).name / "device"
-            texts = (read_text(directory / name) for name in ("gpu_busy_percent", *_AMD_MEMORY_FILES))
+            # The kernel suspends an idle GPU. Reading its load then fails, or wakes it on older kernels.
+            is_suspended = read_text(directory / "power/runtime_status") in ("suspending", "suspended")
+            load = "0" if is_suspended else read_text(directory / "gpu_busy_percent")
+            texts = (load, *(read_text(directory / name) for name in _AMD_MEMORY_FILES))
             percent, used, total = (int(text) if text.strip().isdecimal() else None for text in texts)
-            if percent is not None:
+            if percent is not None and (directory / "gpu_busy_percent").exists():  # Other vendors' GPUs suspend too.
                 yield _build_sample(index, [percent], used, total, ())
 
 

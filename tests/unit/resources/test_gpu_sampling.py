@@ -86,3 +86,17 @@ def test_amd_gpu_is_read_from_sysfs(tmp_path):
         (directory / name).write_text(f"{value}\n")
     devices = [GresDevice(files=(str(tmp_path / "renderD128"),))]
     assert GpuSampler(tmp_path).sample(devices, 10, set) == (GpuSample(0, 35, 35, 1024, 8192),)
+
+
+@pytest.mark.parametrize(
+    ("status", "is_amd", "expected"),
+    [("suspended", True, (GpuSample(0, 0, 0, None, 8192),)), ("active", True, ()), ("suspended", False, ())],
+)
+def test_unreadable_amd_gpu_is_idle_only_if_it_is_suspended(tmp_path, status, is_amd, expected):
+    (tmp_path / "renderD128").touch()
+    (directory := tmp_path / "sys/class/drm/renderD128/device").joinpath("power").mkdir(parents=True)
+    (directory / "power/runtime_status").write_text(f"{status}\n")
+    if is_amd:
+        (directory / "gpu_busy_percent").mkdir()  # Reading it fails, even for root.
+        (directory / "mem_info_vram_total").write_text(f"{8 * GIB}\n")
+    assert GpuSampler(tmp_path).sample([GresDevice(files=(str(tmp_path / "renderD128"),))], 10, set) == expected
