@@ -8,6 +8,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable
+from pathlib import Path
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
@@ -18,6 +19,7 @@ from protocol import tunnels
 from protocol.messages.job_info import JobInfo
 
 POLL_INTERVAL_S = 5.0
+KERNEL_RELEASE = Path("/proc/sys/kernel/osrelease")
 
 
 def listen(port: int, *, may_differ: bool) -> socket.socket:
@@ -66,5 +68,17 @@ def _require_own_user(writer: asyncio.StreamWriter) -> None:
     """Refuse the other users of this host. Only Linux tells who owns a TCP connection."""
     if sys.platform == "linux":
         peer, local = writer.get_extra_info("peername"), writer.get_extra_info("sockname")
-        if not peer or local_peer_uid_by_address(peer, local) != os.getuid():
+        if not peer or not is_own_connection(local_peer_uid_by_address(peer, local)):
             raise CommandError("refused a connection to the forwarded port, because it is not from your user")
+
+
+def is_own_connection(uid: int | None) -> bool:
+    """Return whether a connection to the loopback is the user's, given the owner of its other end if Linux has one."""
+    # Under WSL, Windows connects through a relay that runs as root, or with mirrored networking from outside Linux.
+    return uid == os.getuid() or (uid in (0, None) and _is_wsl())
+
+
+def _is_wsl() -> bool:
+    with contextlib.suppress(OSError):
+        return "microsoft" in KERNEL_RELEASE.read_text().lower()
+    return False
