@@ -30,7 +30,7 @@ COMMAND_GROUPS = {
         "cancel": "Cancel jobs.",
         "dev": "Start a job for SSH, VS Code or Jupyter.",
         "ssh": "Open a shell or run a command in one of your jobs.",
-        "ssh-config": "Print SSH settings for VS Code, scp and rsync.",
+        "ssh-config": "Set up SSH for VS Code, scp and rsync.",
         "forward": "Forward a local port to a port or Jupyter in a job.",
         "plan": "Show when and where jobs are expected to run.",
         "gpus": "List the GPUs with their jobs and measured use.",

@@ -185,7 +185,7 @@ def _print_instructions(job: JobInfo, idle_s: int, url: str | None) -> None:
     click.echo(f"Job {job.job_id} is running on {job.batch_host}{ending}.")
     rows = {
         "Shell": f"flurm ssh {job.job_id}",
-        "VS Code, rsync": f"host {job.job_id}.{openssh.DOMAIN}, after `flurm ssh-config >> ~/.ssh/config`",
+        "VS Code, rsync": f"host {job.job_id}.{openssh.DOMAIN}, after `flurm ssh-config --install`",
         "Jupyter": url or f"flurm forward {job.job_id} {tunnels.JUPYTER}",
         "End it": f"flurm cancel {job.job_id}",
     }

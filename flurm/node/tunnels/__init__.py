@@ -11,5 +11,7 @@ socket is in the step's spool directory, where only flurmd's user can connect.
     sshd       finds OpenSSH's programs
     terminals  lets sshd open terminals without privileges
 
+`locked_password` lets sshd admit root whose password is locked.
+
 Standard library only.
 """

@@ -128,7 +128,7 @@ class TunnelServer:
         if request["service"] == tunnels.SSH:
             command, host_key = self._sshd.prepare(request["key"])
             greeting = Greeting(host_key=host_key, terminal_problem=terminals.describe_problem(self._node))
-            return partial(_exec_sshd, command, greeting)
+            return partial(_exec_sshd, self._sshd, command, greeting)
         if request["service"] == tunnels.JUPYTER:
             self._jupyter.start()
             return partial(_relay, self._jupyter.connect, {"token": self._jupyter.token})
@@ -143,7 +143,8 @@ def _refuse(error: Exception, connection: socket.socket) -> None:
     _greet(connection, {"error": str(error)})
 
 
-def _exec_sshd(command: list[str], greeting: Greeting, connection: socket.socket) -> NoReturn:
+def _exec_sshd(sshd: Sshd, command: list[str], greeting: Greeting, connection: socket.socket) -> NoReturn:
+    sshd.admit_locked_account()
     _greet(connection, greeting)
     os.dup2(connection.fileno(), 0)
     os.dup2(connection.fileno(), 1)

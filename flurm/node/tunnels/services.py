@@ -11,7 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from flurm.node.tunnels import sshd
+from flurm.node.tunnels import locked_password, sshd
 from flurm.node.tunnels.launch import python_command
 from flurm.node.tunnels.session import SESSION_FILE, Session, exec_in_job
 from flurm.util.atomic_write import replace_file
@@ -67,6 +67,17 @@ class Sshd:
         self._run([*command, "-t"])
         public_key = host_key.with_suffix(".pub").read_text().strip()
         return [*command, "-i", "-E", str(self._directory / "sshd.log")], public_key
+
+    def admit_locked_account(self) -> None:
+        """Prepare the process that is to become sshd for an account whose password is locked. Raises ServiceError."""
+        try:
+            if locked_password.is_locked():
+                locked_password.hide_lock(self._directory)
+        except OSError as error:
+            raise ServiceError(
+                f"sshd refuses your account on node {self._node}, because its password is locked in /etc/shadow; "
+                "`usermod -p '*' USER` there lifts the lock without allowing a password"
+            ) from error
 
     def _run(self, command: list[str]) -> None:
         result = subprocess.run(command, env={}, stdin=subprocess.DEVNULL, capture_output=True, check=False)

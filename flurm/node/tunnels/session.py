@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NoReturn, TypedDict
 
 from flurm.node.images import entry
+from flurm.node.tunnels import locked_password
 
 SESSION_FILE = "session.json"
 _FILE_TRANSFER = re.compile(r"\S*(sftp-server\b|rsync --server |scp (-\w+ )*-\w*[tf] )")
@@ -52,6 +53,7 @@ def exec_in_job(session: Session, command: str | None, variables: dict[str, str]
 def main() -> None:
     """Start what the ssh client has asked for. The argument is the step's scratch directory."""
     try:
+        locked_password.restore_shadow(Path(sys.argv[1]))
         session: Session = json.loads(Path(sys.argv[1], SESSION_FILE).read_bytes())
         if not Path(session["work_dir"]).is_dir():
             print(f"flurm: {session['work_dir']} is gone; starting in {Path.cwd()}", file=sys.stderr)
