@@ -20,7 +20,8 @@ _ENDPOINT = rf"(?P<host>{_DOMAIN}|\[[0-9a-f:]{{2,39}}\])(?::(?P<port>[0-9]{{1,5}
 _ORIGIN = rf"(?P<scheme>https?)://(?P<wildcard>\*\.)?{_ENDPOINT}/?"
 _LOGIN = r"(?P<user>[\w.%+-]*):(?P<password>[\w.~%!$&*+,;=-]+)@"
 _URL = rf"(?P<scheme>https?)://(?:{_LOGIN})?{_ENDPOINT}(?P<path>/[^?]*)(?:\?(?P<query>.*))?"
-_MAIL_ADDRESS = rf"(?P<mailbox>[a-z0-9][\w+-]{{0,63}}(?:\.[\w+-]{{1,64}}){{0,8}})@(?P<domain>{_DOMAIN})"
+_MAIL_ADDRESS = rf"(?P<mailbox>\w[\w'&=+-]{{0,63}}(?:\.[\w'&=+-]{{1,64}}){{0,8}})@(?P<domain>{_DOMAIN})"
+"""The only check of an address: the sender sends whatever passes. `%` and `!` could route mail to another domain."""
 _MAIL_SERVER = rf"(?P<scheme>smtp|smtps|smtp\+starttls)://{_ENDPOINT}"
 _PORTS = {"http": 80, "https": 443, "smtp": 25, "smtps": 465, "smtp+starttls": 587}
 _FLAGS = re.ASCII | re.IGNORECASE

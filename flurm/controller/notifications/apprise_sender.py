@@ -1,4 +1,7 @@
-"""A script that sends one message through Apprise. It reads the request of `transport` and prints the result, as JSON.
+"""A script that sends one message. It reads the request of `transport` and prints the result, as JSON.
+
+Mail goes through smtplib, because Apprise has one timeout for every step and refuses valid addresses such as
+flurm@head1. The other services go through Apprise.
 
 Apprise's own URLs can name files and other hosts, so none is parsed here: each plugin is built from validated fields.
 An audit hook refuses every host and port other than the destination's, whatever the library attempts.
@@ -6,6 +9,7 @@ An audit hook refuses every host and port other than the destination's, whatever
 
 from __future__ import annotations
 
+import contextlib
 import html
 import json
 import logging
@@ -18,11 +22,16 @@ import socket
 import ssl
 import sys
 from collections.abc import Callable
+from email.header import Header
+from email.mime.text import MIMEText
+from email.utils import formatdate, make_msgid
 from typing import Any
 
 MAX_MEMORY_BYTES = 1 << 30
 """The library reads a response of any size."""
-SOCKET_TIMEOUT_S = 10.0
+CONNECT_TIMEOUT_S, RESPONSE_TIMEOUT_S = 10.0, 30.0
+SMTP_GREETING_TIMEOUT_S, SMTP_TRANSACTION_TIMEOUT_S, SMTP_QUIT_TIMEOUT_S = 300.0, 600.0, 1.0
+"""The minimums of RFC 5321, section 4.5.3.2. A client that gives up sooner after the final dot sends duplicates."""
 Request = dict[str, Any]
 
 
@@ -44,10 +53,10 @@ def restrict_connections(host: str, port: int) -> None:
 
 
 def _end_attempt_on_refusal() -> None:
-    """Report an HTTP status other than 2xx and an SMTP error code, which Apprise would reduce to False."""
+    """Report an HTTP status other than 2xx, which Apprise would reduce to False."""
     from requests.adapters import HTTPAdapter
 
-    send, sendmail = HTTPAdapter.send, smtplib.SMTP.sendmail
+    send = HTTPAdapter.send
 
     def send_and_check(*args: Any, **kwargs: Any) -> Any:
         status = (response := send(*args, **kwargs)).status_code
@@ -57,13 +66,7 @@ def _end_attempt_on_refusal() -> None:
             raise DeliveryError(f"the server returned HTTP {status}", status in (408, 429) or status >= 500)
         return response
 
-    def sendmail_and_check(*args: Any, **kwargs: Any) -> Any:
-        try:
-            return sendmail(*args, **kwargs)
-        except OSError as error:
-            raise DeliveryError(*_describe(error)) from None
-
-    HTTPAdapter.send, smtplib.SMTP.sendmail = send_and_check, sendmail_and_check  # type: ignore[method-assign]
+    HTTPAdapter.send = send_and_check  # type: ignore[method-assign]
 
 
 class _CauseRecorder(logging.Handler):
@@ -115,16 +118,19 @@ def _slack(request: Request, options: Request) -> tuple[Any, Request]:
     from apprise.plugins.slack import NotifySlack
 
     fields, message = request["fields"], request["message"]
-    plugin = NotifySlack(
+    plugin: Any = NotifySlack(
         token_a=fields["team"], token_b=fields["bot"], token_c=fields["token"], use_blocks=True, include_image=False,
         include_footer=False, **options,
     )  # fmt: skip
     plugin.webhook_url = f"{request['origin']}/services"
+    # A phone's alert shows only the top-level text, for which Apprise has no option.
+    alert, post = {"text": html.escape(message["title"], quote=False), "mrkdwn": False}, plugin._send
+    plugin._send = lambda url, payload: post(url, payload | alert)
     output = [html.escape(line, quote=False) for line in message["output"]]
     while sum(map(len, output)) > 2000:  # A block holds 3,000 characters, and escapes can make the text longer.
         del output[0]
     body = html.escape("\n".join(message["facts"]), quote=False) + _code_block(output)
-    return plugin, {"title": message["title"], "body": body, "body_format": "markdown"}
+    return plugin, {"body": body, "body_format": "markdown"}
 
 
 def _discord(request: Request, options: Request) -> tuple[Any, Request]:
@@ -174,42 +180,67 @@ def _ntfy(request: Request, options: Request) -> tuple[Any, Request]:
     return plugin, {"title": message["title"], "body": _plain(message), "body_format": "text"}
 
 
-def _mail(request: Request, options: Request) -> tuple[Any, Request]:
-    from apprise.plugins.email import NotifyEmail
-
-    fields, message, host = request["fields"], request["message"], request["host"].strip("[]")
-    plugin = NotifyEmail(
-        smtp_host=host, host=host, port=request["port"], from_addr=f"FLURM <{fields['from']}>", targets=[fields["to"]],
-        secure_mode={"smtp": "insecure", "smtps": "ssl", "smtp+starttls": "starttls"}[request["scheme"]],
-        user=fields.get("user"), password=fields.get("password"), format="text", **options,
-    )  # fmt: skip
-    return plugin, {"title": message["title"], "body": _plain(message), "body_format": "text"}
-
-
 PLUGINS: dict[str, Callable[[Request, Request], tuple[Any, Request]]] = {
-    "slack": _slack, "discord": _discord, "teams": _teams, "ntfy": _ntfy, "mail": _mail,
+    "slack": _slack, "discord": _discord, "teams": _teams, "ntfy": _ntfy,
 }  # fmt: skip
 """For each service, a function that returns its plugin, and the message with users' text escaped for it."""
 
 
+def _post(request: Request) -> None:
+    import apprise
+
+    logging.getLogger("apprise").addHandler(recorder := _CauseRecorder())
+    _end_attempt_on_refusal()
+    asset = apprise.AppriseAsset(app_id="FLURM", app_desc="FLURM", http_redirects=False)
+    options = {"asset": asset, "redirect": False, "cto": CONNECT_TIMEOUT_S, "rto": RESPONSE_TIMEOUT_S}
+    plugin, content = PLUGINS[request["service"]](request, options)
+    content["body_format"] = apprise.NotifyFormat(content["body_format"])
+    if not plugin.send(notify_type=apprise.NotifyType(request["message"]["level"]), **content):
+        raise DeliveryError(*_describe(recorder.cause))
+
+
+def _compose_mail(message: Request, sender: str, recipient: str) -> str:
+    mail, domain = MIMEText(_plain(message), "plain", "utf-8"), sender.partition("@")[2]
+    mail["Subject"] = Header(message["title"], "utf-8", header_name="Subject").encode()
+    mail["From"], mail["To"], mail["Date"] = f"FLURM <{sender}>", recipient, formatdate(localtime=True)
+    mail["Message-ID"] = f"<{message['id']}@{domain}>" if message["id"] else make_msgid(domain=domain)
+    mail["Auto-Submitted"] = "auto-generated"
+    return mail.as_string()
+
+
+def _send_mail(request: Request) -> None:
+    fields, address, tls = (
+        request["fields"],
+        (request["host"].strip("[]"), request["port"]),
+        ssl.create_default_context(),
+    )
+    server = (
+        smtplib.SMTP_SSL(*address, timeout=SMTP_GREETING_TIMEOUT_S, context=tls)
+        if request["scheme"] == "smtps"
+        else smtplib.SMTP(*address, timeout=SMTP_GREETING_TIMEOUT_S)
+    )
+    if request["scheme"] == "smtp+starttls":
+        server.starttls(context=tls)
+    if "user" in fields:
+        server.login(fields["user"], fields["password"])
+    assert server.sock is not None
+    server.sock.settimeout(SMTP_TRANSACTION_TIMEOUT_S)
+    server.sendmail(fields["from"], [fields["to"]], _compose_mail(request["message"], fields["from"], fields["to"]))
+    with contextlib.suppress(OSError):  # The server has accepted the mail, whatever it does next.
+        server.sock.settimeout(SMTP_QUIT_TIMEOUT_S)
+        server.quit()
+
+
 def send(request: Request) -> tuple[str, bool]:
     """Send the message, and return the error, which is empty on success, and whether to retry."""
-    logging.getLogger("apprise").addHandler(recorder := _CauseRecorder())
     try:
-        import apprise
-
-        _end_attempt_on_refusal()
-        asset = apprise.AppriseAsset(app_id="FLURM", app_desc="FLURM", http_redirects=False)
-        options = {"asset": asset, "redirect": False, "cto": SOCKET_TIMEOUT_S, "rto": SOCKET_TIMEOUT_S}
-        plugin, content = PLUGINS[request["service"]](request, options)
-        content["body_format"] = apprise.NotifyFormat(content["body_format"])
         restrict_connections(request["host"].strip("[]"), request["port"])
-        is_sent = plugin.send(notify_type=apprise.NotifyType(request["message"]["level"]), **content)
+        (_send_mail if request["service"] == "mail" else _post)(request)
     except DeliveryError as error:
         return error.args[0], error.args[1]
     except Exception as error:
         return _describe(error)
-    return ("", False) if is_sent else _describe(recorder.cause)
+    return "", False
 
 
 def main() -> None:

@@ -4,7 +4,8 @@ As with webhooks, every controller queues the same notifications in memory and o
 not discard duplicates, so the leader logs the result of each attempt. The other controllers then drop what is done, and
 a new leader continues with the rest.
 
-A few threads share the work. A user occupies at most one of them, and the destination that has waited longest is next.
+A mail server may take minutes to answer, so mail and HTTP each have a few threads. A user occupies at most one of each
+kind, and the destination that has waited longest is next.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from dataclasses import dataclass, field
 
 import structlog
 
+from flurm.config.notifications import MAIL
 from flurm.controller import messages as m
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.notifications import transport
@@ -31,6 +33,7 @@ from flurm.util.os_errors import describe_error
 from flurm.util.supervised_threads import ServiceThread
 
 MAX_THREADS = 4
+"""The limit on attempts in progress, for mail and for HTTP."""
 MAX_QUEUED = 200
 """The limit for each destination."""
 INTERVAL_S = 1.0
@@ -59,6 +62,11 @@ class _Outbox:
     """The number of notifications that were discarded unsent. The next message mentions it."""
     composed: tuple[Notification, Message] | None = None
     """The message of the last attempt, so that a retry need not read the job's output again."""
+    sending_to: Destination | None = None
+    """The destination of the attempt in progress."""
+
+
+_Work = tuple[_Outbox, Destination, Notification]
 
 
 class Notifier:
@@ -68,7 +76,6 @@ class Notifier:
         """Start with nothing queued. `propose` passes a command to the job manager without waiting."""
         self._env, self._compose, self._propose = env, compose, propose
         self._outboxes: dict[tuple[int, str], _Outbox] = {}
-        self._busy_users: set[int] = set()
         self._changed = threading.Condition()
         self._threads = 0
         self._is_closed = False
@@ -105,7 +112,7 @@ class Notifier:
             outbox.last_position = notification.position
             if notification.kind is Kind.TEST:  # The user is waiting, and may just have repaired the destination.
                 outbox.due_s = min(outbox.due_s, now_s + INTERVAL_S)
-            if self._threads < min(MAX_THREADS, len(self._outboxes)):
+            if self._threads < min(2 * MAX_THREADS, len(self._outboxes)):
                 ServiceThread("sends notifications", self._run).start()
                 self._threads += 1
 
@@ -116,26 +123,38 @@ class Notifier:
                 self._deliver(outbox, destination, notification)
             finally:
                 with self._changed:
-                    self._busy_users.discard(outbox.owner)
+                    outbox.sending_to = None
 
-    def _take(self) -> tuple[_Outbox, Destination, Notification] | None:
+    def _take(self) -> _Work | None:
         """Wait for a notification to send. Return None if the calling thread is no longer needed."""
         with self._changed:
             while not self._is_closed:
-                ready = [
+                due = [
                     (outbox, destination, outbox.queue[0])
                     for outbox in list(self._outboxes.values())
-                    if outbox.owner not in self._busy_users and (destination := self._prune(outbox)) is not None
+                    if outbox.sending_to is None and (destination := self._prune(outbox)) is not None
                 ]
                 if self._threads > len(self._outboxes):
                     break
-                if ready and self._env.published.is_active_leader:
+                if self._env.published.is_active_leader and (ready := self._within_limits(due)):
                     work = min(ready, key=lambda item: item[0].due_s)
-                    self._busy_users.add(work[0].owner)
+                    work[0].sending_to = work[1]
                     return work
                 self._changed.wait(POLL_S)
             self._threads -= 1
             return None
+
+    def _within_limits(self, due: list[_Work]) -> list[_Work]:
+        """Return the work for which a thread of its kind is free, and whose user has no other of that kind."""
+        senders: dict[bool, set[int]] = {True: set(), False: set()}
+        for outbox in self._outboxes.values():
+            if outbox.sending_to is not None:
+                senders[outbox.sending_to.service == MAIL].add(outbox.owner)
+        return [
+            (outbox, destination, notification)
+            for outbox, destination, notification in due
+            if len(users := senders[destination.service == MAIL]) < MAX_THREADS and outbox.owner not in users
+        ]
 
     def _prune(self, outbox: _Outbox) -> Destination | None:
         """Discard what is done or expired, and return the outbox's destination if a notification is due."""
@@ -175,7 +194,8 @@ class Notifier:
         try:
             if outbox.composed is None or outbox.composed[0] is not notification:
                 outbox.composed = notification, self._compose(notification, destination)
-            message = outbox.composed[1]
+            id_parts = (notification.time_s, *notification.position, outbox.owner, outbox.name)
+            message = outbox.composed[1]._replace(id=".".join(map(str, id_parts)))
             if dropped:
                 note = f"{dropped} earlier notifications were dropped, because too many were waiting or they expired."
                 message = message._replace(facts=(*message.facts, note))

@@ -19,7 +19,8 @@ from flurm.controller.webhooks.transport import read_private_file
 from flurm.core.records.notifications import Destination
 from flurm.util.interpreter import package_environment
 
-TIMEOUT_S = 30.0
+TIMEOUT_S, MAIL_TIMEOUT_S = 60.0, 1800.0
+"""The limits on a whole attempt. The sender has shorter ones for each step."""
 _SENDER = Path(__file__).with_name("apprise_sender.py")
 
 
@@ -30,6 +31,8 @@ class Message(NamedTuple):
     level: str
     facts: tuple[str, ...]
     output: tuple[str, ...] = ()
+    id: str = ""
+    """The same in every attempt of every leader, so that a mail server can discard a duplicate."""
 
 
 class Result(NamedTuple):
@@ -40,17 +43,18 @@ class Result(NamedTuple):
 
 
 def send(config: Config, destination: Destination, message: Message) -> Result:
-    """Send a message if the configuration still allows its destination. Blocks for up to TIMEOUT_S."""
+    """Send a message if the configuration still allows its destination. Blocks until the attempt has ended."""
     if problem := notifications.find_problem(config, destination.service, destination.origin):
         return Result(problem)
+    timeout_s = MAIL_TIMEOUT_S if destination.service == notifications.MAIL else TIMEOUT_S
     try:
-        request = _build_request(config, destination) | {"message": message._asdict(), "timeout_s": TIMEOUT_S}
+        request = _build_request(config, destination) | {"message": message._asdict(), "timeout_s": timeout_s}
         sender = subprocess.run(
             [sys.executable, "-P", _SENDER], input=json.dumps(request).encode(), stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL, env=_sender_environment(), cwd="/", timeout=TIMEOUT_S, check=True,
+            stderr=subprocess.DEVNULL, env=_sender_environment(), cwd="/", timeout=timeout_s, check=True,
         )  # fmt: skip
     except subprocess.TimeoutExpired:
-        return Result(f"the server did not finish its response within {TIMEOUT_S:.0f} s", may_retry=True)
+        return Result(f"the server did not finish its response within {timeout_s:.0f} s", may_retry=True)
     except subprocess.CalledProcessError as error:
         return Result(f"the process that sends notifications ended with status {error.returncode}", may_retry=True)
     except OSError as error:

@@ -67,11 +67,11 @@ def send_mail(mailbox, scheme: str = "smtp", **settings) -> Result:
     return send("mail", "a.b+c@lab.test", notify_mail_server=server, notify_mail_from="flurm@lab.test", **settings)
 
 
-def test_slack_receives_blocks(service):
+def test_slack_receives_the_title_as_top_level_text_and_the_rest_as_a_block(service):
     request = deliver(service, "slack")
     assert request.path == PATHS["slack"]
+    assert (request.body["text"], request.body["mrkdwn"]) == (MESSAGE.title, False)
     assert request.body["attachments"][0]["blocks"] == [
-        {"type": "header", "text": {"type": "plain_text", "text": MESSAGE.title, "emoji": True}},
         {
             "type": "section",
             "text": {"type": "mrkdwn", "text": "It exited with code 3.\n```\nloss 0.5\nTraceback\n```"},
@@ -111,6 +111,30 @@ def test_mail_server_receives_plain_text():
     ((sender, recipients, mail),) = mailbox.mails
     assert (sender, recipients, mail["Subject"]) == ("flurm@lab.test", ["a.b+c@lab.test"], MESSAGE.title)
     assert (mail.get_content_type(), mail.get_content().splitlines()) == ("text/plain", PLAIN_TEXT.splitlines())
+
+
+@pytest.mark.parametrize("address", ["flurm@head1", "o'brien@lab.test", "_r&d=x@a.b"])
+def test_every_accepted_address_can_send_and_receive(address):
+    with mail_service() as mailbox:
+        server = f"smtp://127.0.0.1:{mailbox.port}"
+        assert send("mail", address, notify_mail_server=server, notify_mail_from=address) == Result()
+    ((sender, recipients, mail),) = mailbox.mails
+    assert (sender, recipients, mail["From"], mail["To"]) == (address, [address], f"FLURM <{address}>", address)
+
+
+def test_title_cannot_add_a_mail_header():
+    title = "=?utf-8?q?=0ABcc:_x?= \nBcc: b@lab.test " + "long " * 40
+    with mail_service() as mailbox:
+        settings = {"notify_mail_server": f"smtp://127.0.0.1:{mailbox.port}", "notify_mail_from": "flurm@lab.test"}
+        assert send("mail", "a@lab.test", MESSAGE._replace(title=title), **settings) == Result()
+    assert "Bcc" not in mailbox.mails[0][2]
+
+
+@thorough_only
+def test_mail_counts_as_sent_if_the_relay_accepts_it_late_and_ignores_quit():
+    with mail_service() as mailbox:
+        mailbox.delay_s, mailbox.answers_quit = 12, False
+        assert send_mail(mailbox) == Result()
 
 
 @pytest.mark.parametrize(
@@ -157,7 +181,7 @@ def test_proxy_and_netrc_of_the_controller_are_ignored(service, other, tmp_path,
 def test_markup_in_names_and_output_stays_text(service, name):
     body = deliver(service, name, Message(MARKUP, "info", ("fact",), (MARKUP,))).body
     if name == "slack":
-        assert "<" not in json.dumps(body) and body["attachments"][0]["blocks"][1]["text"]["text"].count("```") == 2
+        assert "<" not in json.dumps(body) and body["attachments"][0]["blocks"][0]["text"]["text"].count("```") == 2
     elif name == "discord":
         assert body["content"].count("```") == 2 and "[x](y)" not in body["content"].partition("```")[0]
     else:
@@ -168,7 +192,7 @@ def test_markup_in_names_and_output_stays_text(service, name):
 @pytest.mark.parametrize(
     ("name", "character", "measure", "limit"),
     [
-        ("slack", "<", lambda body: len(body["attachments"][0]["blocks"][1]["text"]["text"]), 3000),
+        ("slack", "<", lambda body: len(body["attachments"][0]["blocks"][0]["text"]["text"]), 3000),
         ("discord", "x", lambda body: len(body["content"]), 2000),
         ("ntfy", "€", lambda body: len(body["message"].encode()), 4096),
     ],

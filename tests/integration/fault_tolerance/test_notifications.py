@@ -20,7 +20,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.notifications import AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
 from tests.support.controller.in_process import client_of, running_controller
-from tests.support.controller.notification_services import TIMEOUT_S, TOKEN, http_service
+from tests.support.controller.notification_services import TIMEOUT_S, TOKEN, http_service, mail_service
 from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.faults.daemons import RpcClient
 from tests.support.waiting import wait_until
@@ -157,6 +157,41 @@ def test_users_silent_servers_block_neither_the_controller_nor_another_user(tmp_
         add(client, service)
         assert [end_job(client)] == service.titles(1)
         assert status(other).attempts == 0 and len(silent.attempts) == 1
+
+
+@contextlib.contextmanager
+def controller_with_mail(tmp_path, service):
+    with mail_service() as mailbox:
+        settings = {"notify_mail_server": f"smtp://127.0.0.1:{mailbox.port}", "notify_mail_from": "flurm@head1"}
+        with running_controller(tmp_path, notify_allow=f"mail,ntfy={service.origin}", **settings) as controller:
+            yield client_of(controller), mailbox
+
+
+@thorough_only
+def test_slow_mail_relay_holds_up_no_other_service(tmp_path, service):
+    with controller_with_mail(tmp_path, service) as (client, mailbox):
+        mailbox.delay_s = 3600
+        for number in range(delivery.MAX_THREADS + 1):
+            user = RpcClient(client.address, msgspec.structs.replace(client.signer, uid=os.getuid() + number))
+            ask(user, AddRequest("mail", "mail", "a@lab.test"))
+            ask(user, ProbeRequest("mail"))
+        wait_until(lambda: len(mailbox.mails) >= delivery.MAX_THREADS, TIMEOUT_S)
+        add(client, service)
+        assert [end_job(client)] == service.titles(1)
+        assert len(mailbox.mails) == delivery.MAX_THREADS
+
+
+@thorough_only
+def test_mail_keeps_its_message_id_only_when_it_is_retried(tmp_path, service):
+    with controller_with_mail(tmp_path, service) as (client, mailbox):
+        mailbox.reply = "451 later"
+        ask(client, AddRequest("mail", "mail", "a@lab.test"))
+        end_job(client)
+        wait_until(lambda: len(mailbox.mails) >= 2, TIMEOUT_S)
+        mailbox.reply, title = "250 OK", end_job(client)
+        wait_until(lambda: mailbox.mails[-1][2]["Subject"] == title, TIMEOUT_S)
+        *retried, second = (str(mail["Message-ID"]) for _, _, mail in mailbox.mails)
+        assert len(set(retried)) == 1 and second not in retried
 
 
 @thorough_only

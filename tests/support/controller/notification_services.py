@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import email
 import email.policy
@@ -112,11 +113,17 @@ class Mailbox:
 
     def __init__(self, port: int) -> None:
         self.port, self.reply, self.mails = port, "250 OK", []
+        self.delay_s, self.answers_quit = 0.0, True
 
     async def handle_DATA(self, server, session, envelope) -> str:
         message = email.message_from_bytes(envelope.content, policy=email.policy.default)
         self.mails.append((envelope.mail_from, envelope.rcpt_tos, message))
+        await asyncio.sleep(self.delay_s)
         return self.reply
+
+    async def handle_QUIT(self, server, session, envelope) -> str:
+        await asyncio.sleep(0 if self.answers_quit else 3600)
+        return "221 Bye"
 
 
 @contextlib.contextmanager
