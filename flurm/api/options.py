@@ -25,6 +25,7 @@ from flurm.client.hostfiles import NODE_LIST_OPTIONS
 from flurm.client.options import Argument, ParsedOptions, UsageError
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
+from flurm.client.text_files import to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.config.errors import closest_match
 from protocol import fault_tolerance
@@ -203,9 +204,9 @@ def _build_script(command: Command) -> Script:
     """Return a validated batch script from a script path, script text or command."""
     if isinstance(command, os.PathLike):
         path = Path(command).expanduser().absolute()
-        script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
+        script = Script(to_unix_text(path.read_bytes().decode(errors="surrogateescape")), path.name, [str(path)])
     elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
-        script = Script(batch_submit.dedent_script(command), "sbatch", [])
+        script = Script(batch_submit.dedent_script(to_unix_text(command)), "sbatch", [])
     else:
         script = _wrap_command(command)
     if not script.text.startswith("#!"):
@@ -213,8 +214,8 @@ def _build_script(command: Command) -> Script:
         raise ValueError(f"{script.name}: a batch script must begin with a line such as #!/bin/sh, not {first_line!r}")
     if "\0" in script.text:
         raise ValueError(f"{script.name}: a batch script must not contain a zero byte")
-    if "\r\n" in script.text or "\r" in script.text.partition("\n")[0]:
-        raise ValueError(f"{script.name}: the script has DOS line breaks (\\r); convert them to Unix line breaks")
+    if "\r\n" in script.text:
+        raise ValueError(f"{script.name}: the command has DOS line breaks (\\r); convert them to Unix line breaks")
     if len(split_hetjob_script(script.text)) > 1:
         raise ValueError(f"{script.name}: flurm.submit does not support heterogeneous jobs; use sbatch")
     return script

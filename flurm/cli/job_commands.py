@@ -22,6 +22,7 @@ from flurm.client.main import run
 from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, recent, with_arg
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
+from flurm.client.text_files import require_utf8, to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.client.version_negotiation import NegotiatingClient
 from protocol import fault_tolerance
@@ -180,6 +181,8 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
             f"the #FLURM and #SBATCH lines of {path} are ignored when it runs as a command; "
             f"use `flurm {shlex.join(args)}`"
         )
+    if not is_script and (path := batch_submit.windows_script_run_by_shell(command)):
+        print_notice(f"the shell will misread the Windows line endings of {path}; convert them, as with dos2unix")
     # The name may be too long for a path.
     if command[1:] and " " in command[0] and not os.path.exists(command[0]):  # noqa: PTH110
         print_notice(
@@ -219,6 +222,8 @@ def _refuse_source_file_as_command(args: Sequence[str], command: list[str]) -> N
     interpreter = _INTERPRETERS.get(Path(word).suffix.lower())
     if interpreter is None or not os.path.isfile(word):  # noqa: PTH113
         return
+    if not Path(word).stat().st_size:
+        raise click.ClickException(f"{word} is empty")
     # A shell runs an executable file without a #! line as a shell script.
     if (program := shutil.which(word)) and (interpreter == "bash" or _may_have_shebang(program)):
         return
@@ -253,7 +258,12 @@ def _read_batch_script(command: list[str]) -> Script:
     """Read the script that `command` names. Raises CommandError for a heterogeneous job."""
     from flurm.client.sbatch.command import read_script
 
-    script = read_script(command)
+    def convert(raw: bytes) -> bytes:
+        return to_unix_text(require_utf8(raw.decode(errors="surrogateescape"), command[0])).encode(
+            errors="surrogateescape"
+        )
+
+    script = read_script(command, convert)
     if len(split_hetjob_script(script.text)) > 1:
         raise CommandError(f"{script.name} is a heterogeneous job; submit it with `flurm sbatch {shlex.join(command)}`")
     return script

@@ -41,6 +41,7 @@ __all__ = [
     "is_batch_script",
     "script_with_ignored_directives",
     "submit",
+    "windows_script_run_by_shell",
     "wrap_command",
 ]
 
@@ -62,6 +63,9 @@ _UNBUFFERED = "PYTHONUNBUFFERED"
 """Python buffers output to a file, so a job would seem silent to `flurm logs` and to --stall-timeout."""
 _SBATCH_ONLY_OPTIONS = ("test_only", "wait", "uid", "gid", "wrap")
 """Options that a script's directives may contain but only sbatch implements."""
+_BYTE_ORDER_MARKS = b"\xef\xbb\xbf\xff\xfe"
+_WINDOWS_SHEBANG = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff\0)#\0?!|#![^\n]*\r")
+"""A first line that names an interpreter which the kernel would not find."""
 _SIMPLE_COMMAND = re.compile(r"""(?:[\w \t./=:,@%+~-]|'[^']*'|"[^"`$\\]*")+""")
 """A shell line that consists of a single simple command."""
 _BUILTIN_OR_ASSIGNMENT = re.compile(
@@ -83,14 +87,12 @@ def wrap_command(command: Sequence[str], *, is_shell_line: bool) -> Script:
 
 def is_batch_script(word: str) -> bool:
     """Return whether a word names a script file that the shell could not run as a command."""
-    if not _is_external_program(word) or shutil.which(word):
+    if not _is_external_program(word):
         return False
-    with contextlib.suppress(OSError, ValueError):
-        if Path(word).is_file():
-            with Path(word).open("rb") as file:
-                head = file.read(4096)
-            return head.startswith(b"#!") or b"#SBATCH" in head
-    return False
+    if shutil.which(word):  # Under WSL, every file on a Windows drive is executable.
+        return "/" in word and bool(_WINDOWS_SHEBANG.match(_read_head(word)))
+    head = _read_head(word).replace(b"\0", b"").lstrip(_BYTE_ORDER_MARKS)  # UTF-16 is refused later, by name.
+    return head.startswith(b"#!") or b"#SBATCH" in head
 
 
 def script_with_ignored_directives(command: Sequence[str]) -> str | None:
@@ -99,13 +101,27 @@ def script_with_ignored_directives(command: Sequence[str]) -> str | None:
     The script may be run directly or through sh or bash.
     """
     first, *rest = command[0].split() if len(command) == 1 else command
-    path = rest[0] if rest and Path(first).name in ("sh", "bash") else first
+    head = _read_head(path := _shell_operand([first, *rest]) or first).lstrip(_BYTE_ORDER_MARKS)
+    return path if head.startswith(b"#!") and re.search(rb"\n#(SBATCH|FLURM\b)", head) else None
+
+
+def windows_script_run_by_shell(command: Sequence[str]) -> str | None:
+    """Return the path of a file with Windows line endings that the command passes to sh or bash, or None."""
+    path = _shell_operand(command[0].split() if len(command) == 1 else command)
+    return path if path and _read_head(path).partition(b"\n")[0].endswith(b"\r") else None
+
+
+def _shell_operand(words: Sequence[str]) -> str | None:
+    return words[1] if words[1:] and Path(words[0]).name in ("sh", "bash") else None
+
+
+def _read_head(path: str) -> bytes:
+    """Return the start of a regular file, or nothing if the path names none that can be read."""
     with contextlib.suppress(OSError, ValueError):
         if Path(path).is_file():
             with Path(path).open("rb") as file:
-                head = file.read(4096)
-            return path if head.startswith(b"#!") and re.search(rb"\n#(SBATCH|FLURM\b)", head) else None
-    return None
+                return file.read(4096)
+    return b""
 
 
 def dedent_script(text: str) -> str:

@@ -168,11 +168,11 @@ def _load_script(cli_options: Mapping[str, str | None], operands: list[str]) -> 
     return read_script(operands)
 
 
-def read_script(operands: list[str]) -> Script:
+def read_script(operands: list[str], convert: Callable[[bytes], bytes] = bytes) -> Script:
     """Read and validate the script file named by the first operand; the rest are its arguments. Raises CommandError."""
     path = _find_script(operands[0])
     try:
-        text = Path(path).read_bytes()
+        text = convert(Path(path).read_bytes())
     except IsADirectoryError:
         text = b""
     except OSError:
