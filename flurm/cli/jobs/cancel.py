@@ -19,9 +19,12 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     This command accepts the options of scancel; see `flurm scancel --help`. Unlike scancel, it fails for a job that
     does not exist, and says so if a job has already ended or none matches the filters.
 
+    --all cancels your own jobs, and never another user's. Filters narrow it. On a terminal, it asks first.
+
     \b
     Examples:
       flurm cancel 12 13
       flurm cancel --name train
+      flurm cancel --all
     """
-    return job_commands.run_slurm_command(config_path, "scancel", *words, reports_misses=True)
+    return job_commands.run_slurm_command(config_path, "scancel", *words, is_flurm_cancel=True)

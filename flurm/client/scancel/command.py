@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from flurm.client import cluster_selection, federation
+from flurm.client import caller, cluster_selection, federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.hostfiles import read_hostfile
 from flurm.client.jobs import format_id_ranges, format_job_id, includes_any_node, parse_task_ids, split_job_ids
-from flurm.client.options import Argument, flag, is_false_value, parse, with_arg
+from flurm.client.options import Argument, Option, flag, is_false_value, parse, recent, with_arg
 from flurm.client.squeue.arrays import narrow_to_tasks
 from flurm.client.users import current_uid, uid_of
 from flurm.core.jobs.targets import parse_target
@@ -59,6 +59,7 @@ OPTIONS = (
     flag("version", "V"),
     with_arg("wckey", "", env_var="SCANCEL_WCKEY"),
 )
+_FLURM_CANCEL_OPTIONS = (*OPTIONS, recent(flag("all")))
 _ID = re.compile(r"(\d+)(?:_(\*|\d+|\[[\d,:%-]+\])|\+(\d+))?(?:\.(\d+|batch|extern))?")
 _KILL_FLAGS = {"batch": KillFlag.JOB_BATCH, "full": KillFlag.FULL_JOB, "hurry": KillFlag.HURRY, "cron": KillFlag.CRON}
 _FILTERS = ("account", "name", "nodelist", "partition", "qos", "reservation", "state", "user", "wckey")
@@ -87,11 +88,11 @@ class CancelRequest(msgspec.Struct):
         return any(name in self.options for name in _FILTERS) or "interactive" in self.options
 
 
-def run(argv: list[str], controller: Callable[[], ControllerClient], *, reports_misses: bool = False) -> int:
-    """Run scancel and return the exit status."""
-    request = parse_request(argv)
+def run(argv: list[str], controller: Callable[[], ControllerClient], *, is_flurm_cancel: bool = False) -> int:
+    """Run scancel, or `flurm cancel`, and return the exit status."""
+    request = parse_request(argv, _FLURM_CANCEL_OPTIONS if is_flurm_cancel else OPTIONS)
     clients = cluster_selection.requested_clusters("scancel", request.options, controller)
-    request.is_local, request.reports_misses = bool(clients), reports_misses and "quiet" not in request.options
+    request.is_local, request.reports_misses = bool(clients), is_flurm_cancel and "quiet" not in request.options
     return max([_cancel_on_cluster(request, client) for client in clients or [controller()]])
 
 
@@ -135,6 +136,9 @@ def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
             ],
             default=0,
         )
+    if "all" in request.options and selected and caller.is_terminal(0) and not _confirm_all(request, selected):
+        print("flurm: nothing was cancelled", file=sys.stderr)
+        return 1
     targets = list(_exact_targets(selected))
     # Each request must be routed to its job's origin.
     if "sibling" in request.options or any(job.fed_origin_str for job in selected):
@@ -143,11 +147,15 @@ def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
     return max([_signal_many(request, batch, controller) for batch in batches], default=0)
 
 
-def parse_request(argv: list[str]) -> CancelRequest:
+def parse_request(argv: list[str], known: Sequence[Option] = OPTIONS) -> CancelRequest:
     """Parse scancel's command line and SCANCEL_* variables. Raises UsageError or CommandError."""
-    parsed, operands = parse("scancel", OPTIONS, argv)
+    parsed, operands = parse("scancel", known, argv)
     parsed = [("user", str(current_uid())) if name == "me" else (name, value) for name, value in parsed]
     options = _options_from_env() | dict(parsed)
+    if "all" in options:
+        if operands or any(name == "user" and _parse_user(value or "") != current_uid() for name, value in parsed):
+            raise CommandError("Error: --all selects your own jobs, so it takes neither job IDs nor another --user")
+        options["user"] = str(current_uid())
     targets = [text for operand in operands for text in _split_operand(operand)]
     for text in targets:
         if not _ID.fullmatch(text):
@@ -328,6 +336,15 @@ def _prompt_to_cancel(job: JobInfo, step: str = "") -> bool:
         return input(prompt).strip().lower().startswith("y")
     except EOFError:
         return False
+
+
+def _confirm_all(request: CancelRequest, jobs: list[JobInfo]) -> bool:
+    """Ask once whether to cancel or signal all of these jobs. End of input means no."""
+    caller.require_own_process()
+    count = sum(len(parse_task_ids(job.array_task_str or "")) or 1 for job in jobs)
+    verb = "Cancel" if request.signal == signals.SIGKILL else "Signal"
+    print(f"{verb} {count} of your jobs? [y/N] ", end="", file=sys.stderr, flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def _signal_target(
