@@ -22,6 +22,8 @@ from flurm.client.sbatch.directives import parse_directives, split_hetjob_script
 from flurm.client.sbatch.environment import exported_env, option_env
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_flurm_options
 from flurm.client.sbatch.request import Script, build_base_description
+from flurm.client.text_files import to_unix_text
+from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.slurm.name_service import identity_of
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import render
@@ -48,7 +50,7 @@ class FormField(NamedTuple):
 FIELDS = (
     FormField("job-name", "Name", ""),
     FormField("partition", "Partition", ""),
-    FormField("time", "Time limit", "1:30:00"),
+    FormField("time", "Time limit", "2h"),
     FormField("cpus-per-task", "CPUs per task", "4"),
     FormField("mem", "Memory per node", "8G"),
     FormField("gpus", "GPUs", "1"),
@@ -104,7 +106,7 @@ async def submit_job(page: PageRequest, form: Form) -> Response:
     lines = [
         line.removeprefix("sbatch: ").removeprefix("error: ").removeprefix("fatal: ") for line in failure.split("\n")
     ]
-    values = {"form": form, "failure": lines}
+    values = {"form": form, "failure": list(map(add_format_hint, lines))}
     return await page.compute(lambda: render.render_page(page, "submit", view(page) | values, status))
 
 
@@ -127,6 +129,7 @@ def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
     if operands:
         raise CommandError(f"“{operands[0]}” is not an sbatch option")
     parsed = [(name, _expand_home(value, home) if value and name in PATH_OPTIONS else value) for name, value in parsed]
+    parsed = [(name, value and to_slurm_value(name, value)) for name, value in parsed]
     options = resolve_options(
         collect_options(parse_directives(text, "the script", dict(parsed))), collect_options(parsed)
     )
@@ -149,7 +152,7 @@ def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
 
 def _normalize_script(raw: str) -> str:
     """Validate a submitted script, convert its line endings and add a shebang line if it has none."""
-    text = raw.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+    text = to_unix_text(raw)
     if text.count("\n") > MAX_SCRIPT_LINES:
         raise CommandError(f"The script exceeds {MAX_SCRIPT_LINES:,} lines; use sbatch in a shell")
     if sum(map(len, _DIRECTIVE.findall(text))) > MAX_OPTIONS_LENGTH:

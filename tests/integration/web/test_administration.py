@@ -98,6 +98,15 @@ def test_invalid_values_are_reported_and_stay_in_the_form(admin, text):
 
 
 @thorough_only
+def test_durations_take_units(admin):
+    assert admin.post("/admin/create-qos", {"Name": "units", "MaxWallDurationPerJob": "2h"}).status == 303
+    assert form_values(admin.get("/admin/change-qos?qos=units"))["MaxWallDurationPerJob"] == "02:00:00"
+    times = {"Name": "units", "StartTime": "2090-01-31T08:00", "Duration": "1h30m"}
+    assert admin.post("/admin/create-reservation", RESERVATION | times).status == 303
+    assert form_values(admin.get("/admin/change-reservation?reservation=units"))["EndTime"] == "2090-01-31T09:30:00"
+
+
+@thorough_only
 def test_form_keeps_changes_made_while_it_was_open(site, admin):
     site.sacctmgr("add account shared maxjobs=1 grptres=cpu=1,node=1")
     opened = form_values(admin.get(path := "/admin/change-account?account=shared"))

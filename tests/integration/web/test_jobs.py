@@ -56,6 +56,14 @@ def test_job_uses_directives_and_form_fields_but_not_controller_env(cluster, adm
     assert (job.name, job.time_limit, job.comment, job.user_id) == ("lines", 9, "two words", CURRENT_USER.pw_uid)
 
 
+def test_form_takes_the_durations_and_sizes_of_the_command_line(cluster, admin, tmp_path):
+    job_id = submit_form(admin, tmp_path, "true", time="2h", mem="0.25G", options="--hold --time-min 1h30m")
+    job = cluster.client.jobs()[job_id]
+    assert (job.time_limit, job.time_min, job.pn_min_memory) == (120, 90, 256)
+    assert "a form such as 2h" in admin.post("/submit", {"script": "true", "time": "soon"}).text
+    assert admin.post("/jobs", {"action": "cancel", "job": job_id}).status == 303
+
+
 def test_script_paths_and_output_are_visible_only_to_owner_and_operators(cluster, admin, tmp_path):
     job_id = submit_form(admin, tmp_path, "echo $((6 * 7007)) # confidential")
     await_page_text(cluster, admin, f"/jobs/{job_id}", "42042")

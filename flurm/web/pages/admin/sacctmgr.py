@@ -11,6 +11,7 @@ from typing import Any
 from flurm.client.accounting.connection import AccountingClient, split_commas, strip_quotes
 from flurm.client.sacctmgr import fields
 from flurm.client.sacctmgr.changes import request_change
+from flurm.client.value_formats import slurm_duration
 from flurm.core.outcome import is_operator
 from flurm.web.auth import HttpUser
 from flurm.web.pages import registry
@@ -63,6 +64,8 @@ def _new_value(keyword: str, before: str, after: str) -> str:
         old, new = ({item.partition("=")[0].lower(): item for item in split_commas(text)} for text in (before, after))
         edits = [new.get(name, f"{name}=-1") for name in old | new if old.get(name) != new.get(name)]
         return ",".join(edits) or after
+    if kind is fields.MINUTES:
+        after = slurm_duration(after)
     return after if after or kind in _CLEARED_BY_EMPTY_VALUE else "-1"
 
 

@@ -9,6 +9,7 @@ from flurm.client.accounting.connection import split_commas
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import format_reservation_flags, parse_reservation
 from flurm.client.scontrol.update_node import parse_node_update
+from flurm.client.value_formats import slurm_duration
 from flurm.web.auth import HttpUser
 from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values
 from flurm.web.pages.request import PageError
@@ -54,6 +55,8 @@ def _set_reservation(msg_type: MessageType, user: HttpUser, submission: Submissi
     target, changes, before = submission
     values = {key: ",".join(split_commas(text)) if key in _LIST_FIELDS else text for key, text in changes.items()}
     values["ReservationName"] = values.pop("Name", target.get("reservation", ""))
+    if "Duration" in values:
+        values["Duration"] = slurm_duration(values["Duration"])
     if "Duration" in values and not values.get("EndTime"):
         values.pop("EndTime", None)
     elif "StartTime" in values and before.get("EndTime"):  # Otherwise the end would move along with the start.
