@@ -14,5 +14,7 @@ CODE_FLAG = 0x0400
 """Registration flag: the daemon unpacks code snapshots."""
 IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100
 """Registration flags: the node has a working container runtime, and that runtime can pass GPUs to a container."""
+TLS_FLAG = 0x0080
+"""Registration flag: the daemon accepts TLS."""
 PARTITIONS_KEY = "Partitions"
 """The key under which a dynamic node lists the partitions that it joins."""

@@ -23,6 +23,7 @@ import msgspec
 import structlog
 
 from flurm.net import rpc
+from flurm.net.transport import for_command
 from flurm.node import spool
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
@@ -249,6 +250,7 @@ def _send(
             restrict_uid=uid,
             timeout_s=settings.message_timeout_s,
             connect_s=connect_s,
+            transport=for_command(srun.get("pin", "")),
         )
     except rpc.NoResponseError:
         pass  # The message was received.

@@ -106,9 +106,9 @@ class StepTracker(GenServer[NodeEnvironment]):
                 return Reply(
                     state.launcher.terminate(job_id, grace_s, reason, only=lambda key: key.step_id == step_id), state
                 )
-            case m.Attach(key, address, init_message):
+            case m.Attach(key, address, init_message, pin):
                 pids = state.srun_events.running_tasks(key)
-                return Reply(pids if pids and state.launcher.attach(key, address, init_message) else {}, state)
+                return Reply(pids if pids and state.launcher.attach(key, address, init_message, pin) else {}, state)
             case m.SendToZygote(zygote_request, fds):
                 return Reply(self._send_to_zygote(zygote_request, fds, state), state)
             case m.Terminate():

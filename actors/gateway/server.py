@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from flurm.config.records import Config
 from flurm.controller.gateway.messages import Serve
+from flurm.net import transport
 from flurm.otp import GenServer, NoReply, Ok, Stop
 from protocol.gateway import SERVER_NAME
 from protocol.tunnels import CHUNK_BYTES
@@ -72,6 +73,7 @@ class Gateway(GenServer[Any]):
         from flurm.net.server.http_servers import LimitedHttpConnection, start_http_server
         from flurm.net.server.web_certificate import WebCertificate
 
+        transport.set_default(config)
         raise_fd_limit(2 * MAX_TUNNELS)
         certificate = WebCertificate(_with_cluster_certificate(config)) if config.gateway_port else None
         state.app = create_app(self.system, config)

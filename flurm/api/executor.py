@@ -247,6 +247,7 @@ def _submit_worker_job(
     """
     check_purged_dependencies(after, controller)
     settings = {"hosts": listener.hosts, "port": listener.port, "secret": listener.secret.hex(), "number": number}
+    settings["pin"] = listener.pin
     environment = [*job.environment, f"{worker.SETTINGS_VARIABLE}={json.dumps(settings)}"]
     return submit_description(msgspec.structs.replace(job, environment=environment), controller)
 

@@ -17,7 +17,9 @@ from flurm.client.connection import ControllerClient
 from flurm.client.steps.ports import bind_srun_port
 from flurm.config.addresses import is_loopback
 from flurm.net.hosts import local_address_for
+from flurm.net.transport import switched_cluster
 from flurm.util.threads import background_thread
+from flurm.util.tls_socket import Session, TlsSocket, pin_of, server_context_from_pem
 
 __all__ = ["WorkerListener"]
 
@@ -54,6 +56,12 @@ class WorkerListener:
         self._serve, self._timeout_s = serve, controller.timeout_s
         self._handshake_slots, self._is_open = threading.Semaphore(MAX_PENDING_HANDSHAKES), True
         self.secret = secrets.token_bytes(32)
+        self.pin, self._context = "", None
+        if not is_local and switched_cluster(controller.config):
+            from flurm.tls.pinned import derive_identity
+
+            identity = derive_identity(self.secret)
+            self.pin, self._context = pin_of(identity), server_context_from_pem(identity)
         self.port: int = self._listener.getsockname()[1]
         if is_local or address:
             self.hosts = [address or _LOOPBACK]
@@ -84,9 +92,14 @@ class WorkerListener:
 
     def _handle_connection(self, connection: socket.socket) -> None:
         """Authenticate one connection and serve its worker."""
+        if self._context is not None:
+            connection = TlsSocket(connection, Session(self._context))
         _sockets.add(connection)
         with connection, contextlib.suppress(OSError):  # An unauthenticated peer, or a worker that disconnected.
             try:
+                if isinstance(connection, TlsSocket):
+                    connection.settimeout(self._timeout_s)
+                    connection.handshake()
                 channel = WorkerChannel(connection, self.secret, is_worker=False, timeout_s=self._timeout_s)
             finally:
                 self._handshake_slots.release()

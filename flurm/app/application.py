@@ -55,8 +55,10 @@ from flurm.core import versions
 from flurm.core.commands import Configure
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.cluster import ConfigRevision
+from flurm.net import transport
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.slurm_port_http import ProbeService
+from flurm.net.server.tls_connections import ServerIdentity
 from flurm.node import daemon_startup as node_daemon
 from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
@@ -176,6 +178,8 @@ class Application:
             node_daemon.check_can_start(config)
         system = startup.create_runtime()
         self.listener = startup.create_listener(config, system.turns)
+        self.listener.identity = ServerIdentity.of_host(config)
+        transport.set_default(config)
         if isinstance(authority.signer, Signer):
             self.munge = MungeService.from_config(config, authority.signer.key, authority.user_name)
         if self.munge is not None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import structlog
 
 from flurm.app.key_sync import RETRY_DELAY_S, KeySync
-from flurm.config import munge_key_path
+from flurm.config import Config, munge_key_path
 from flurm.config.auth import supplied_jwt_key_path
 from flurm.config.key_file import key_id
 from flurm.config.munge_key import SYSTEM_KEY
@@ -21,6 +21,8 @@ from flurm.core.commands import EnrolHost
 from flurm.core.nodes.host_credentials import is_rotating
 from flurm.core.records.cluster import EnrolledHost, format_host_id
 
+CUT_OFF_S = 2.0
+
 log = structlog.get_logger(__name__)
 
 
@@ -29,9 +31,17 @@ class ControllerKeys(KeySync):
 
     _enrolled: tuple[EnrolledHost | None, str] | None = None
     """The record and key ID of this controller when they last needed no change."""
+    _cut_off_since_s: float | None = None
+
+    def follow_outage(self, config: Config) -> None:
+        """Ask for new keys while the controller stays without a leader, as it does after it has missed a new CA."""
+        self._cut_off_since_s = self._cut_off_since_s or time.monotonic()
+        if config.host_role and time.monotonic() > self._cut_off_since_s + CUT_OFF_S:
+            self.check(config, is_urgent=False)
 
     def follow_state(self, system: ControllerSystem) -> None:
         """Keep a controller's credential enrolled, and its keys current."""
+        self._cut_off_since_s = None
         config, cluster, now_s = system.env.config, system.env.published.cluster, time.time()
         key = system.env.join_server and system.env.join_server.munge_key
         if not key:

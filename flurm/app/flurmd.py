@@ -25,11 +25,13 @@ from flurm.config.auth import reload_keys
 from flurm.config.munge_key import read_key
 from flurm.config.reconfigure import check_file_not_empty
 from flurm.controller import sack_socket
+from flurm.net import transport
 from flurm.net.server.fd_budget import allowed_connections
 from flurm.net.server.listener import Listener
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.net.server.slurm_port_http import ProbeService
+from flurm.net.server.tls_connections import ServerIdentity
 from flurm.node import file_limit, slurmd_leftovers
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.controllers import ControllerClient
@@ -165,6 +167,7 @@ class NodeDaemon:
         if self._replace and self.lock.is_held() and not inherited_fds.is_handing_over():
             check_plugins(settings, config)
         self.lock.acquire(replace=self._replace)
+        transport.set_default(config)
         if config.host_role:
             self._sync = HostSync(config)
             if self._sync.refresh():  # No job may start under settings that were replaced while the node was down.
@@ -183,6 +186,7 @@ class NodeDaemon:
             )
         except OSError as error:
             raise make_listen_error(config, settings.port, error, settings.bind) from error
+        self.listener.identity = ServerIdentity.of_host(config)
         settings = load_plugins(settings, config, self._plugins)
         if (config.munge_socket is not None or config.host_role) and isinstance(authority.signer, Signer):
             self.munge = MungeService.from_config(config, authority.signer.key, authority.user_name)
@@ -336,6 +340,7 @@ class NodeDaemon:
             joins_with=self._joins_with,
             node_conf=self._node_conf,
         )
+        settings = structs.replace(settings, serves_tls=bool(config.host_role and transport.switched_cluster(config)))
         return structs.replace(self._with_command_dir(settings), labels=self.labels, boot_s=self.boot_s)
 
     def _with_command_dir(self, settings: FlurmdSettings) -> FlurmdSettings:

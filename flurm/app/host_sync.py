@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 
 import structlog
 
-from flurm.app import client_conf
+from flurm.app import client_conf, host_certificate
 from flurm.app.host_names import HostNames
 from flurm.app.key_sync import KeySync
 from flurm.app.release_sync import ReleaseSync
@@ -24,7 +24,7 @@ from flurm.config import Config, ConfigError, create_signer, load
 from flurm.config.addresses import is_loopback
 from flurm.config.managed.cache import ClusterConfig, read_cache
 from flurm.config.roles import ConfigRole
-from flurm.net import dns_srv, rpc
+from flurm.net import dns_srv, rpc, transport
 from flurm.node.daemon.controllers import describe_controller_error, return_code
 from flurm.node.daemon.settings import PREFERRED_VERSION
 from flurm.storage.errors import StorageError
@@ -48,13 +48,13 @@ class HostSync:
         self._config = config
         self._owns_files = config.host_role != "controller"
         """False for an embedded node daemon, which only watches the cache that its controller writes."""
-        self._has_client_conf = False
+        self._has_client_conf = self._uses_tls = False
         self._wake = threading.Event()
         self._interval_s = MIN_POLL_INTERVAL_S
         self._preferred: tuple[str, int] | None = None
         self._problem = self._hosts_digest = ""
         self._closed = threading.Event()
-        self._keys = KeySync(self._closed)
+        self._keys, self._certificate = KeySync(self._closed), KeySync(self._closed)
         self._releases = ReleaseSync()
         self.names = HostNames(config)
 
@@ -82,17 +82,19 @@ class HostSync:
 
     def refresh(self) -> bool:
         """Update the cache and slurm.conf, and return whether anything changed. A failure is only logged."""
-        previous = self._config
+        previous, used_tls = self._config, self._uses_tls
         try:
+            if self._owns_files:
+                host_certificate.move_old_authorities(self._config.state_dir)
             self._update_cache()
             self._problem = ""
-        except (rpc.UnreachableError, ConfigError, StorageError) as error:
+        except (rpc.UnreachableError, ConfigError, StorageError, OSError) as error:
             if str(error) != self._problem:
                 log.warning("cannot update the cluster configuration; using the cached copy", reason=str(error))
             self._problem, self._interval_s = str(error), min(self._interval_s, MAX_RETRY_DELAY_S)
             if self._owns_files:  # This host may have been interrupted while it replaced its key.
                 self._keys.check(self._config, is_urgent=False)
-        has_changed = self._config is not previous
+        has_changed = self._config is not previous or self._uses_tls != used_tls  # The node then registers again.
         if self._owns_files and (has_changed or not self._has_client_conf):
             self._has_client_conf = client_conf.write(self._config)
             client_conf.link(self._config)
@@ -118,6 +120,8 @@ class HostSync:
             current, self._interval_s, self._hosts_digest = update.cluster, update.interval_s, update.hosts_digest
             if update.has_new_keys:
                 self._keys.check(config, is_urgent=True)
+            elif current.uses_tls and host_certificate.is_renewal_due(config.state_dir):
+                self._certificate.renew_certificate(config)
             self._releases.follow(config, update.rollout_id)
         if current != cached or (current.text, current.controllers) != (config.cluster_text, config.controllers):
             config = load(config.source, cluster=current, role=ConfigRole.NODE)
@@ -126,6 +130,7 @@ class HostSync:
             log.info("received the cluster configuration", revision=current.revision)
         if (config.cluster_text, config.controllers) != (self._config.cluster_text, self._config.controllers):
             self._config = config
+        self._uses_tls = transport.switched_cluster(config) is not None
 
     def _addresses(self, cached: ClusterConfig) -> Iterator[tuple[str, int]]:
         """Yield the known controllers, then those in DNS, because all may have been replaced during an outage."""
@@ -151,6 +156,7 @@ def fetch_update(
                 address, MessageType.REQUEST_CONFIG, request,
                 version=PREFERRED_VERSION, signer=signer,
                 timeout_s=TIMEOUT_S, connect_s=CONNECT_TIMEOUT_S, limit=MAX_RESPONSE_BYTES,
+                transport=transport.for_config(config),
             )  # fmt: skip
             if not isinstance(response.body, ConfigResponse):
                 raise ValueError(describe_controller_error(return_code(response)))

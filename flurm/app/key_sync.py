@@ -12,6 +12,7 @@ from flurm.config import Config
 from flurm.util.threads import background_thread
 
 RETRY_DELAY_S, MAX_RETRY_DELAY_S = 1.0, 30.0
+RENEWAL_WAIT_S = 10.0
 
 log = structlog.get_logger(__name__)
 
@@ -37,6 +38,20 @@ class KeySync:
             key_installation.replace_keys(config, self._stopped)
 
         self._run(replace_keys)
+
+    def renew_certificate(self, config: Config) -> None:
+        """Fetch a node's or login host's certificate, and wait for the result. A failure is logged and backs off."""
+
+        def renew() -> None:
+            """Load the code only now, as in `check`."""
+            from flurm.app import key_installation
+
+            key_installation.renew_certificate(config, 0)
+            self._delay_s = RETRY_DELAY_S
+
+        self._run(renew)
+        if self._thread is not None:
+            self._thread.join(RENEWAL_WAIT_S)
 
     def _run(self, work: Callable[[], None]) -> None:
         def attempt() -> None:

@@ -66,6 +66,7 @@ class ManagedConfig:
             """Adopt each new revision and membership until the controller stops."""
             while not self._stop.wait(WATCH_INTERVAL_S):
                 if not is_caught_up():
+                    self._keys.follow_outage(self._env.config)
                     continue
                 if self._env.config.host_role:
                     self._keys.follow_state(self._system)
@@ -98,7 +99,7 @@ class ManagedConfig:
                     client_conf.write_cache(env.config.state_dir, current)
                 controllers = env.config.controllers if env.config.host_role else ()
                 running = ClusterConfig(env.config.cluster_text or "", current.revision, controllers)
-                if current != replace(running, is_seed=env.config.is_seed):
+                if replace(current, uses_tls=False, plain_nodes=()) != replace(running, is_seed=env.config.is_seed):
                     self._reloader.reload_managed()
                 self._reapply_if_overwritten()
                 self._adopted = current

@@ -6,9 +6,10 @@ import hmac
 
 import msgspec
 
-from flurm.bridge.host_addresses import AddressTable, HostAddress
+from flurm.bridge.host_addresses import AddressTable, HostAddress, find_plain_nodes
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.records import Config, ControllerAddress
+from flurm.core.compat.capabilities import supports_tls
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration
 from protocol import messages as wire
@@ -34,9 +35,12 @@ def current_cluster_config(config: Config, cluster: Cluster, members: Configurat
         host, _, raft_port = addresses[name].rpartition(":")
         controllers.append(ControllerAddress(host.strip("[]"), config.slurmctld_port, name, int(raft_port)))
     if config.is_seed or not cluster.config_history:
-        return ClusterConfig(config.cluster_text or DEFAULT_TEXT, 0, tuple(controllers))
-    latest = cluster.config_history[-1]
-    return ClusterConfig(latest.text, latest.number, tuple(controllers))
+        text, revision = config.cluster_text or DEFAULT_TEXT, 0
+    else:
+        text, revision = cluster.config_history[-1].text, cluster.config_history[-1].number
+    uses_tls = config.host_role is not None and supports_tls(cluster)
+    plain_nodes = find_plain_nodes(cluster) if uses_tls else ()
+    return ClusterConfig(text, revision, tuple(controllers), uses_tls=uses_tls, plain_nodes=plain_nodes)
 
 
 class ConfigUpdate(msgspec.Struct, frozen=True):

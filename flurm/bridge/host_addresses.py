@@ -51,6 +51,13 @@ def current_table(cluster: Cluster, controllers: tuple[ControllerAddress, ...], 
     return table
 
 
+def find_plain_nodes(cluster: Cluster) -> tuple[tuple[str, int], ...]:
+    """Return each (host, port) under which programs may know a node that has registered without TLS."""
+    nodes = [node for node in cluster.nodes.values() if node.facts and not node.facts.serves_tls]
+    names = ((node.port, (node.name, node.address or node.hostname, node.bcast_address)) for node in nodes)
+    return tuple(sorted({(host, port) for port, hosts in names for host in hosts if host}))
+
+
 def parse_alias_list(text: str) -> list[HostAddress]:
     """Return the nodes in the `name:[address]:hostname` list of a job's credential."""
     return [_node_address(*match.groups()) for match in _ALIAS.finditer(text)]

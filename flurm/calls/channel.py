@@ -2,7 +2,8 @@
 
 Each side sends a random 32-byte nonce. A key for each direction is derived from the shared secret and both nonces. A
 frame consists of its length, an HMAC of the length, its payload and an HMAC of the payload. The HMACs cover a sequence
-number, so an attacker cannot replay, drop or insert frames. Frames are not encrypted.
+number, so an attacker cannot replay, drop or insert frames. On a cluster that uses TLS, the socket is a
+`TlsSocket` with a certificate that the executor derives from the secret.
 """
 
 from __future__ import annotations

@@ -27,11 +27,12 @@ from typing import Any, NoReturn
 
 from flurm.calls import pickling
 from flurm.calls.channel import WorkerChannel
+from flurm.util.tls_socket import TlsSocket, pinned_session
 
 __all__ = ["SETTINGS_VARIABLE"]
 
 SETTINGS_VARIABLE = "FLURM_WORKER"
-"""Holds a JSON object with `hosts`, `port`, `secret` and `number`."""
+"""Holds a JSON object with `hosts`, `port`, `secret`, `number` and, for TLS, `pin`."""
 CONNECT_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, POLL_INTERVAL_S = 10.0, 120.0, 1.0
 GRACE_S = 3.0
 """How long the child has to exit by itself after the executor disconnects."""
@@ -63,6 +64,9 @@ def _connect(settings: dict[str, Any]) -> tuple[socket.socket, WorkerChannel]:
     for host in settings["hosts"]:
         try:
             connection = socket.create_connection((host, settings["port"]), CONNECT_TIMEOUT_S)
+            if pin := settings.get("pin"):
+                connection.settimeout(HANDSHAKE_TIMEOUT_S)
+                connection = TlsSocket(connection, pinned_session(pin)).handshake()
             return connection, WorkerChannel(
                 connection, bytes.fromhex(settings["secret"]), is_worker=True, timeout_s=HANDSHAKE_TIMEOUT_S
             )

@@ -35,6 +35,7 @@ from flurm.config.personal import ForeignListenerError, check_server
 from flurm.config.records import Config
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.rpc import NotConnectedError, UnreachableError
+from flurm.net.transport import PLAIN, Transport, for_config
 from protocol.auth.identity import FrameSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
@@ -113,6 +114,11 @@ class ControllerClient:
     def uid(self) -> int:
         """The user's uid on the cluster."""
         return os.getuid() if self.session is None else self.session.uid
+
+    @property
+    def transport(self) -> Transport:
+        """The way to connect to the cluster's daemons. Another cluster has no certificates that this host trusts."""
+        return PLAIN if self.is_remote else for_config(self.config)
 
     def gateway(self) -> GatewayClient:
         """Return a client for the cluster's gateways. Raises CommandError or RpcError."""
@@ -213,6 +219,7 @@ class ControllerClient:
             timeout_s=self.timeout_s,
             silence_s=self.config.tcp_timeout,
             can_repeat=can_repeat,
+            transport=self.transport,
         )
         return contextlib.closing(failover)
 

@@ -17,6 +17,7 @@ import contextlib
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 from flurm.net.hosts import ServerCheck
 from flurm.net.rpc import (
@@ -27,6 +28,8 @@ from flurm.net.rpc import (
     first_readable,
     start_request,
 )
+from flurm.net.transport import PLAIN, Transport
+from protocol.errors import ProtocolError
 
 __all__ = ["Failover"]
 
@@ -48,6 +51,7 @@ class Failover:
         timeout_s: float,
         silence_s: float,
         can_repeat: bool,
+        transport: Transport = PLAIN,
     ) -> None:
         """Prepare to try `addresses` in order, for up to `timeout_s` each.
 
@@ -55,7 +59,7 @@ class Failover:
         may receive the request. `check` may reject a server before anything is sent.
         """
         self._queue = deque(dict.fromkeys(addresses))
-        self._make_ping, self._check = make_ping, check
+        self._make_ping, self._start = make_ping, partial(start_request, check=check, transport=transport)
         self._timeout_s, self._silence_s, self._can_repeat = timeout_s, silence_s, can_repeat
         self._may_postpone = len(self._queue) > 1 and 0 < silence_s < timeout_s
         self._postponed: set[Address] = set()
@@ -92,13 +96,13 @@ class Failover:
             return self._pending.pop(address).result()
         if address in self._postponed or not self._may_postpone:
             timeout_s = self._timeout_s - (self._silence_s if address in self._postponed else 0)
-            return start_request(address, request, timeout_s=timeout_s, check=self._check).result()
+            return self._start(address, request, timeout_s=timeout_s).result()
         pings_first = not self._can_repeat or len(request) > MAX_UNCONFIRMED_BYTES
         try:
             if pings_first and self._is_silent(address, self._silence_s):
                 raise NotConnectedError(f"{address[0]}:{address[1]}: no reply to a ping") from TimeoutError()
-            pending = self._pending[address] = start_request(
-                address, request, timeout_s=self._timeout_s, connect_s=self._silence_s, check=self._check
+            pending = self._pending[address] = self._start(
+                address, request, timeout_s=self._timeout_s, connect_s=self._silence_s, handshake_s=self._silence_s
             )
         except NotConnectedError as error:
             if isinstance(error.__cause__, TimeoutError):
@@ -118,8 +122,11 @@ class Failover:
     def _is_silent(self, address: Address, timeout_s: float, *pending: PendingRpc) -> bool:
         """Return whether a controller reacts to neither a ping nor a pending request. A refusal is a reaction."""
         try:
-            ping = start_request(address, self._make_ping(), timeout_s=timeout_s, check=self._check)
+            ping = self._start(address, self._make_ping(), timeout_s=timeout_s)
         except UnreachableError as error:
             return isinstance(error.__cause__, TimeoutError)
         with contextlib.closing(ping):
-            return first_readable([ping, *pending], ping.deadline_s - time.monotonic()) is None
+            if (ready := first_readable([ping, *pending], ping.deadline_s - time.monotonic())) is ping:
+                with contextlib.suppress(UnreachableError, ProtocolError):
+                    ping.result()  # The request can then use the same connection.
+            return ready is None

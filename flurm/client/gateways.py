@@ -12,13 +12,13 @@ from flurm.client.errors import CommandError
 from flurm.client.extensions import SendRequest, ask
 from flurm.config.records import Config
 from flurm.net.gateway_client import (
-    AUTHORITIES_FILE,
     GatewayClient,
     GatewayError,
     cluster_authorization,
     split_certificates,
     trust_only,
 )
+from flurm.net.transport import AUTHORITIES_FILE
 from protocol.auth.identity import FrameSigner
 from protocol.extensions import LocateGateways
 from protocol.gateway import GatewayLocation

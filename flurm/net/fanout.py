@@ -7,10 +7,12 @@ unreachable, slow or slow to resolve therefore delays no other request.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import math
 import os
 import socket
+import ssl
 import time
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
@@ -18,11 +20,21 @@ from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
 from typing import NamedTuple, Protocol, TypeAlias, TypeVar
 
+from flurm.net import transport as transports
 from flurm.net.hosts import is_ip_address, resolve_host
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, NotConnectedError, PortClosedError, SlowUploadError, UnreachableError
+from flurm.net.rpc import (
+    DEFAULT_TIMEOUT_S,
+    REUSE_TIMEOUT_S,
+    NotConnectedError,
+    PortClosedError,
+    SlowUploadError,
+    UnreachableError,
+)
+from flurm.net.transport import Transport
 from flurm.portable.sockets import NO_SIGNAL, unacknowledged_bytes
 from flurm.util.linked_pool import LinkedPool
 from flurm.util.supervised_threads import call_if_killed
+from flurm.util.tls_socket import TlsSocket
 from protocol.errors import ProtocolError
 from protocol.frame import FrameReader
 
@@ -107,13 +119,16 @@ class RpcFanout:
         *,
         timeout_s: float = DEFAULT_TIMEOUT_S,
         connect_s: float | None = None,
+        transport: Transport | None = None,
     ) -> None:
         """Start sending an encoded request, and call `on_done` with the outcome, possibly before returning.
 
-        `timeout_s` limits the DNS lookup, and then the wait for the response. `connect_s` limits connecting.
+        `timeout_s` limits the DNS lookup, a TLS handshake, and then the wait for the response. `connect_s` limits
+        connecting. `transport` defaults to the way to the cluster's daemons.
         """
         connect_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
-        self._resume(_Exchange(self._exchange(*address, request, timeout_s, connect_s), on_done), None)
+        steps = self._exchange(address, request, timeout_s, connect_s, transport or transports.default)
+        self._resume(_Exchange(steps, on_done), None)
 
     def close(self) -> None:
         """Abandon the pending requests and close their connections."""
@@ -184,14 +199,27 @@ class RpcFanout:
             self._timer_s = math.inf
             self._wake_by(min((wait.deadline_s for wait in self._waiting.values()), default=math.inf))
 
-    def _exchange(self, host: str, port: int, request: bytes, timeout_s: float, connect_s: float) -> _Steps[RpcOutcome]:
+    def _exchange(
+        self, address: tuple[str, int], request: bytes, timeout_s: float, connect_s: float, transport: Transport
+    ) -> _Steps[RpcOutcome]:
         """Send a request, and return its response frame or error."""
         error_class: type[UnreachableError] = NotConnectedError
+        host, port = address
         try:
-            connection, sent = yield from self._connect(host, port, request, timeout_s, connect_s)
-            error_class = UnreachableError
-            with connection:
-                return (yield from _await_response(connection, request, sent, timeout_s))
+            connection: socket.socket | None = yield from _reuse(address, transport, connect_s)
+            with contextlib.ExitStack() as unless_answered:
+                connection = unless_answered.enter_context(
+                    connection or (yield from self._connect(host, port, timeout_s, connect_s))
+                )
+                if not isinstance(connection, TlsSocket) and (secured := transport.secure(connection, address)):
+                    connection = unless_answered.enter_context(secured)
+                    yield from _shake_hands(secured, timeout_s)
+                sent = _send_start(connection, request)
+                error_class = UnreachableError
+                if frame := (yield from _await_response(connection, request, sent, timeout_s)):
+                    unless_answered.pop_all()
+                    transport.release(connection)
+                return frame
         except ProtocolError as error:
             return error
         except SlowUploadError as error:
@@ -199,22 +227,24 @@ class RpcFanout:
         except TimeoutError:
             return error_class(f"{host}:{port}: timed out")
         except OSError as error:
-            reason = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
+            reason = (
+                os.strerror(error.errno)
+                if error.errno and error.errno > 0 and not isinstance(error, ssl.SSLError)
+                else str(error)
+            )
             final_class = PortClosedError if isinstance(error, ConnectionRefusedError) else error_class
             return final_class(f"{host}:{port}: {reason}")
 
-    def _connect(
-        self, host: str, port: int, request: bytes, timeout_s: float, connect_s: float
-    ) -> _Steps[tuple[socket.socket, int]]:
-        """Connect to the host's first reachable address. Return the connection and the number of bytes sent."""
+    def _connect(self, host: str, port: int, timeout_s: float, connect_s: float) -> _Steps[socket.socket]:
+        """Connect to the host's first reachable address."""
         *others, last = yield from self._resolve(host, timeout_s)
         for address in others:
             try:
-                return (yield from _open(address, port, request, min(connect_s, timeout_s / (len(others) + 1))))
+                return (yield from _open(address, port, min(connect_s, timeout_s / (len(others) + 1))))
             except OSError:
                 continue
         try:
-            return (yield from _open(last, port, request, connect_s))
+            return (yield from _open(last, port, connect_s))
         except OSError:
             self._dns_cache.pop(host, None)
             raise
@@ -251,8 +281,38 @@ class RpcFanout:
             self._next_prune_s = now_s + DNS_TTL_S
 
 
-def _open(address: str, port: int, request: bytes, timeout_s: float) -> _Steps[tuple[socket.socket, int]]:
-    """Connect to an IP address and start sending. Return the connection and the number of bytes sent."""
+def _reuse(address: tuple[str, int], transport: Transport, connect_s: float) -> _Steps[socket.socket | None]:
+    """Return an idle connection that the peer has confirmed, or None."""
+    if (connection := transport.take_idle(address)) is None:
+        return None
+    with contextlib.suppress(OSError), contextlib.ExitStack() as on_failure:
+        on_failure.enter_context(connection).setblocking(False)
+        yield from _shake_hands(connection, min(REUSE_TIMEOUT_S, connect_s / 4))
+        on_failure.pop_all()
+        return connection
+    return None
+
+
+def _shake_hands(connection: TlsSocket, timeout_s: float) -> _Steps[None]:
+    deadline_s = time.monotonic() + timeout_s
+    while True:
+        with contextlib.suppress(BlockingIOError):
+            connection.handshake()
+            return
+        if not (yield _Wait(deadline_s, connection, EVENT_READ)):
+            raise TimeoutError
+
+
+def _send_start(connection: socket.socket, request: bytes) -> int:
+    """Send as much of a request as the socket takes at once, and return the number of bytes."""
+    try:
+        return connection.send(request, NO_SIGNAL)
+    except BlockingIOError:
+        return 0
+
+
+def _open(address: str, port: int, timeout_s: float) -> _Steps[socket.socket]:
+    """Connect to an IP address."""
     deadline_s, port = time.monotonic() + timeout_s, port & 0xFFFF  # Ports on the wire may have 32 bits.
     connection = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
     try:
@@ -262,16 +322,14 @@ def _open(address: str, port: int, request: bytes, timeout_s: float) -> _Steps[t
         target = socket.getaddrinfo(address, port)[0][4] if "%" in address else (address, port)
         if (code := connection.connect_ex(target)) not in (0, errno.EINPROGRESS):
             raise OSError(code, os.strerror(code))
-        try:
-            return connection, connection.send(request, NO_SIGNAL)  # A nearby peer has accepted already.
-        except OSError as error:
-            if error.errno not in (errno.EAGAIN, errno.ENOTCONN):
-                raise
+        with contextlib.suppress(OSError):
+            connection.getpeername()  # A nearby peer has accepted already.
+            return connection
         if not (yield _Wait(deadline_s, connection, EVENT_WRITE)):
             raise TimeoutError
         if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(code, os.strerror(code))
-        return connection, connection.send(request, NO_SIGNAL)
+        return connection
     except BaseException:
         connection.close()
         raise

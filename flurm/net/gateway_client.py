@@ -23,6 +23,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.records import Config, bracket_ipv6
+from flurm.net.transport import AUTHORITIES_FILE
 from flurm.util.terminal_text import sanitize_text
 from protocol.auth.identity import FrameSigner
 from protocol.constants import MessageType
@@ -31,7 +32,6 @@ from protocol.gateway import CLUSTER_SCHEME, REPEATED_HEADER, SERVER_NAME, SOCKE
 from protocol.versions import NEWEST
 
 __all__ = [
-    "AUTHORITIES_FILE",
     "GatewayClient",
     "GatewayError",
     "GatewayUnreachableError",
@@ -44,8 +44,6 @@ __all__ = [
     "trust_only",
 ]
 
-AUTHORITIES_FILE = "cluster-ca.pem"
-"""The file in the state directory by whose certificates a node or login host recognizes its controllers."""
 CONNECT_TIMEOUT_S = 3.0
 HANDSHAKE_TIMEOUT_S = 15.0
 """The first connection waits for the gateway's process to start."""

@@ -9,8 +9,10 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from flurm.net import transport as transports
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError, secure
+from flurm.net.transport import PLAIN, Transport
 from flurm.portable.sockets import NO_SIGNAL
 from flurm.util.keepalive import enable_keepalive
 from protocol.auth.identity import FrameSigner
@@ -56,6 +58,7 @@ class PersistentConnection:
         source: str = "",
         check: ServerCheck | None = None,
         handshake_s: float = DEFAULT_TIMEOUT_S,
+        transport: Transport | None = None,
     ) -> None:
         """Connect to an accounting daemon or federation sibling, and complete the handshake with `init`.
 
@@ -68,7 +71,10 @@ class PersistentConnection:
             PersistTarget.CONTROLLER if init.persist_type == PersistType.FED else PersistTarget.ACCOUNTING, version
         )
         try:
-            self._socket = _open_socket(address, min(timeout_s, handshake_s), source, check)
+            transport, open_s = transport or transports.default, min(timeout_s, handshake_s)
+            # A separate accounting daemon or a sibling has no certificate from this cluster's CA.
+            transport = transport if transport.is_controller(address) else PLAIN
+            self._socket = secure(_open_socket(address, open_s, source, check), address, transport, open_s)
             enable_keepalive(self._socket)
         except OSError as error:
             raise UnreachableError(f"{self._peer}: {error}") from error
@@ -147,6 +153,7 @@ def connect_to_accounting(
     max_version: int = NEWEST,
     check: ServerCheck | None = None,
     silence_s: float = 0,
+    transport: Transport | None = None,
 ) -> PersistentConnection:
     """Connect to the first accounting daemon that responds, in the newest protocol version that it supports.
 
@@ -170,6 +177,7 @@ def connect_to_accounting(
                     source=source,
                     check=check,
                     handshake_s=handshake_s,
+                    transport=transport,
                 )
             except PersistentRpcError as rejection:
                 if rejection.code in _FATAL_ERRORS or version == OLDEST:

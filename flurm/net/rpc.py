@@ -1,4 +1,8 @@
-"""The blocking Slurm RPC client that daemons and commands use: one request and one reply per connection."""
+"""The blocking Slurm RPC client that daemons and commands use.
+
+A plain connection carries one request and one reply. On a joined cluster, requests to other hosts use TLS and reuse
+their connections, as `flurm.net.transport` decides.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,9 @@ import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from flurm.net import transport as transports
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
+from flurm.net.transport import Transport
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth.identity import FrameSigner
 from protocol.auth.munge import ANY
@@ -20,6 +26,8 @@ from protocol.frame import Frame, FrameReader, decode_frame
 from protocol.schema import Record
 
 DEFAULT_TIMEOUT_S = 10.0
+REUSE_TIMEOUT_S = 0.25
+"""How long a peer has to confirm an idle connection before a new one is opened."""
 
 
 class UnreachableError(Exception):
@@ -53,22 +61,33 @@ class RpcResponse(NamedTuple):
 class PendingRpc:
     """A Slurm RPC that was sent and whose response has not been read."""
 
-    def __init__(self, address: tuple[str, int], connection: socket.socket, deadline_s: float) -> None:
+    def __init__(
+        self, address: tuple[str, int], connection: socket.socket, deadline_s: float, transport: Transport
+    ) -> None:
         """Take over the connection to `address`, on which the response is due by a monotonic deadline."""
         self.address, self.connection, self.deadline_s = address, connection, deadline_s
+        self._transport, self._is_released = transport, False
 
     def result(self, limit: int = 1 << 30) -> RpcResponse:
         """Wait for a response of at most `limit` bytes and close. Raises UnreachableError or ProtocolError."""
+        reader = FrameReader(limit)
         try:
             with contextlib.closing(self):
-                data = receive(self.connection, self.deadline_s, limit)
+                data = final = _receive(self.connection, self.deadline_s, reader)
+                if data == b"":  # This is `protocol.tls_streams.PROVISIONAL`.
+                    provisional = _receive(self.connection, self.deadline_s, reader)
+                    data = (final := _receive(self.connection, self.deadline_s, reader)) or provisional
+                if final and not reader.buffered_bytes:
+                    self._is_released = True
+                    self._transport.release(self.connection)
         except OSError as error:
             raise UnreachableError(f"{self.address[0]}:{self.address[1]}: {error}") from error
         return decode_response(data, self.address)
 
     def close(self) -> None:
-        """Close the connection."""
-        self.connection.close()
+        """Close the connection, unless it was kept for another request."""
+        if not self._is_released:
+            self.connection.close()
 
 
 def first_readable(requests: Iterable[PendingRpc], timeout_s: float) -> PendingRpc | None:
@@ -91,17 +110,21 @@ def call(
     connect_s: float | None = None,
     limit: int = 1 << 30,
     check: ServerCheck | None = None,
+    transport: Transport | None = None,
 ) -> RpcResponse:
     """Sign and send a Slurm RPC that only `restrict_uid` can authenticate, and wait for the response.
 
     `timeout_s` covers everything except DNS. `connect_s` limits the connection attempt and defaults to `timeout_s`.
     `limit` is the maximum response size in bytes, and `check` may reject the server before anything is sent.
+    `transport` defaults to the daemon's way to the other daemons of its cluster.
 
     Raises UnreachableError if there is no response, NoResponseError if the peer closes instead, and ProtocolError if
     the response frame is malformed.
     """
     request = make_request(msg_type, record, version, signer, time.time(), restrict_uid=restrict_uid)
-    return send(address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit, check=check)
+    return send(
+        address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit, check=check, transport=transport
+    )
 
 
 def send(
@@ -112,14 +135,13 @@ def send(
     connect_s: float | None = None,
     limit: int = 1 << 30,
     check: ServerCheck | None = None,
+    transport: Transport | None = None,
 ) -> RpcResponse:
-    """Send an already encoded Slurm RPC on a new connection and wait for the response.
-
-    `timeout_s` covers everything except DNS, and `connect_s` limits the connection attempt. `limit` is the maximum
-    response size in bytes, and `check` may reject the server before anything is sent. Raises UnreachableError if there
-    is no response, or ProtocolError if its frame is malformed.
-    """
-    return start_request(address, request, timeout_s=timeout_s, connect_s=connect_s, check=check).result(limit)
+    """Send an already encoded Slurm RPC and wait for the response. The options and errors are those of `call`."""
+    pending = start_request(
+        address, request, timeout_s=timeout_s, connect_s=connect_s, check=check, transport=transport
+    )
+    return pending.result(limit)
 
 
 def start_request(
@@ -128,27 +150,61 @@ def start_request(
     *,
     timeout_s: float,
     connect_s: float | None = None,
+    handshake_s: float | None = None,
     check: ServerCheck | None = None,
+    transport: Transport | None = None,
 ) -> PendingRpc:
-    """Send a request as `send` does, but return without waiting for the response. Raises UnreachableError."""
-    peer = f"{address[0]}:{address[1]}"
+    """Send a request as `send` does, but return without waiting for the response. Raises UnreachableError.
+
+    `handshake_s` limits a TLS handshake, which needs the peer's process to run, and defaults to `timeout_s`.
+    """
+    peer, transport = f"{address[0]}:{address[1]}", transport or transports.default
     connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:
         addresses = resolve_host(address[0])
         deadline_s = time.monotonic() + timeout_s
-        connection = connect_any(addresses, address[1], connect_timeout_s, check)
+        connection = _reuse(address, transport, min(REUSE_TIMEOUT_S, connect_timeout_s / 4)) or secure(
+            connect_any(addresses, address[1], connect_timeout_s, check), address, transport, handshake_s or timeout_s
+        )
     except ConnectionRefusedError as error:
         raise PortClosedError(f"{peer}: {error}") from error
     except OSError as error:
         raise NotConnectedError(f"{peer}: {error}") from error
     try:
         connection.settimeout(timeout_s)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.sendall(request, NO_SIGNAL)
     except OSError as error:
         connection.close()
         raise UnreachableError(f"{peer}: {error}") from error
-    return PendingRpc(address, connection, deadline_s)
+    return PendingRpc(address, connection, deadline_s, transport)
+
+
+def secure(
+    connection: socket.socket, address: tuple[str, int], transport: Transport, timeout_s: float
+) -> socket.socket:
+    """Return a new connection, with TLS if `transport` requires it. Raises OSError after closing the connection."""
+    try:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if (secured := transport.secure(connection, address)) is not None:
+            connection = secured
+            secured.settimeout(timeout_s)
+            secured.handshake()
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def _reuse(address: tuple[str, int], transport: Transport, timeout_s: float) -> socket.socket | None:
+    """Return an idle connection that the peer has confirmed, or None."""
+    if (connection := transport.take_idle(address)) is None:
+        return None
+    try:
+        connection.settimeout(timeout_s)
+        return connection.handshake()
+    except OSError:
+        connection.close()
+        return None
 
 
 def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse:
@@ -171,7 +227,10 @@ def receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes |
 
     Return None if the peer closes first. Raises OSError or ProtocolError.
     """
-    reader = FrameReader(limit)
+    return _receive(connection, deadline_s, FrameReader(limit))
+
+
+def _receive(connection: socket.socket, deadline_s: float, reader: FrameReader) -> bytes | None:
     while (frame := reader.next_frame()) is None:
         remaining_s = deadline_s - time.monotonic()
         if remaining_s <= 0:

@@ -366,12 +366,13 @@ class Launcher:
         """Pass data from srun to a step's PMI server. Return False if no such step is running."""
         return self._send_command(job_id, {"do": "pmi", "data": base64.b64encode(data).decode()}, only)
 
-    def attach(self, key: StepKey, address: tuple[str, int], init_message: bytes) -> bool:
+    def attach(self, key: StepKey, address: tuple[str, int], init_message: bytes, pin: str = "") -> bool:
         """Connect a step's I/O to the sattach at `address`. Return False if the step is not running."""
         command = {
             "do": "attach",
             "host": address[0],
             "port": address[1],
+            "pin": pin,
             "opening": base64.b64encode(init_message).decode(),
         }
         return self._send_command(key.job_id, command, lambda other: other == key)

@@ -2,8 +2,8 @@
 
 A multithreaded daemon must not fork, and starting an interpreter takes tens of milliseconds. The zygote starts once,
 imports the stepd's modules and then only forks. Each request is one message: either a step directory's name with the
-stepd's end of a socket pair, or a JSON request for `user_file_ops` or `launch_reply_fallback`. The zygote does not
-reply; flurmd sees the outcome on its end of the socket pair.
+stepd's end of a socket pair, or a JSON request for `user_file_ops`, `launch_reply_fallback` or `tls_relay`. The
+zygote does not reply; flurmd sees the outcome on its end of the socket pair.
 
 The zygote exits with flurmd, but its stepds keep running. Standard library only.
 """
@@ -22,10 +22,12 @@ from pathlib import Path
 from flurm.node import file_limit
 from flurm.node.stepd.launch_reply_fallback import FALLBACK_REPLY_OP, run_reply_fallback
 from flurm.node.stepd.main import run_stepd
+from flurm.node.tunnels.tls_relay import RELAY_OP, run_relay
 from flurm.node.user_file_ops import run_file_op
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
+_HELPERS = {FALLBACK_REPLY_OP: run_reply_fallback, RELAY_OP: run_relay}
 
 
 def main() -> int:
@@ -66,7 +68,7 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
             requests.close()
             if request.startswith("{"):
                 operation = json.loads(request)
-                handler = run_reply_fallback if operation["do"] == FALLBACK_REPLY_OP else run_file_op
+                handler = _HELPERS.get(operation["do"], run_file_op)
                 handler(operation, fds[0], socket.socket(fileno=fds[1]))
             else:
                 run_stepd(directory, request, socket.socket(fileno=fds[0]))

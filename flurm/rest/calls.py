@@ -10,6 +10,7 @@ from flurm.config import Config
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.net.hosts import ServerCheck
 from flurm.net.persistent import PersistentConnection, connect_to_accounting
+from flurm.net.transport import for_config
 from flurm.rest import versions
 from flurm.rest.codecs import Codec
 from flurm.rest.record_codec import RecordCodec, Row
@@ -78,7 +79,11 @@ class ApiCall:
         """Return the call's connection to the accounting service, opening it on first use."""
         if self._accounting is None:
             self._accounting = connect_to_accounting(
-                self.accounting_servers(), self.config.cluster_name, self.signer, check=self.check_server
+                self.accounting_servers(),
+                self.config.cluster_name,
+                self.signer,
+                check=self.check_server,
+                transport=for_config(self.config),
             )
         return self._accounting
 

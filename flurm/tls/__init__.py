@@ -1,7 +1,7 @@
-"""The certificates with which a cluster's controllers authenticate each other.
+"""The certificates with which a cluster's hosts authenticate each other.
 
 Start with `issuing`, which creates the cluster's CA and its certificates. `names` defines the identity URIs in them,
-`files` reads and writes them, and `renewal` replaces them before they expire.
+`files` reads and writes them, and `renewal` replaces them before they expire. `pinned` is for users' programs.
 
 This package may import `flurm.config`, `flurm.storage`, `flurm.sched`, `flurm.otp` and the layers below them, but not
 `flurm.net`.

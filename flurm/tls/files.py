@@ -22,7 +22,9 @@ from flurm.util.atomic_write import temp_path_for
 from flurm.util.deferred_signals import defer_signals
 
 CA, CA_KEY, CERTIFICATE, KEY = "ca.pem", "ca.key", "cert.pem", "key.pem"
-KEY_FILES = frozenset({CA_KEY, KEY})
+PREVIOUS_IDENTITY = "previous.pem"
+"""A controller's certificate and key from before the CA was replaced, for a controller that has missed that."""
+KEY_FILES = frozenset({CA_KEY, KEY, PREVIOUS_IDENTITY})
 
 
 class CertificateError(Exception):

@@ -1,8 +1,8 @@
 """Issues X.509 certificates with ECDSA on P-256, which every TLS 1.3 implementation accepts.
 
-Each cluster has its own CA and trusts no other, so any holder of a certificate with an identity URI is a controller of
-that cluster. Such certificates are valid for both client and server use. This module uses no files or clocks; times are
-passed in as Unix timestamps.
+Each cluster has its own CA and trusts no other, so the identity URI in a certificate says what its holder is in that
+cluster. Only a controller's is valid for client use. This module uses no files or clocks; times are passed in as Unix
+timestamps.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from flurm.tls.names import cluster_uri, controller_uri, is_same_cluster, parse_uri
+from flurm.tls.names import cluster_uri, controller_uri, host_uri, is_same_cluster, parse_uri
 
 CLOCK_SKEW_MARGIN = timedelta(hours=1)
 """Certificates are backdated by this much, because host clocks differ."""
@@ -58,7 +58,7 @@ class CertificateAuthority(msgspec.Struct, frozen=True):
 class CertificateInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The identity and validity period of a certificate.
 
-    `kind` is "authority", "controller", or "" for a non-FLURM certificate. `name` is the controller's name and is empty
+    `kind` is "authority", a host's role, or "" for a non-FLURM certificate. `name` is the host's name and is empty
     for a CA. `from_s` and `until_s` are Unix timestamps.
     """
 
@@ -112,6 +112,14 @@ def issue(
     alt_names = _build_alt_names(controller_uri(authority.cluster, name), hosts)
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     return _issue_leaf(authority, name, alt_names, usages, now_s, days)
+
+
+def issue_for_host(authority: CertificateAuthority, role: str, name: str, *, now_s: float, days: int) -> bytes:
+    """Issue the server certificate of a node or login host, and return it with its key as one PEM text."""
+    alt_names = _build_alt_names(host_uri(authority.cluster, role, name), ())
+    # HTTPS clients may match the common name, so a name that the host has chosen could pass for the gateway's.
+    issued = _issue_leaf(authority, f"FLURM {role} host", alt_names, [ExtendedKeyUsageOID.SERVER_AUTH], now_s, days)
+    return issued.certificate + issued.key
 
 
 def issue_for_web(

@@ -1,6 +1,7 @@
 """The identity URI in a certificate's alternative names: `flurm://CLUSTER/controller/NAME`.
 
-A CA certificate has `flurm://CLUSTER`. Names are percent-encoded.
+Other hosts have `node` or `login` in place of `controller`, and a CA certificate has `flurm://CLUSTER`.
+Names are percent-encoded.
 """
 
 from __future__ import annotations
@@ -12,7 +13,12 @@ SCHEME = "flurm://"
 
 def controller_uri(cluster: str, name: str) -> str:
     """Return the identity URI of controller `name` in `cluster`."""
-    return f"{cluster_uri(cluster)}/controller/{quote(name, safe='')}"
+    return host_uri(cluster, "controller", name)
+
+
+def host_uri(cluster: str, role: str, name: str) -> str:
+    """Return the identity URI of the host with this role and name in `cluster`."""
+    return f"{cluster_uri(cluster)}/{role}/{quote(name, safe='')}"
 
 
 def cluster_uri(cluster: str) -> str:

@@ -10,6 +10,7 @@ from flurm.bridge.jobs.submission import build_het_submit, build_scriptless_subm
 from flurm.bridge.replies import rc_response
 from flurm.config.records import Config
 from flurm.core.commands import KillJob, SubmitJob
+from flurm.core.compat.capabilities import supports_tls
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.records.burst_buffer import BufferStage
@@ -20,6 +21,7 @@ from flurm.core.select.placement import NODES_UNAVAILABLE
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno
+from protocol.tls_streams import split_pin
 
 __all__ = [
     "allocate",
@@ -72,7 +74,9 @@ def _build_allocation_command(record: wire.JobDescription, context: Context) -> 
         return Rejected(Refusal.INVALID_ARRAY)
     if record.x11 and "x11" not in context.config.prolog_flags:
         return Rejected(Refusal.X11_NOT_AVAIL)
-    spec = command.spec.with_(response_host=context.peer[0] or record.resp_host or "", notice_port=record.other_port)
+    host, pin = split_pin(record.resp_host)
+    spec = command.spec.with_(response_host=context.peer[0] or host or "", notice_port=record.other_port)
+    spec = spec.with_(response_pin=pin if supports_tls(context.cluster) else "")
     spec = spec.with_(origin_cluster=remote_cluster_name(record.origin_cluster, context.cluster))
     x11 = X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
     return command.with_(spec=spec.with_(x11=x11) if record.x11 else spec)

@@ -206,6 +206,7 @@ SPECIAL_FIELDS = {
     "requested_priority": "a priority of 0 holds the job",
     "takes_max_time": "set when the request omits the value",
     "response_host": "part of the address for the allocation response",
+    "response_pin": "part of the address for the allocation response",
     "response_port": "part of the address for the allocation response",
     "size": "computed from the script",
     "spank_environment": "a list",

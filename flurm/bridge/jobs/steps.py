@@ -20,6 +20,7 @@ from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import rc_response
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
+from flurm.core.compat.capabilities import supports_tls
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
@@ -40,6 +41,7 @@ from protocol.credential import sign_launch_credential
 from protocol.errno import Errno
 from protocol.hostlist import fold
 from protocol.schema import Record
+from protocol.tls_streams import split_pin
 from protocol.versions import Version
 
 __all__ = ["build_create_response", "create", "subscribe_drained", "update"]
@@ -285,8 +287,10 @@ def _build_step_spec(record: wire.StepCreateRequest, context: Context) -> StepSp
     external = bool(record.flags & StepFlag.EXT_LAUNCHER)
     flags, memory = record.flags, record.pn_min_memory if record.pn_min_memory != NO_VAL64 else 0
     amount = memory & ~MEM_PER_CPU
+    host, pin = split_pin(record.host)
+    pin = pin if supports_tls(context.cluster) else ""
     return StepSpec(
-        srun=Srun(_truncate(record.host), record.srun_pid, context.peer[0], record.port, context.version),
+        srun=Srun(_truncate(host), record.srun_pid, context.peer[0], record.port, context.version, pin),
         name=_truncate(record.name),
         num_tasks=_value_or(record.num_tasks, 1),
         cpus=_task_cpu_count(record, context.version),

@@ -39,6 +39,7 @@ from protocol.credential import format_sluid, make_job_credential
 from protocol.flurm_extensions import FAST_COMPLETION_PROFILE
 from protocol.hostlist import fold
 from protocol.job_ids import HET_ENV_KEYWORDS
+from protocol.tls_streams import with_pin
 from protocol.versions import NEWEST
 
 __all__ = [
@@ -171,7 +172,8 @@ def prolog_launch(
     if (x11 := spec.x11) is not None:
         record.x11, record.x11_alloc_port = x11.nodes, spec.notice_port
         record.x11_alloc_host = _salloc_host(job, cluster, config)
-        record.x11_magic_cookie, record.x11_target, record.x11_target_port = x11.cookie, x11.target, x11.port
+        record.x11_magic_cookie, record.x11_target_port = x11.cookie, x11.port
+        record.x11_target = with_pin(x11.target, spec.response_pin)  # Any node only passes this text back to salloc.
     return record
 
 

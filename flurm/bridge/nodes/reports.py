@@ -24,6 +24,7 @@ from flurm.core.commands import (
     UpdateNode,
 )
 from flurm.core.compat import capabilities
+from flurm.core.compat.capabilities import supports_tls
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
@@ -52,6 +53,7 @@ from protocol.registration_flags import (
     NO_CONTACT_FLAG,
     PARTITIONS_KEY,
     SUPERVISION_FLAG,
+    TLS_FLAG,
 )
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
@@ -350,6 +352,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         unpacks_code=bool(record.flags & CODE_FLAG),
         runs_images=bool(record.flags & IMAGES_FLAG),
         runs_gpu_images=bool(record.flags & GPU_IMAGES_FLAG),
+        serves_tls=bool(record.flags & TLS_FLAG) and supports_tls(context.cluster),
         daemon_start_s=record.slurmd_start_time,
     )
 

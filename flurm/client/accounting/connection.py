@@ -16,6 +16,7 @@ from flurm.config.accounting import accounting_addresses, accounting_backend, bu
 from flurm.core.records.name_case import ascii_lower
 from flurm.net.persistent import PersistentConnection, PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
+from flurm.net.transport import for_config
 from flurm.slurm import name_service, tres
 from flurm.slurm.times import parse_timestamp
 from protocol import messages as wire
@@ -138,6 +139,7 @@ def _connect(
                 max_version=max_version,
                 check=controller.check_server,
                 silence_s=config.tcp_timeout,
+                transport=for_config(config),
             )
         except UnreachableError as error:
             # If slurm.conf names no accounting storage, a FLURM controller serves it, but slurmctld disconnects.

@@ -21,6 +21,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, JobFlag, MessageType, StepFlag, TaskDistribution
 from protocol.errno import Errno
 from protocol.hostlist import difference, expand, fold
+from protocol.tls_streams import with_pin
 
 __all__ = ["build_request", "create", "fit_to_allocation", "next_component_request"]
 
@@ -273,6 +274,7 @@ def create(
     """Create the step, retrying for up to `timeout_s` while the job is busy. Raises CommandError."""
     job_id, deadline_s, has_waited = request.step_id.job_id, time.monotonic() + (timeout_s or float("inf")), False
     request.port, request.immediate = 0 if request.flags & StepFlag.ASYNC else inbox.port, int(timeout_s == 1)
+    request.host = with_pin(socket.gethostname(), inbox.pin)
     outage_deadline_s, was_busy = time.monotonic() + OUTAGE_TIMEOUT_S, False
     while True:
         try:

@@ -21,6 +21,7 @@ from flurm.slurm.launch.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text
+from protocol.tls_streams import with_pin
 
 __all__ = [
     "OUTAGE_TIMEOUT_S",
@@ -59,6 +60,7 @@ def allocate(
     inbox.catch_signals(*TERMINATING_SIGNALS)
     inbox.connect_display = next((partial(x11.connect, job) for job in jobs if job.x11), None)
     callback_fields = {"alloc_resp_port": inbox.port, "origin_cluster": ascii_lower(controller.config.cluster_name)}
+    callback_fields["resp_host"] = with_pin(None, inbox.pin)
     requests = [
         msgspec.structs.replace(job, environment=[], immediate=int(timeout_s == 1), **callback_fields) for job in jobs
     ]

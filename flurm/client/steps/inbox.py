@@ -17,7 +17,7 @@ from typing import Any
 from flurm.client.connection import ControllerClient
 from flurm.client.credentials import authenticate_sender
 from flurm.client.errors import NotConfiguredError
-from flurm.client.steps.ports import listen
+from flurm.client.steps.ports import callback_pin, listen
 from flurm.net.rpc import receive
 from flurm.net.splice import splice
 from flurm.slurm.name_service import uid_of
@@ -59,6 +59,8 @@ class Inbox:
         self.connect_display: Callable[[], socket.socket] | None = None
         """Opens a connection to the X11 display to which nodes may forward."""
         self.port = listen(config, self._handle_connection, long_lived=_MAX_X11_CONNECTIONS)
+        self.pin = "" if controller.is_remote else callback_pin(config)
+        """What the controller needs to reach `port` with TLS."""
 
     def ignore_signals(self, *signals: signal.Signals) -> None:
         """Ignore these signals from now on, even if they are later passed to `catch_signals`."""

@@ -97,6 +97,7 @@ class NodeClient:
                 body = rpc.call(
                     address, msg_type, record, version=self.version, signer=controller.signer,
                     timeout_s=timeout_s, connect_s=connect_s, check=controller.check_server,
+                    transport=controller.transport,
                 ).body  # fmt: skip
             except (rpc.UnreachableError, ProtocolError, RpcError) as error:
                 may_be_restarting = isinstance(error, rpc.PortClosedError) and time.monotonic() < connect_deadline_s

@@ -12,7 +12,7 @@ import tty
 from collections.abc import Iterator, Mapping
 
 from flurm.client.steps.diagnostics import CommandLog
-from flurm.client.steps.ports import listen
+from flurm.client.steps.ports import accept_tls, listen
 from flurm.config.records import Config
 
 __all__ = ["WindowSizeServer", "pty_fd", "raw_mode"]
@@ -50,7 +50,8 @@ class WindowSizeServer:
         """Start listening, and put the port and the size of terminal `fd` in SLURM_PTY_* `variables`."""
         self._fd, size = fd, os.get_terminal_size(fd)
         self._connections: set[socket.socket] = set()
-        values = zip(("WIN_COL", "WIN_ROW", "PORT"), (*size, listen(config, self._hold_connection)), strict=True)
+        port = listen(config, self._hold_connection, detects_tls=False)
+        values = zip(("WIN_COL", "WIN_ROW", "PORT"), (*size, port), strict=True)
         self.variables = {f"SLURM_PTY_{name}": str(value) for name, value in values}
 
     def send_size(self) -> None:
@@ -62,8 +63,14 @@ class WindowSizeServer:
     def _hold_connection(self, connection: socket.socket) -> None:
         """Keep a node's connection registered for window size updates until it closes or sends data."""
         connection.settimeout(None)
+        self._wait_registered(connection, socket.MSG_PEEK)  # A node that does not use TLS sends nothing.
+        if (secured := accept_tls(connection)) is not connection:
+            with secured:
+                self._wait_registered(secured)
+
+    def _wait_registered(self, connection: socket.socket, flags: int = 0) -> None:
         self._connections.add(connection)
         try:
-            connection.recv(1)
+            connection.recv(1, flags)
         finally:
             self._connections.discard(connection)

@@ -26,6 +26,10 @@ class ClusterConfig(msgspec.Struct, frozen=True):
     """Whether the controller on this host has yet to commit `text` as a new revision."""
     previous_text: str = DEFAULT_TEXT
     """In a seed, the single machine's settings. They apply until `flurm init` has also written flurm.toml."""
+    uses_tls: bool = False
+    """Whether connections to the daemons on other hosts must use TLS (`flurm.net.transport`)."""
+    plain_nodes: tuple[tuple[str, int], ...] = ()
+    """The exceptions: the addresses of nodes that run slurmd or an older release, or have no credential."""
 
 
 def read_cache(state_dir: str | Path) -> ClusterConfig:

@@ -219,7 +219,7 @@ class AgentPool:
             return
         self._fanout.send(
             agent_rpc.address, request, lambda outcome: self._advance(work, attempt, _decode(outcome, agent_rpc)),
-            timeout_s=config.message_timeout, connect_s=config.tcp_timeout or None,
+            timeout_s=config.message_timeout, connect_s=config.tcp_timeout or None, transport=agent_rpc.transport,
         )  # fmt: skip
 
     def _advance(self, work: _Work, attempt: _Attempt, response: rpc.RpcResponse | Exception) -> None:

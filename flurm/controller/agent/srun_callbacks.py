@@ -22,6 +22,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.steps import NO_STEPS
 from flurm.net import rpc
+from flurm.net.transport import for_command
 from protocol.auth.munge import ANY
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
@@ -49,7 +50,7 @@ def send_allocation(task: AgentTask, attempt: int, cluster: Cluster, env: BaseEn
     commands: tuple[c.AnyCommand, ...] = (c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts),)
     if not spec.response_port:
         return TaskResult(task, attempt, reached=False, done=True, commands=commands)
-    request = AgentRpc(address, *message, spec.protocol_version, spec.user_id)
+    request = AgentRpc(address, *message, spec.protocol_version, spec.user_id, for_command(spec.response_pin))
     # A client that got the allocation in its response or from an earlier leader no longer listens for it. If a client
     # had to wait and has exited, nothing else would end the job.
     if (
@@ -128,7 +129,8 @@ def notify_srun(task: AgentTask, attempt: int, cluster: Cluster, env: BaseEnviro
         return TaskResult(task, attempt, reached=False, done=True)
     restrict_uid = job.spec.user_id if job is not None else ANY
     for message in build_srun_messages(task.notification, task.job_id, task.step_id, task.text, int(env.clock.time())):
-        yield from _try_deliver(AgentRpc((srun.address, srun.port), *message, srun.protocol_version, restrict_uid))
+        address, transport = (srun.address, srun.port), for_command(srun.pin)
+        yield from _try_deliver(AgentRpc(address, *message, srun.protocol_version, restrict_uid, transport))
     return TaskResult(task, attempt, reached=False, done=True)
 
 
@@ -140,9 +142,8 @@ def _is_client_reachable(job: Job) -> Generator[AgentRpc, rpc.RpcResponse, bool]
 def _make_ping(job: Job) -> AgentRpc:
     """Build the SRUN_PING request for the srun or salloc that holds a job's allocation."""
     client = client_endpoint(job)
-    return AgentRpc(
-        (client.address, client.port), MessageType.SRUN_PING, None, client.protocol_version, job.spec.user_id
-    )
+    address, transport = (client.address, client.port), for_command(client.pin)
+    return AgentRpc(address, MessageType.SRUN_PING, None, client.protocol_version, job.spec.user_id, transport)
 
 
 def _try_deliver(request: AgentRpc) -> Generator[AgentRpc, rpc.RpcResponse, bool]:

@@ -40,6 +40,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, Srun
 from flurm.core.steps import completion_tree
 from flurm.net import rpc
+from flurm.net.transport import Transport
 
 
 class TaskKind(enum.Enum):
@@ -273,6 +274,8 @@ class AgentRpc(NamedTuple):
     version: int
     uid: int
     """The user who may decode the credential."""
+    transport: Transport | None = None
+    """The way to an srun. None is the way to a node daemon."""
 
 
 RpcCoroutine = Generator[AgentRpc, rpc.RpcResponse, rpc.RpcResponse]

@@ -16,17 +16,21 @@ from collections.abc import AsyncIterator, Iterator
 
 import anyio
 import msgspec
-from anyio.abc import SocketAttribute, SocketStream
+from anyio.abc import ByteStream, SocketAttribute
 from anyio.streams.buffered import BufferedByteReceiveStream
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from flurm.controller.gateway import job_access, on_behalf
 from flurm.controller.gateway.handling import Caller, HttpError, in_controller
+from flurm.controller.gateway.tls_stream import TlsStream
 from flurm.net import rpc
+from flurm.net.tls_client import DaemonClient
+from flurm.net.transport import switched_cluster
 from flurm.util.keepalive import enable_keepalive
 from protocol import tunnels
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
+from protocol.tls_streams import encode_greeting
 
 MAX_TUNNELS_PER_USER, MAX_TUNNELS = 64, 512
 NODE_TIMEOUT_S, RETRY_DELAY_S, MAX_RETRY_DELAY_S = 10.0, 0.05, 1.0
@@ -34,6 +38,7 @@ SETTLE_TIMEOUT_S = 2.0
 """How long this controller may take to learn of a job's start from the leader."""
 _STREAM_ERRORS = (
     OSError, anyio.BrokenResourceError, anyio.ClosedResourceError, anyio.IncompleteRead, anyio.DelimiterNotFound,
+    anyio.EndOfStream,
 )  # fmt: skip
 
 _open_by_uid = Counter[int]()
@@ -44,7 +49,7 @@ _step_locks: dict[int, anyio.Lock] = {}
 class Tunnel:
     """A connection to a service, which has answered with its greeting."""
 
-    def __init__(self, stream: SocketStream, reader: BufferedByteReceiveStream, greeting: bytes) -> None:
+    def __init__(self, stream: ByteStream, reader: BufferedByteReceiveStream, greeting: bytes) -> None:
         """Take the connection, and the reader that may hold its first bytes."""
         self._stream, self._reader, self._greeting = stream, reader, greeting
 
@@ -108,7 +113,7 @@ def _counted(uid: int) -> Iterator[None]:
 
 async def _reach_server(
     websocket: WebSocket, caller: Caller, job_id: int, request: bytes
-) -> tuple[SocketStream, HttpError]:
+) -> tuple[ByteStream, HttpError]:
     """Connect to a job's tunnel server, which is started if necessary. Raises HttpError.
 
     Returns the connection, and the error to raise if it closes before the server's greeting.
@@ -141,38 +146,51 @@ async def _reach_server(
     raise HttpError(502, f"the step for connections to job {job_id} did not start; see `sacct -j {job_id}`")
 
 
-async def _ask_node(request: job_access.NodeRequest) -> SocketStream | int:
+async def _ask_node(request: job_access.NodeRequest) -> ByteStream | int:
     """Return the connection that flurmd has passed to the job, or the reason to try again. Raises HttpError."""
     async with contextlib.AsyncExitStack() as stack:
         try:
             with anyio.fail_after(NODE_TIMEOUT_S):
                 stream = await stack.enter_async_context(await anyio.connect_tcp(*request.address))
-                await stream.send(request.data)
-                reader = BufferedByteReceiveStream(stream)  # Nothing follows the reply until PROCEED.
+                cluster, token = switched_cluster(), secrets.token_hex(32)
+                tls = cluster.client() if cluster and cluster.needs_tls(_socket_of(stream), request.address) else None
+                to_flurmd = await _start_tls(stream, tls, encode_greeting(token, is_reused=False))
+                await to_flurmd.send(request.data)
+                reader = BufferedByteReceiveStream(to_flurmd)  # Nothing follows the reply until PROCEED.
                 length = int.from_bytes(await reader.receive_exactly(4), "big")
                 data = await reader.receive_exactly(min(length, tunnels.MAX_GREETING_BYTES))
-            code: int | None = getattr(rpc.decode_response(data, request.address).body, "return_code", None)
+                code: int | None = getattr(rpc.decode_response(data, request.address).body, "return_code", None)
+                if code == 0:  # With TLS, `flurm.node.tunnels.tls_relay` has taken over.
+                    to_server = await _start_tls(stream, tls, token.encode())
+                    stack.pop_all()
+                    return to_server
         except (*_STREAM_ERRORS, rpc.UnreachableError, ProtocolError):
             raise on_behalf.unreachable_node(request.node) from None
-        if code == 0:
-            stack.pop_all()
-            return stream
     if code is not None and code in (tunnels.NO_SERVER, tunnels.STARTING, Errno.ESLURMD_TOO_MANY_RPCS):
         return code
     raise HttpError(501, f"node {request.node} refused the tunnel (error {code}); its flurmd may need an upgrade")
 
 
-def _socket_of(stream: SocketStream) -> socket.socket:
+async def _start_tls(stream: ByteStream, tls: DaemonClient | None, opening: bytes) -> ByteStream:
+    """Start a TLS session with a node and send `opening`. Without `tls`, return the stream as it is."""
+    if tls is None:
+        return stream
+    secured = await TlsStream(stream, tls.start_session(is_controller=False)).handshake()
+    await secured.send(opening)
+    return secured
+
+
+def _socket_of(stream: ByteStream) -> socket.socket:
     return stream.extra(SocketAttribute.raw_socket)  # noqa: S610  # This is not Django.
 
 
-def _set_reset_on_close(stream: SocketStream, resets: bool) -> None:
+def _set_reset_on_close(stream: ByteStream, resets: bool) -> None:
     """Choose whether closing tells the node that the client is gone, and not merely that it has finished sending."""
     linger = struct.pack("ii", resets, 0)
     _socket_of(stream).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
-async def _await_greeting(stream: SocketStream, if_closed: HttpError) -> Tunnel:
+async def _await_greeting(stream: ByteStream, if_closed: HttpError) -> Tunnel:
     """Let the tunnel server start the service. Raises HttpError."""
     reader = BufferedByteReceiveStream(stream)
     try:

@@ -63,7 +63,7 @@ def fetch_key(
 def call(
     claims: JoinClaims, request: JoinRequest, *, timeout_s: float, reply_timeout_s: float = CALL_TIMEOUT_S,
     on_wait: Callable[[str], None] | None = None,
-    is_wanted: Callable[[], bool] = lambda: True,
+    is_wanted: Callable[[], bool] = lambda: True, server_name: str | None = None,
 ) -> Answer:  # fmt: skip
     """Send a request to the controllers in turn until one grants it. The options and errors are as in `fetch_key`."""
     deadline_s = time.monotonic() + timeout_s
@@ -74,7 +74,7 @@ def call(
             if not is_wanted():
                 raise JoinCancelledError
             try:
-                answer = _exchange(address, claims, request, reply_timeout_s)
+                answer = _exchange(address, claims, request, reply_timeout_s, server_name)
             except (OSError, MessageTooLongError, msgspec.DecodeError) as error:
                 errors.append(f"{address}: {_explain(error)}")
                 continue
@@ -105,7 +105,9 @@ def _explain(error: Exception) -> str:
     return str(error)
 
 
-def _exchange(address: str, claims: JoinClaims, request: JoinRequest, timeout_s: float) -> Answer:
+def _exchange(
+    address: str, claims: JoinClaims, request: JoinRequest, timeout_s: float, server_name: str | None = None
+) -> Answer:
     """Present a join token over TLS to the controller at "host:port", and return its answer.
 
     Raises OSError if another attempt may succeed, or JoinRejectedError for a permanent rejection.
@@ -114,7 +116,7 @@ def _exchange(address: str, claims: JoinClaims, request: JoinRequest, timeout_s:
     deadline_s = time.monotonic() + timeout_s
     sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_TIMEOUT_S)
     sock.settimeout(CALL_TIMEOUT_S)
-    with sock, _tls_context(claims).wrap_socket(sock) as connection:
+    with sock, _tls_context(claims).wrap_socket(sock, server_hostname=server_name) as connection:
         _verify_controller(connection, claims.cluster)
         sent_s = time.time()
         messages.send(connection, request)

@@ -31,6 +31,8 @@ class ClusterKeys(msgspec.Struct, frozen=True, omit_defaults=True):
     ca_certificate: bytes = b""
     ca_key: bytes = b""
     jwt_key: bytes = b""
+    identity: bytes = b""
+    """The TLS certificate and key of a node or login host, from the new CA."""
 
 
 class HostCredential:

@@ -18,6 +18,8 @@ from flurm.core.records.rollout import HostProgress, Package
 
 MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES = 64 << 10, 32 << 20
 """Line length limits. Requests are unauthenticated, whereas a response carries the whole key."""
+PREVIOUS_CA_NAME = "previous-ca.flurm.invalid"
+"""The TLS server name with which a host asks for a certificate from the CA that was replaced last."""
 
 
 class Step(enum.Enum):
@@ -37,6 +39,8 @@ class Step(enum.Enum):
     """Change the address of a controller, which signs the token itself."""
     FETCH = "fetch"
     """Return a host's new keys. The host's signature takes the place of the token."""
+    CERTIFY = "certify"
+    """Return a new TLS certificate for a node or login host, which signs the request as for FETCH."""
     UPGRADE = "upgrade"
     """Record a host's progress in an upgrade, and return its order. It is signed like FETCH."""
 
@@ -129,6 +133,9 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     delivery: KeyDelivery | None = None
     upgrade: UpgradeOrder | None = None
     chunk: bytes = b""
+    identity: bytes = b""
+    """A host's TLS certificate and key."""
+    ca_certificates: bytes = b""
 
 
 class MessageTooLongError(Exception):

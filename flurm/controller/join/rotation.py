@@ -25,7 +25,8 @@ from flurm.controller.join.tokens import CONTROLLER, LOGIN, NODE
 from flurm.core.commands import AnyCommand, DeliverKeys, RotateKeys
 from flurm.core.nodes.host_credentials import STALE
 from flurm.core.records.cluster import Cluster, EnrolledHost, KeyRotation
-from flurm.tls.renewal import AUTHORITY_DAYS
+from flurm.tls.issuing import issue_for_host
+from flurm.tls.renewal import AUTHORITY_DAYS, CERTIFICATE_DAYS
 
 FETCH_TIME_S = 8
 """The time that a host has for fetching its keys, in addition to that until its next poll."""
@@ -46,12 +47,16 @@ def build_command(
     authority = tls.IssuedCertificate(b"", b"")
     if replaces_ca:
         authority = tls.new_authority(cluster.settings.cluster_name, now_s=now_s, days=AUTHORITY_DAYS)
-    for_nodes = ClusterKeys(new_key, authority.certificate)
-    for_controllers = ClusterKeys(new_key, authority.certificate, authority.key, jwt_key)
-    sealed = tuple(
-        host.with_(sealed_keys=seal(for_controllers if host.role == CONTROLLER else for_nodes, host.public_key))
-        for host in recipients
-    )
+    issuer = tls.CertificateAuthority.from_issued(authority) if replaces_ca else None
+
+    def keys_for(host: EnrolledHost) -> ClusterKeys:
+        """Return the keys of a host's role."""
+        if host.role == CONTROLLER:
+            return ClusterKeys(new_key, authority.certificate, authority.key, jwt_key)
+        identity = issue_for_host(issuer, host.role, host.name, now_s=now_s, days=CERTIFICATE_DAYS) if issuer else b""
+        return ClusterKeys(new_key, authority.certificate, identity=identity)
+
+    sealed = tuple(host.with_(sealed_keys=seal(keys_for(host), host.public_key)) for host in recipients)
     switch_s = now_s + FETCH_TIME_S + int(2 * poll_interval_s(len(cluster.nodes)))
     rotation = KeyRotation(key_id(munge_key), key_id(new_key), now_s, switch_s, switch_s + GRACE_S + 1, replaces_ca)
     return RotateKeys(now_s=now_s, user_id=0, rotation=rotation, recipients=sealed)

@@ -10,6 +10,7 @@ when there are too many.
 
 from __future__ import annotations
 
+import contextlib
 import re
 import socket
 import ssl
@@ -26,7 +27,7 @@ from flurm.config import Config, TlsFiles
 from flurm.config.addresses import uses_ipv6
 from flurm.config.key_file import MungeKeyFile
 from flurm.controller import messages as m
-from flurm.controller.join import messages, rotation, tokens
+from flurm.controller.join import certificates, messages, rotation, tokens
 from flurm.controller.join.enrolment import Enrolment, redirect_to_leader
 from flurm.controller.join.messages import JoinRequest, JoinResponse, MessageTooLongError, Step
 from flurm.controller.join.rollout import RolloutService
@@ -39,10 +40,11 @@ from flurm.core.effects import Rejected
 from flurm.core.nodes.host_credentials import ROTATING, STALE, is_rotating
 from flurm.net.ports import listen_on_families
 from flurm.otp import OtpError
-from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError
+from flurm.tls.files import CA, CERTIFICATE, KEY, PREVIOUS_IDENTITY, CertificateError
 from flurm.tls.issuing import DAY_S
 from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
+from flurm.util.tls_socket import server_context
 from protocol.auth.tokens import TokenKey
 
 MAX_CONNECTIONS = 64
@@ -186,7 +188,14 @@ class JoinServer:
         name = tls.describe(Path(self.files.certificate)).name
         context = TlsIdentity(self.files, self._cluster, name).contexts().server
         context.verify_mode = ssl.CERT_NONE
+        context.sni_callback = self._choose_certificate
         return context
+
+    def _choose_certificate(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: object) -> None:
+        """Prove this controller to one that was down while the CA was replaced, and so trusts only the old one."""
+        if name == messages.PREVIOUS_CA_NAME:
+            with contextlib.suppress(OSError):  # This controller has joined since.
+                connection.context = server_context(str(Path(self.files.certificate).with_name(PREVIOUS_IDENTITY)))
 
     def _handle_request(self, line: bytes, sock: socket.socket, peer: str) -> JoinResponse:
         """Verify a node's JSON join request, and return a response with the MUNGE key or an error."""
@@ -196,7 +205,7 @@ class JoinServer:
                 raise InvalidJoinTokenError(
                     "invalid join request: expected a node name and an attempt ID of 16 to 64 letters and digits"
                 )
-            if request.step in (Step.FETCH, Step.UPGRADE):
+            if request.step in (Step.FETCH, Step.CERTIFY, Step.UPGRADE):
                 return self._deliver_keys(request, sock, peer)
             role = tokens.decode_unverified(request.token).role
             if role != tokens.NODE and request.step is None:
@@ -236,7 +245,7 @@ class JoinServer:
         return self._commit(command) or JoinResponse(munge_key=self.munge_key)
 
     def _deliver_keys(self, request: JoinRequest, sock: socket.socket, peer: str) -> JoinResponse:
-        """Answer a host that asks for new keys, or reports on an upgrade."""
+        """Answer a host that asks for new keys or a certificate, or reports on an upgrade."""
         published = self._system.env.published
         if not published.is_active_leader:
             return redirect_to_leader(self._system.env)
@@ -244,6 +253,8 @@ class JoinServer:
             log.warning("request for new keys refused: unknown credential", node=request.node, peer=peer)
             return JoinResponse(error=STALE)
         self._slots.mark_authenticated(sock)
+        if request.step is Step.CERTIFY:
+            return certificates.certify(self._system.env.config, published.cluster, host, self.munge_key)
         if request.step is Step.UPGRADE:
             hosts = rotation.find_recipients(published.cluster, published.members.members, self.munge_key)
             if host not in hosts:

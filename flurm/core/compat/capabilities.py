@@ -18,6 +18,11 @@ def supports_rollouts(cluster: Cluster) -> bool:
     return cluster.machine_version >= 8
 
 
+def supports_tls(cluster: Cluster) -> bool:
+    """Return whether all controllers accept TLS on their Slurm port, and can record which other programs do."""
+    return cluster.machine_version >= 8
+
+
 def supports_coordinator_limits(cluster: Cluster) -> bool:
     """Return whether an association can record which of its limits a coordinator set."""
     return cluster.machine_version >= 8

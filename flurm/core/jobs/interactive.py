@@ -40,7 +40,12 @@ RELEASE_GRACE_S = 20
 def client_endpoint(job: Job) -> Srun:
     """Return where the job's salloc or srun gets notifications. `salloc --no-shell` has no port."""
     spec = job.spec
-    return Srun(address=spec.response_host or "", port=spec.notice_port, protocol_version=spec.protocol_version)
+    return Srun(
+        address=spec.response_host or "",
+        port=spec.notice_port,
+        protocol_version=spec.protocol_version,
+        pin=spec.response_pin,
+    )
 
 
 def notify_client(job: Job, event: SrunEvent = SrunEvent.OVER, text: str = "") -> tuple[Effect, ...]:

@@ -198,6 +198,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """Where the client of a job without a script awaits its allocation. The port is 0 with --immediate or REST."""
     notice_port: int = 0
     """The port on which that client is notified of the job's end."""
+    response_pin: str = ""
+    """The digest of the TLS certificate on those two ports, if the client has one."""
     origin_cluster: str | None = None
     """The client's cluster, if it is not this one."""
     x11: X11 | None = None

@@ -52,6 +52,8 @@ class NodeFacts(Record, frozen=True):
     runs_images: bool = False
     runs_gpu_images: bool = False
     """Whether the node has a container runtime, and whether that can use its GPUs. False before machine version 7."""
+    serves_tls: bool = False
+    """Whether the daemon accepts TLS with a certificate from the cluster's CA. False before machine version 8."""
 
 
 class Reboot(Record, frozen=True):

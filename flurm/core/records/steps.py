@@ -56,6 +56,8 @@ class Srun(Record, frozen=True):
     port: int = 0
     """0 if the client receives no notifications."""
     protocol_version: int = 0
+    pin: str = ""
+    """The digest of the TLS certificate on `port`, if the client has one."""
 
 
 class StepSpec(Record, frozen=True):

@@ -35,9 +35,11 @@ from flurm.net.server.partial_requests import (
 from flurm.net.server.request_memory import MemoryAccount, RequestMemory, largest_account
 from flurm.net.server.slurm_port_http import ProbeService
 from flurm.net.server.sockets import accept_connection, bind_sockets, recv_available
+from flurm.net.server.tls_connections import ServerConnection, ServerIdentity
 from flurm.portable.polling import POLL_EXCLUSIVE, Poller, WakeupFd, create_poller
 from flurm.portable.sockets import admit_new_connections, drop_new_connections
 from flurm.util import inherited_fds
+from flurm.util.tls_socket import Session, starts_handshake
 from protocol.errors import DecodeError
 
 BACKLOG = 4096
@@ -88,6 +90,8 @@ class Listener:
 
     http: ProbeService | None = None
     """The service that answers HTTP requests on these ports, if any."""
+    identity: ServerIdentity | None = None
+    """The certificate for clients that start with a TLS handshake, if the host has joined a cluster."""
 
     def __init__(
         self,
@@ -227,7 +231,7 @@ class Listener:
 
     def partial_count(self) -> int:
         """Return the number of connections whose request is incomplete."""
-        return len(self._watcher.partials)
+        return sum(not partial.is_idle for partial in self._watcher.partials.copy().values())
 
     def next(self, timeout_s: float) -> IncomingRequest | None:
         """Return the next complete request, or None on timeout."""
@@ -332,10 +336,14 @@ class Listener:
 
     def read(self, partial: PartialRequest, timeout_s: float = 0.0) -> bytes | None:
         """Read the available bytes and return the complete frame, or None after watching or dropping the connection."""
+        if partial.is_idle and not self._resume_idle(partial):
+            return None
         while True:
             read_size = min(max(partial.reader.missing_bytes, MIN_READ_BYTES), MAX_READ_BYTES)
             try:
                 data = recv_available(partial.socket, read_size, timeout_s)
+                if starts_handshake(data) and self._start_tls(partial, data):
+                    continue
                 if data and not self._charge_memory(partial, len(data)):
                     return None
                 if data:
@@ -362,6 +370,36 @@ class Listener:
             if time.monotonic() - partial.accepted_s > INLINE_READ_TIMEOUT_S:
                 self._watcher.add(partial)
                 return None
+
+    def _start_tls(self, partial: PartialRequest, hello: bytes) -> bool:
+        """Answer a ClientHello. Return False if it is not the start of the connection. Raises OSError."""
+        if self.identity is None or partial.reader.buffered_bytes or isinstance(partial.socket, ServerConnection):
+            return False
+        session, peer = Session(self.identity.context()), partial.peer
+        self._watcher.replace_socket(
+            partial, lambda plain: ServerConnection(plain, session, lambda idle: self._keep_idle(idle, peer))
+        )
+        assert isinstance(partial.socket, ServerConnection)
+        partial.socket.advance_handshake(hello)
+        return True
+
+    def _keep_idle(self, connection: ServerConnection, peer: tuple[str, int]) -> None:
+        """Wait for a further request on a TLS connection."""
+        partial = PartialRequest(connection, peer, self.max_message)
+        partial.is_idle = True
+        if self._closed or self._draining:
+            connection.close()
+        else:
+            self._watcher.add(partial)
+
+    def _resume_idle(self, partial: PartialRequest) -> bool:
+        """Treat an idle connection that has data like a new one. Close it if a new one would not be served."""
+        if self._draining or not self.is_open:
+            self._watcher.drop(partial)
+            return False
+        self._watcher.remove(partial)
+        partial.is_idle, partial.accepted_s = False, time.monotonic()
+        return True
 
     def _serve_http(self, partial: PartialRequest) -> None:
         """Pass a complete HTTP request to the HTTP service, or wait for the rest of it."""
@@ -393,6 +431,8 @@ class Listener:
     def drop_connection(self, partial: PartialRequest, kind: str, reason: str) -> None:
         """Close a connection that has not sent a complete request, and count and log the reason."""
         self._watcher.drop(partial)
+        if partial.is_idle:
+            return
         self.counters.dropped[kind] += 1
         log.warning(
             "client connection dropped before its request was read", peer=partial.peer[0], kind=kind, reason=reason

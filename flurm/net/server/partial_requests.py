@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 import threading
 import time
+from collections.abc import Callable
 from typing import Protocol
 
 from flurm.net.server.request_memory import MemoryAccount, RequestMemory
@@ -35,7 +36,7 @@ OVERSIZED, TRUNCATED, TIMED_OUT, DISPLACED, MEMORY = DROP_REASONS = (
 class PartialRequest(MemoryAccount):
     """A connection with an incomplete frame, and the memory charged to it until its request is served."""
 
-    __slots__ = ("accepted_s", "peer", "reader", "socket")
+    __slots__ = ("accepted_s", "is_idle", "peer", "reader", "socket")
 
     def __init__(self, connection: socket.socket, peer: tuple[str, int], limit: int) -> None:
         """Start buffering a Slurm request of at most `limit` bytes from a newly accepted connection."""
@@ -44,6 +45,8 @@ class PartialRequest(MemoryAccount):
         self.peer = peer
         self.reader = RequestBuffer(limit)
         self.accepted_s = time.monotonic()
+        self.is_idle = False
+        """Whether the connection has served a request, and its client has not begun another."""
 
 
 class RequestReader(Protocol):
@@ -118,6 +121,12 @@ class PartialRequestWatcher:
             if self.partials.pop(partial.socket.fileno(), None) is not None:
                 self._unwatch(partial.socket.fileno())
 
+    def replace_socket(self, partial: PartialRequest, wrap: Callable[[socket.socket], socket.socket]) -> None:
+        """Give a connection another socket object for the same descriptor. Raises OSError if it was dropped."""
+        with self._lock:
+            partial.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            partial.socket = wrap(partial.socket)
+
     def drop(self, partial: PartialRequest) -> None:
         """Stop watching a connection, release its memory and close it."""
         self.remove(partial)
@@ -140,7 +149,7 @@ class PartialRequestWatcher:
     def has_new_connections(self) -> bool:
         """Return whether any watched connection was accepted within the last `FIRST_BYTE_GRACE_S`."""
         since_s = time.monotonic() - FIRST_BYTE_GRACE_S
-        return any(partial.accepted_s > since_s for partial in self.partials.copy().values())
+        return any(partial.accepted_s > since_s and not partial.is_idle for partial in self.partials.copy().values())
 
     def close(self) -> None:
         """Stop the thread and drop all connections."""

@@ -81,6 +81,7 @@ class Attach(msgspec.Struct, frozen=True):
     key: StepKey
     address: tuple[str, int]
     init_message: bytes
+    pin: str = ""
 
 
 class TerminateStep(msgspec.Struct, frozen=True):

@@ -31,6 +31,7 @@ from protocol.registration_flags import (
     NO_CONTACT_FLAG,
     PARTITIONS_KEY,
     SUPERVISION_FLAG,
+    TLS_FLAG,
 )
 
 _WANTS_RESPONSE = 2
@@ -108,6 +109,7 @@ def build_registration(
         flags=FLURMD_FLAG
         | SUPERVISION_FLAG
         | CODE_FLAG
+        | (TLS_FLAG if settings.serves_tls else 0)
         | _image_flags(settings)
         | sum(CONFINEMENT_FLAGS[constraint] for constraint in settings.confines)
         | reason_flags,

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import structlog
 
+from flurm.net.server.tls_connections import callback_pin
 from flurm.node import spool
 from flurm.node.daemon import callback_check
 from flurm.node.daemon import messages as m
@@ -69,6 +70,7 @@ def _attach(exchange: RpcExchange, system: NodeSystem) -> Response:
     host = srun_host(exchange)
     io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
     client: AttachedClient = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
+    client["pin"] = callback_pin(exchange.connection)
     try:
         spool.write_record(directory, ATTACHED, {"who": [*attached_clients(directory), client][-MAX_ATTACHED:]})
     except FileNotFoundError:  # The step has ended meanwhile.
@@ -82,7 +84,7 @@ def _attach(exchange: RpcExchange, system: NodeSystem) -> Response:
         can_report_errno = error.errno != errno.EPERM  # EPERM is reserved for unauthorized users.
         return sattach_error_response((can_report_errno and error.errno) or errno.EIO, system)
     pids: dict[int, int] = system.call(
-        m.STEPS, m.Attach(key, (host, io_port), sattach_io_init(plan, version, secret)), CALL_TIMEOUT_S
+        m.STEPS, m.Attach(key, (host, io_port), sattach_io_init(plan, version, secret), client["pin"]), CALL_TIMEOUT_S
     )
     if not pids:
         return sattach_error_response(Errno.ESLURM_INVALID_JOB_ID, system)

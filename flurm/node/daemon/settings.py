@@ -51,6 +51,7 @@ class FlurmdSettings(msgspec.Struct, frozen=True, kw_only=True):
     bind: str = ""
     port: int = 6818
     cluster_name: str = ""
+    serves_tls: bool = False
     cpus: int | None = None
     boards: int | None = None
     sockets: int | None = None

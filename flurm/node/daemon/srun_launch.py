@@ -14,6 +14,8 @@ from collections.abc import Iterator
 import msgspec
 import structlog
 
+from flurm.net.server.tls_connections import ServerConnection, callback_pin
+from flurm.net.transport import switched_cluster
 from flurm.node.cpu_bind import CpuBindError
 from flurm.node.daemon import allocation_check, callback_check, x11
 from flurm.node.daemon import messages as m
@@ -24,6 +26,7 @@ from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Res
 from flurm.node.gres.allocated import GresMismatchError
 from flurm.node.launch import from_wire, srun_from_wire
 from flurm.node.launch.plan import try_resolve_user
+from flurm.node.launch.srun_spec import PmixLayout
 from flurm.node.prolog_epilog import prolog_environment
 from flurm.node.spank import launch_options
 from flurm.node.stepd import launch_reply_fallback
@@ -39,6 +42,7 @@ from protocol.hostlist import HostlistError, expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import LaunchTasks
 from protocol.messages.replies import ReturnCodeText
+from protocol.tls_streams import PROVISIONAL
 
 __all__ = ["credential_uid", "launch_tasks", "srun_host"]
 
@@ -119,11 +123,12 @@ def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) 
         return Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
     if len(spec.task_ids) > settings.max_tasks:
         return Errno.ESLURM_BAD_TASK_COUNT
+    spec = msgspec.structs.replace(spec, srun=msgspec.structs.replace(spec.srun, pin=callback_pin(exchange.connection)))
     if x11.wants_x11(credential.job_x11, credential.job_hostlist, settings.node_name):
         spec = msgspec.structs.replace(spec, display=system.env.displays.get(spec.job_id, wait=wait))
     if spec.pmix:
         pmix = msgspec.structs.replace(spec.pmix, environment=settings.pmix_env, library=settings.pmix_library)
-        spec = msgspec.structs.replace(spec, pmix=pmix)
+        spec = msgspec.structs.replace(spec, pmix=_with_tls(pmix))
     if stack := settings.programs.spank:
         spec = msgspec.structs.replace(
             spec, spank=launch_options.srun_spank_section(stack, spec, record, credential, settings.node_name)
@@ -143,6 +148,16 @@ def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) 
     with _reply_fallback(exchange, system) if wait else contextlib.nullcontext() as fallback:
         rc: int = system.call(m.STEPS, msgspec.structs.replace(request, reply_fallback=fallback), timeout_s)
     return rc
+
+
+def _with_tls(layout: PmixLayout) -> PmixLayout:
+    """Give the PMIx servers of several nodes a certificate. They run as the user, so they cannot have the host's."""
+    if len(layout.nodes) < 2 or (cluster := switched_cluster()) is None:
+        return layout
+    from flurm.tls.pinned import derive_identity
+
+    identity, plain_hosts = derive_identity(bytes.fromhex(layout.secret)), cluster.plain_hosts & set(layout.hosts)
+    return msgspec.structs.replace(layout, identity=identity, plain_hosts=sorted(plain_hosts))
 
 
 @contextlib.contextmanager
@@ -170,6 +185,9 @@ def _reply_fallback(exchange: RpcExchange, system: NodeSystem) -> Iterator[m.Rep
             if fan_out
             else [],
         )
+        if isinstance(exchange.connection, ServerConnection):  # Records cannot be taken back, so it is sent either way.
+            exchange.connection.is_reusable = False
+            success_reply = exchange.connection.queue(PROVISIONAL + success_reply)
         request = launch_reply_fallback.build_fallback_request(success_reply)
         try:
             yield m.ReplyFallback(request, exchange.connection, fallback_end) if len(request) <= REQUEST_BYTES else None

@@ -18,6 +18,7 @@ import structlog
 from flurm.net import rpc
 from flurm.net.ports import listen_on_first_free, local_peer_uid
 from flurm.net.splice import splice
+from flurm.net.transport import for_command
 from flurm.node.launch.srun_spec import Display
 from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
@@ -27,6 +28,7 @@ from protocol.errors import ProtocolError
 from protocol.exchange import make_request
 from protocol.hostlist import expand
 from protocol.messages import NetForward, PrologLaunch, ReturnCode
+from protocol.tls_streams import split_pin
 from protocol.versions import Version
 
 __all__ = ["X11Displays", "wants_x11"]
@@ -116,13 +118,14 @@ class X11Displays:
     ) -> None:
         """Relay an X11 connection to salloc, narrowing `versions` to the protocol version that it accepts."""
         address = (launch.x11_alloc_host or "", launch.x11_alloc_port)
-        forward = NetForward(job_id, port=launch.x11_target_port, target=launch.x11_target)
+        target, pin = split_pin(launch.x11_target)
+        forward = NetForward(job_id, port=launch.x11_target_port, target=target)
         for version in list(versions):
             request = make_request(
                 MessageType.SRUN_NET_FORWARD, forward, version, self._signer, time.time(), restrict_uid=uid
             )
-            with socket.create_connection(address, TIMEOUT_S) as salloc, contextlib.suppress(rpc.NoResponseError):
-                salloc.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            salloc = rpc.secure(socket.create_connection(address, TIMEOUT_S), address, for_command(pin), TIMEOUT_S)
+            with salloc, contextlib.suppress(rpc.NoResponseError):
                 salloc.sendall(request)
                 response = rpc.decode_response(rpc.receive(salloc, time.monotonic() + TIMEOUT_S, 1 << 16), address)
                 versions[:] = [version]

@@ -110,6 +110,7 @@ class PmiSection(TypedDict):
 
     host: str
     port: int
+    pin: NotRequired[str]
     job: str
     """The value of PMI_JOBID."""
     node: str
@@ -132,6 +133,10 @@ class PmixSection(TypedDict):
     environment: NotRequired[dict[str, str]]
     library: NotRequired[str]
     secret: str
+    identity: NotRequired[str]
+    """The TLS certificate and key that all nodes derive from the secret, if the cluster uses TLS."""
+    plain_hosts: NotRequired[list[str]]
+    """The nodes that cannot use it."""
 
 
 class ClientAddress(TypedDict):
@@ -140,6 +145,8 @@ class ClientAddress(TypedDict):
     host: str
     resp_port: int
     version: int
+    pin: NotRequired[str]
+    """The digest of the TLS certificate on the client's ports. Without one, they take plain text."""
 
 
 class SrunSection(ClientAddress):

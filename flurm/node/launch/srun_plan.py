@@ -71,6 +71,7 @@ def _srun_section(spec: SrunSpec, node_name: str) -> SrunSection:
         "io_port": srun.io_port,
         "resp_port": srun.resp_port,
         "version": srun.version,
+        "pin": srun.pin,
         "opening": base64.b64encode(srun.io_init).decode(),
         "is_unbuffered": spec.is_unbuffered,
         "pmi": _pmi_section(spec, spec.pmi, node_name) if spec.pmi else None,
@@ -123,6 +124,7 @@ def _pmi_section(spec: SrunSpec, pmi: PmiAddress, node_name: str) -> PmiSection:
         "node_id": spec.first_node + spec.node_id,
         "tasks": len(spec.task_ids),
         "port": pmi.port,
+        "pin": spec.srun.pin,
         "mapping": pmi.mapping,
         "size": pmi.size,
     }

@@ -23,6 +23,7 @@ class SrunAddress(msgspec.Struct, frozen=True, kw_only=True):
     resp_port: int
     version: int
     io_init: bytes
+    pin: str = ""
 
 
 class Terminal(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,6 +56,8 @@ class PmixLayout(msgspec.Struct, frozen=True, kw_only=True):
     hosts: list[str] = []
     environment: dict[str, str] = {}
     library: str = ""
+    identity: str = ""
+    plain_hosts: list[str] = []
 
     def to_plan(self) -> PmixSection:
         """Return the PMIx nodes, ranks, first node's address and secret for the stepd's JSON launch plan."""
@@ -66,6 +69,8 @@ class PmixLayout(msgspec.Struct, frozen=True, kw_only=True):
             "hosts": self.hosts,
             "environment": self.environment,
             "library": self.library,
+            "identity": self.identity,
+            "plain_hosts": self.plain_hosts,
         }
 
 

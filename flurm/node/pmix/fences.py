@@ -5,6 +5,8 @@ It determines the hub's candidate ports and authenticates both ends of a connect
 
     hub: nonce      node: nonce, HMAC("node", hub's nonce)      hub: HMAC("hub", node's nonce)
     then both ways: 32-byte fence ID | u32 participating nodes | u32 length | data
+
+If the cluster uses TLS, the hub also serves that on a port of its own, with a certificate derived from the secret.
 """
 
 from __future__ import annotations
@@ -15,16 +17,22 @@ import hmac
 import os
 import queue
 import socket
+import ssl
 import struct
 import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from flurm.net.ports import listen_on_first_free
 from flurm.util.threads import background_thread
+from flurm.util.tls_socket import Session, TlsSocket, pin_of, pinned_session, server_context_from_pem
 
-__all__ = ["FenceClient", "FenceHub", "encode_message", "hub_ports"]
+if TYPE_CHECKING:
+    from flurm.node.launch.plan_types import PmixSection
+
+__all__ = ["FenceClient", "FenceHub", "encode_message", "hub_ports", "pin_for"]
 
 PORTS = range(20_000, 32_000)
 """Below the kernel's ephemeral port range."""
@@ -36,12 +44,21 @@ _HEADER = struct.Struct(">32sII")
 _DIGEST_BYTES = 32
 
 
-def hub_ports(secret: bytes) -> list[int]:
+def hub_ports(secret: bytes, *, uses_tls: bool = False) -> list[int]:
     """Return the ports on which a step's first node may serve PMIx fences, in the order to try them.
 
     They are derived from the step's shared secret.
     """
-    return [PORTS[number % len(PORTS)] for number in struct.unpack_from(">4I", _hmac(secret, b"ports"))]
+    return [
+        PORTS[number % len(PORTS)]
+        for number in struct.unpack_from(">4I", _hmac(secret, b"TLS ports" if uses_tls else b"ports"))
+    ]
+
+
+def pin_for(layout: PmixSection, host: str) -> str:
+    """Return the pin of the PMIx server on one of a step's hosts, or "" if either end cannot use TLS."""
+    identity = layout.get("identity")
+    return pin_of(identity) if identity and host not in layout.get("plain_hosts", ()) else ""
 
 
 class FenceHub:
@@ -50,7 +67,7 @@ class FenceHub:
     It listens on all addresses unless `host` is given. Raises OSError if no port is free.
     """
 
-    def __init__(self, secret: bytes, host: str = "") -> None:
+    def __init__(self, secret: bytes, host: str = "", identity: str = "") -> None:
         """Listen for the PMIx fence data of a step's nodes, and start accepting them in a thread.
 
         The step's shared `secret` selects the port and authenticates the nodes. An empty `host` means all addresses.
@@ -61,15 +78,19 @@ class FenceHub:
         self._auth_slots = threading.Semaphore(MAX_UNAUTHENTICATED)
         self._lock = threading.Lock()
         self._waiting: dict[bytes, dict[socket.socket, deque[bytes]]] = defaultdict(lambda: defaultdict(deque))
-        _start_thread(self._accept)
+        _start_thread(self._accept, self._listener, None)
+        if identity:
+            listener = listen_on_first_free(hub_ports(secret, uses_tls=True), host)
+            _start_thread(self._accept, listener, server_context_from_pem(identity))
 
-    def _accept(self) -> None:
+    def _accept(self, listener: socket.socket, context: ssl.SSLContext | None) -> None:
         """Accept PMIx fence connections forever, with a thread for each.
 
         Accepting pauses while too many connections are unauthenticated.
         """
         while self._auth_slots.acquire():
-            _start_thread(self._serve, self._listener.accept()[0])
+            node = listener.accept()[0]
+            _start_thread(self._serve, TlsSocket(node, Session(context)) if context else node)
 
     def _serve(self, node: socket.socket) -> None:
         """Authenticate one node's connection, then collect its PMIx fence data until it disconnects."""
@@ -85,6 +106,8 @@ class FenceHub:
     def _authenticate(self, node: socket.socket) -> None:
         """Run a mutual HMAC challenge to prove that both ends belong to the PMIx step. Raises OSError."""
         node.settimeout(AUTH_TIMEOUT_S)
+        if isinstance(node, TlsSocket):
+            node.handshake()
         node.sendall(nonce := os.urandom(_DIGEST_BYTES))
         peer_nonce = _read_exactly(node, _DIGEST_BYTES)
         port = node.getsockname()[1]  # Prevents a listener on another candidate port from relaying the proof.
@@ -109,13 +132,13 @@ class FenceClient:
 
     connect_timeout_s = CONNECT_TIMEOUT_S
 
-    def __init__(self, host: str, secret: bytes, on_failure: Callable[[str], None]) -> None:
+    def __init__(self, host: str, secret: bytes, on_failure: Callable[[str], None], pin: str = "") -> None:
         """Start the thread that sends this node's PMIx fence data to `host`, the step's first node.
 
         It connects at the first fence and authenticates with `secret`. `on_failure` is called with the reason if a
         fence cannot complete.
         """
-        self._host, self._secret, self._on_failure = host, secret, on_failure
+        self._host, self._secret, self._on_failure, self._pin = host, secret, on_failure, pin
         self._unsent: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         self._waiting: dict[bytes, deque[Callable[[bytes], None]]] = defaultdict(deque)
         _start_thread(self._send_loop)
@@ -160,16 +183,22 @@ class FenceClient:
 
         Its candidate ports are retried until the timeout.
         """
-        deadline_s, ports = time.monotonic() + self.connect_timeout_s, hub_ports(self._secret)
+        deadline_s, ports = time.monotonic() + self.connect_timeout_s, hub_ports(self._secret, uses_tls=bool(self._pin))
         while time.monotonic() < deadline_s:
             for port in ports:
-                with contextlib.suppress(OSError), socket.create_connection((self._host, port), AUTH_TIMEOUT_S) as hub:
+                with contextlib.suppress(OSError), self._open(port) as hub:
+                    if isinstance(hub, TlsSocket):
+                        hub.handshake()
                     nonce = os.urandom(_DIGEST_BYTES)
                     hub.sendall(nonce + _hmac(self._secret, b"node %d " % port + _read_exactly(hub, _DIGEST_BYTES)))
                     _verify_peer(hub, _hmac(self._secret, b"hub" + nonce))
                     return hub.dup()
             time.sleep(0.1)
         raise TimeoutError(f"no PMIx server of this step answers on ports {ports}")
+
+    def _open(self, port: int) -> socket.socket:
+        hub = socket.create_connection((self._host, port), AUTH_TIMEOUT_S)
+        return TlsSocket(hub, pinned_session(self._pin)) if self._pin else hub
 
 
 def encode_message(fence_id: bytes, node_count: int, data: bytes) -> bytes:

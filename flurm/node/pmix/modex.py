@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from flurm.node.pmix.fences import CONNECT_TIMEOUT_S, FenceClient, FenceHub, encode_message
+from flurm.node.pmix.fences import CONNECT_TIMEOUT_S, FenceClient, FenceHub, encode_message, pin_for
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import PmixSection
@@ -32,7 +32,7 @@ class ModexServer(FenceHub):
     def __init__(self, layout: PmixSection, node_id: int, read_local: ModexHandler) -> None:
         """Start listening. Raises OSError if no port is free."""
         self._read_local = read_local
-        super().__init__(_node_secret(layout, node_id))
+        super().__init__(_node_secret(layout, node_id), identity=layout.get("identity", ""))
 
     def _add_contribution(self, node: socket.socket, fence_id: bytes, node_count: int, data: bytes) -> None:
         """Answer a request for the rank in `data`, once that task has committed its data."""
@@ -48,11 +48,11 @@ class ModexServer(FenceHub):
 class _RemoteNode:
     """The connection to one node. Once it has failed, all requests for that node complete without data."""
 
-    def __init__(self, host: str, secret: bytes, connect_timeout_s: float) -> None:
+    def __init__(self, host: str, secret: bytes, pin: str, connect_timeout_s: float) -> None:
         """Set up the connection, which is opened at the first request."""
         self._pending: dict[object, Callable[[bytes], None]] = {}
         self._has_failed = False
-        self._client = FenceClient(host, secret, self._fail)
+        self._client = FenceClient(host, secret, self._fail, pin)
         self._client.connect_timeout_s = connect_timeout_s
 
     def fetch(self, rank: int, on_complete: Callable[[bytes], None]) -> None:
@@ -94,5 +94,6 @@ class ModexClient:
             return
         if node_id not in self._nodes:
             host = (self._layout.get("hosts") or self._layout["nodes"])[node_id]
-            self._nodes[node_id] = _RemoteNode(host, _node_secret(self._layout, node_id), self._connect_timeout_s)
+            secret, pin = _node_secret(self._layout, node_id), pin_for(self._layout, host)
+            self._nodes[node_id] = _RemoteNode(host, secret, pin, self._connect_timeout_s)
         self._nodes[node_id].fetch(rank, on_complete)

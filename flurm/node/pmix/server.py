@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 from flurm.node import scratch
 from flurm.node.cgroups import Cgroup
 from flurm.node.event_loop import EventLoop, wait_readable
-from flurm.node.pmix.fences import FenceClient, FenceHub
+from flurm.node.pmix.fences import FenceClient, FenceHub, pin_for
 from flurm.node.pmix.library import PmixError, PmixInfo, PmixLibrary, Rank, UInt16
 from flurm.node.pmix.modex import ModexClient, ModexServer
 from flurm.node.stepd import helper_processes, task
@@ -146,8 +146,8 @@ def _start_library(
     scratch.create(plan)
     os.chdir(directory)
     if plan["node_id"] == 0 and len(layout["nodes"]) > 1:
-        FenceHub(secret)
-    client = FenceClient(layout["hub"], secret, fail)
+        FenceHub(secret, identity=layout.get("identity", ""))
+    client = FenceClient(layout["hub"], secret, fail, pin_for(layout, layout["hub"]))
     modex = ModexClient(layout, node_of)
 
     def complete_fence(nodes: int, on_complete: Callable[[bytes], None], data: bytes) -> None:

@@ -8,7 +8,9 @@ import socket
 from collections.abc import Callable
 
 from flurm.node.event_loop import EventLoop
+from flurm.node.srun_connections import ConnectionAttempt
 from flurm.portable.sockets import POLL_HANGUP, has_unsent
+from flurm.util.tls_socket import POLLED_READ_BYTES, TlsSocket
 from protocol.io_packets import ALL_TASKS, HEADER, MAX_PAYLOAD, PacketType
 
 __all__ = ["INPUT_BUFFER_BYTES", "IoConnection"]
@@ -36,6 +38,7 @@ class IoConnection:
         self.unsent = bytearray()
         self._loop, self._on_input, self._on_change = loop, on_input, on_change
         self._connection = socket.socket()
+        self._attempt: ConnectionAttempt | None = None
         self._received = bytearray()
         self._events = 0
 
@@ -49,18 +52,13 @@ class IoConnection:
             return bool(self.unsent)
         return has_unsent(self._connection)
 
-    def connect(self, address: tuple[str, int], init_message: bytes) -> None:
-        """Start connecting to srun or sattach, and queue the I/O init message.
+    def connect(self, address: tuple[str, int], init_message: bytes, pin: str = "") -> None:
+        """Start connecting to srun or sattach, with TLS if it has a `pin`, and queue the I/O init message.
 
         `is_connected` or `is_closed` later shows the outcome.
         """
-        self._connection = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
-        self._connection.setblocking(False)
         self.unsent += init_message
-        if self._connection.connect_ex(address) in (0, errno.EINPROGRESS):
-            self._loop.watch(self._connection.fileno(), select.POLLOUT, self._on_connect)
-        else:
-            self.close()
+        self._attempt = ConnectionAttempt(self._loop, address, pin, self._on_connect)
 
     def send(self, packets: bytes) -> None:
         """Send output packets to srun or sattach as far as the socket accepts, and buffer the rest."""
@@ -81,14 +79,17 @@ class IoConnection:
     def close(self) -> None:
         """Close the connection and discard unsent output."""
         self.is_closed = True
+        if self._attempt is not None and not self.is_connected:
+            self._attempt.cancel()
         self._loop.unwatch(self._connection.fileno())
         self._connection.close()
         self.unsent.clear()
 
-    def _on_connect(self, events: int) -> None:
+    def _on_connect(self, connection: socket.socket | None) -> None:
         """Finish connecting to srun or sattach: send the queued data, or close the socket on failure."""
-        self.is_connected = not self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if connection is not None:
+            self._connection.close()
+            self._connection, self.is_connected = connection, True
         self._on_ready(select.POLLOUT if self.is_connected else select.POLLERR)
 
     def _on_ready(self, events: int) -> None:
@@ -114,7 +115,9 @@ class IoConnection:
 
     def _receive(self) -> None:
         """Read from the socket, pass on complete input packets and answer connection tests."""
-        data = self._connection.recv(INPUT_BUFFER_BYTES)
+        data = self._connection.recv(
+            POLLED_READ_BYTES if isinstance(self._connection, TlsSocket) else INPUT_BUFFER_BYTES
+        )
         if not data:
             self.close()
             return

@@ -21,8 +21,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
-from flurm.node.async_send import send_async
 from flurm.node.event_loop import EventLoop
+from flurm.node.srun_connections import send_async
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.pmi import MAX_KVS_BYTES
 
@@ -206,6 +206,7 @@ class PmiServer:
             (self._settings["host"], self._settings["port"]),
             message,
             partial(self._abort_step, "PMI cannot reach srun"),
+            self._settings.get("pin", ""),
         )
 
 

@@ -104,7 +104,8 @@ class SrunStepd(Stepd):
         """Open the I/O connection to srun and wait until it succeeds or fails."""
         connection = self.streams.srun
         if self.srun["io_port"]:
-            connection.connect((self.srun["host"], self.srun["io_port"]), base64.b64decode(self.srun["opening"]))
+            address = self.srun["host"], self.srun["io_port"]
+            connection.connect(address, base64.b64decode(self.srun["opening"]), self.srun.get("pin", ""))
         else:
             connection.close()
         # Wait even if the step is terminating, so that srun learns the result.
@@ -182,7 +183,7 @@ class SrunStepd(Stepd):
         self.streams.add_output(master_fd, PacketType.STDOUT, gtaskid, local_id)
         self.streams.add_input(os.dup(master_fd), gtaskid)
         if window["port"]:
-            WindowResizer(self.loop, master_fd, (self.srun["host"], window["port"]))
+            WindowResizer(self.loop, master_fd, (self.srun["host"], window["port"]), self.srun.get("pin", ""))
         return slave_fd, slave_fd, slave_fd
 
     def _complete_launch(self) -> None:
@@ -321,7 +322,8 @@ class SrunStepd(Stepd):
         termination.
         """
         if command["do"] == "attach":
-            self.streams.attach((command["host"], command["port"]), base64.b64decode(command["opening"]))
+            address = command["host"], command["port"]
+            self.streams.attach(address, base64.b64decode(command["opening"]), command.get("pin", ""))
             return
         if command["do"] == "pmi":
             if self.pmi is not None:

@@ -66,12 +66,12 @@ class IoForwarder:
         """Whether output is still waiting to be sent to any sattach."""
         return any(connection.has_pending_output for connection in self._attached)
 
-    def attach(self, address: tuple[str, int], init_message: bytes) -> None:
+    def attach(self, address: tuple[str, int], init_message: bytes, pin: str = "") -> None:
         """Connect to an sattach and replay recent output, dropping the oldest sattach if there are too many."""
         if len(self._attached) == MAX_ATTACHED:
             self._attached.pop(0).close()
         self._attached.append(IoConnection(self._loop, self._queue_input, self._update_flow_control))
-        self._attached[-1].connect(address, b"".join((init_message, *self._recent, self._eof_packets)))
+        self._attached[-1].connect(address, b"".join((init_message, *self._recent, self._eof_packets)), pin)
 
     def open_output_pipe(self, kind: PacketType, gtaskid: int, ltaskid: int) -> int:
         """Create an output pipe and return the task's end, which the caller closes after the fork."""

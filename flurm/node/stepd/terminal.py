@@ -10,6 +10,8 @@ import struct
 import termios
 
 from flurm.node.event_loop import EventLoop
+from flurm.node.srun_connections import ConnectionAttempt
+from flurm.util.tls_socket import POLLED_READ_BYTES
 
 __all__ = ["WindowResizer", "open_terminal", "resize", "set_controlling_terminal"]
 
@@ -46,20 +48,24 @@ def resize(terminal: int, columns: int, rows: int) -> None:
 class WindowResizer:
     """A connection to `srun --pty` that applies its window size changes to a task's terminal."""
 
-    def __init__(self, loop: EventLoop, terminal: int, address: tuple[str, int]) -> None:
+    def __init__(self, loop: EventLoop, terminal: int, address: tuple[str, int], pin: str = "") -> None:
         """Connect to `srun --pty` at `address`, and apply its window sizes to the pty `terminal`."""
         self._loop = loop
         self._terminal = os.dup(terminal)
         self._received = b""
-        self._connection = socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET)
-        self._connection.setblocking(False)
-        self._connection.connect_ex(address)
-        loop.watch(self._connection.fileno(), select.POLLIN, self._read)
+        ConnectionAttempt(loop, address, pin, self._on_connect)
+
+    def _on_connect(self, connection: socket.socket | None) -> None:
+        if connection is None:
+            os.close(self._terminal)
+        else:
+            self._connection = connection
+            self._loop.watch(connection.fileno(), select.POLLIN, self._read)
 
     def _read(self, events: int) -> None:
         """Apply the window sizes that srun has sent to the task's terminal. Disconnect at end of file."""
         try:
-            data = self._connection.recv(4096)
+            data = self._connection.recv(POLLED_READ_BYTES)
         except BlockingIOError:
             return
         except OSError:

@@ -10,6 +10,7 @@ socket is in the step's spool directory, where only flurmd's user can connect.
     idle       decides when a job of `flurm dev` ends
     sshd       finds OpenSSH's programs
     terminals  lets sshd open terminals without privileges
+    tls_relay  decrypts a tunnel from another host, outside the job
 
 `locked_password` lets sshd admit root whose password is locked.
 

@@ -7,6 +7,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from flurm.net.persistent import connect_to_accounting
+from flurm.net.transport import for_config
 from flurm.rest.calls import OMITTED, ApiCall, Operation, Result
 from flurm.rest.codecs import EMPTY_LIST, Codec
 from flurm.rest.operations.cluster import PING_ROWS, measure_ping
@@ -166,7 +167,7 @@ def _ping(call: ApiCall) -> Result:
     def make_probe(address: tuple[str, int]) -> Callable[[], object]:
         """Return a function that opens and closes a connection to an accounting server."""
         return lambda: connect_to_accounting(
-            [address], call.config.cluster_name, call.signer, check=call.check_server
+            [address], call.config.cluster_name, call.signer, check=call.check_server, transport=for_config(call.config)
         ).close()
 
     names = {(entry.host, entry.port): entry.name for entry in call.config.all_controllers}

@@ -12,6 +12,7 @@ from flurm.config.from_slurm import parse_node_line
 from flurm.core.records.reservations import PURGE_AFTER_S
 from flurm.net import rpc
 from flurm.net.persistent import PersistentRpcError
+from flurm.net.transport import for_config
 from flurm.rest import versions
 from flurm.rest.calls import OMITTED, ApiCall, Operation, Result, with_defaults
 from flurm.rest.codecs import BOOL, TEXT, TEXTS, TIMESTAMP, U64, UNIX_TIME, read_csv
@@ -75,6 +76,7 @@ def _ping(call: ApiCall) -> Result:
             timeout_s=timeout_s,
             connect_s=CONNECT_TIMEOUT_S,
             check=call.check_server,
+            transport=for_config(call.config),
         )
 
     controllers = enumerate(call.config.all_controllers)

@@ -5,19 +5,20 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
+from flurm.app.host_certificate import move_old_authorities, write_authorities
 from flurm.app.key_installation import fetch_delivery
 from flurm.config import Config
 from flurm.controller.join.client import JoinError, JoinRejectedError
 from flurm.controller.join.credential import HostCredential
 from flurm.controller.join.tokens import JoinClaims, load_ca_certificates
-from flurm.net.gateway_client import AUTHORITIES_FILE
-from flurm.storage.files import write_atomically
+from flurm.net.transport import AUTHORITIES_FILE
 
 
 def store(state_dir: str, credential: HostCredential, claims: JoinClaims) -> None:
     """Store a credential that the cluster has enrolled, and the CAs from the join token."""
     certificates = (ssl.DER_cert_to_PEM_cert(certificate).encode() for certificate in claims.authorities)
-    write_atomically(Path(state_dir, AUTHORITIES_FILE), certificates, 0o644)
+    move_old_authorities(state_dir)
+    write_authorities(state_dir, certificates)
     credential.save(state_dir)
 
 

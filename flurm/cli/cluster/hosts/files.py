@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 
+from flurm.app.host_certificate import OLD_AUTHORITIES_FILE
 from flurm.app.host_changes import LOCK_FILE, RECORD_FILE
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.client.errors import RpcError
@@ -31,12 +32,12 @@ from flurm.config.toml_source import TomlSource
 from flurm.controller.join.client import JoinError
 from flurm.controller.join.credential import CREDENTIAL_FILE
 from flurm.controller.join.tokens import STANDALONE_TLS_DIRECTORY, InvalidJoinTokenError
-from flurm.net.gateway_client import AUTHORITIES_FILE
+from flurm.net.transport import AUTHORITIES_FILE, HOST_IDENTITY_FILE, ROTATION_FILE
 from flurm.portable import IS_LINUX, trusted_paths
 from flurm.storage import owner_lock
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
-from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, CertificateError
+from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, PREVIOUS_IDENTITY, CertificateError
 from flurm.util.os_errors import format_os_error
 
 host_config_option = click.option(
@@ -113,12 +114,15 @@ def tls_directory(config: Config) -> Path:
 
 def _membership_files(path: Path, config: Config) -> list[Path]:
     """Return the files that `init` and `join` write, starting with the one that marks the host as joined."""
-    certificates = (Path(config.raft_certificate).with_name(name) for name in (CA, CA_KEY, CERTIFICATE, KEY))
+    certificates = (
+        Path(config.raft_certificate).with_name(name) for name in (CA, CA_KEY, CERTIFICATE, KEY, PREVIOUS_IDENTITY)
+    )
+    tls_files = OLD_AUTHORITIES_FILE, HOST_IDENTITY_FILE, ROTATION_FILE
     names = CACHE_FILE, CLIENT_CONF, TOKEN_NODE_FILE, KEY_FILE_NAME, JWT_KEY_FILE, f"{STANDALONE_TLS_DIRECTORY}/{KEY}"
     credential = CREDENTIAL_FILE, AUTHORITIES_FILE, KEY_FILE_NAME + NEXT_SUFFIX, JWT_KEY_FILE + ORIGIN_SUFFIX
     return [
         path,
-        *(Path(config.state_dir, name) for name in (*names, *credential, RECORD_FILE, LOCK_FILE)),
+        *(Path(config.state_dir, name) for name in (*names, *credential, *tls_files, RECORD_FILE, LOCK_FILE)),
         *certificates,
     ]
 
