@@ -16,17 +16,18 @@ GREETING_BYTES = 33
 READY = b"\1"
 PROVISIONAL = bytes(4)
 """An empty frame. The reply after it counts only if the connection ends without another one."""
+_NEW, _REUSED = GREETING_STARTS = b"N", b"R"
 _PINNED = re.compile(r"(.*)#([0-9a-f]{64})", re.DOTALL)
 
 
 def encode_greeting(pin: str, *, is_reused: bool) -> bytes:
     """Return what precedes a request."""
-    return bytes([is_reused]) + bytes.fromhex(pin).ljust(GREETING_BYTES - 1, b"\0")
+    return (_REUSED if is_reused else _NEW) + bytes.fromhex(pin).ljust(GREETING_BYTES - 1, b"\0")
 
 
 def decode_greeting(greeting: bytes) -> tuple[str, bool]:
     """Return the sender's pin or "", and whether it waits for `READY`."""
-    return greeting[1:].hex() if any(greeting[1:]) else "", bool(greeting[0])
+    return greeting[1:].hex() if any(greeting[1:]) else "", greeting.startswith(_REUSED)
 
 
 def with_pin(text: str | None, pin: str) -> str | None:

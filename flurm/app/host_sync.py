@@ -48,7 +48,8 @@ class HostSync:
         self._config = config
         self._owns_files = config.host_role != "controller"
         """False for an embedded node daemon, which only watches the cache that its controller writes."""
-        self._has_client_conf = self._uses_tls = False
+        self._has_client_conf = False
+        self._uses_tls = transport.switched_cluster(config) is not None
         self._wake = threading.Event()
         self._interval_s = MIN_POLL_INTERVAL_S
         self._preferred: tuple[str, int] | None = None

@@ -267,6 +267,8 @@ class ControllerClient:
     def _record_failure(self, target: tuple[str, int], error: UnreachableError | ProtocolError) -> None:
         """Mark a controller as failed. Raises NotConfiguredError if another user holds the only controller's port."""
         self.is_unreachable = True
+        if isinstance(error.__cause__, PermissionError) and target not in self.failed_addresses:
+            print(f"error: {error}", file=sys.stderr)  # A rejected certificate would look like an outage.
         self.failed_addresses.add(target)
         self._on_controller_failure(target, error)
         if isinstance(error.__cause__, ForeignListenerError) and len(self.addresses) == 1:

@@ -9,10 +9,9 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from flurm.net import transport as transports
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError, secure
-from flurm.net.transport import PLAIN, Transport
+from flurm.net.transport import Transport, for_any_server
 from flurm.portable.sockets import NO_SIGNAL
 from flurm.util.keepalive import enable_keepalive
 from protocol.auth.identity import FrameSigner
@@ -71,9 +70,7 @@ class PersistentConnection:
             PersistTarget.CONTROLLER if init.persist_type == PersistType.FED else PersistTarget.ACCOUNTING, version
         )
         try:
-            transport, open_s = transport or transports.default, min(timeout_s, handshake_s)
-            # A separate accounting daemon or a sibling has no certificate from this cluster's CA.
-            transport = transport if transport.is_controller(address) else PLAIN
+            transport, open_s = for_any_server(address, transport), min(timeout_s, handshake_s)
             self._socket = secure(_open_socket(address, open_s, source, check), address, transport, open_s)
             enable_keepalive(self._socket)
         except OSError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import socket
 import ssl
@@ -57,6 +58,12 @@ class DaemonClient:
         """The oldest comes first."""
         self._lock = threading.Lock()
         os.register_at_fork(after_in_child=self._forget_idle)
+        atexit.register(self._forget_idle)
+
+    @property
+    def idle_count(self) -> int:
+        """The number of connections that are kept for further requests."""
+        return len(self._idle)
 
     def start_session(self, *, is_controller: bool) -> Session:
         """Start a session that accepts only a controller, or else any daemon that runs jobs."""
@@ -71,13 +78,14 @@ class DaemonClient:
 
     def take_idle(self, address: Address, pin: str) -> TlsSocket | None:
         """Return the connection to `address` that was used last, if any."""
-        context, oldest_s = self._context(), time.monotonic() - IDLE_TIMEOUT_S
+        oldest_s = time.monotonic() - IDLE_TIMEOUT_S
         with self._lock:
             while self._idle and self._idle[0].idle_since_s < oldest_s:
                 self._idle.pop(0).close()
             for connection in [idle for idle in reversed(self._idle) if idle.address == address]:
+                is_trusted = connection.context is self._context()
                 self._idle.remove(connection)
-                if connection.context is context:
+                if is_trusted:
                     connection.pin = pin
                     return connection
                 connection.close()  # Its CA may no longer be trusted.
@@ -109,7 +117,7 @@ class DaemonClient:
         return self._trust[1]
 
     def _forget_idle(self) -> None:
-        """Close a forked child's copies, because two processes cannot share a session."""
+        """Close the idle connections. A forked child must, because two processes cannot share a session."""
         self._lock = threading.Lock()
         while self._idle:
             self._idle.pop().close()

@@ -9,7 +9,6 @@ the cluster configuration, and never from how a peer behaves: a failed handshake
 
 from __future__ import annotations
 
-import functools
 import os
 import socket
 from pathlib import Path
@@ -28,6 +27,8 @@ __all__ = [
     "PLAIN",
     "ClusterTransport",
     "Transport",
+    "count_idle_connections",
+    "for_any_server",
     "for_command",
     "for_config",
     "set_default",
@@ -60,7 +61,7 @@ class Transport:
         connection.close()
 
     def is_controller(self, address: Address) -> bool:
-        """Return whether `address` is known to be one of the cluster's controllers."""
+        """Return whether `address` is that of a controller of a cluster that uses TLS."""
         return False
 
 
@@ -94,16 +95,21 @@ class ClusterTransport(Transport):
     @property
     def is_enabled(self) -> bool:
         """Whether the cluster has switched to TLS. A host that joined without a credential lacks the CA."""
-        return self._cluster().uses_tls and bool(file_stamp(self.state_dir / AUTHORITIES_FILE))
+        return bool(file_stamp(self.state_dir / AUTHORITIES_FILE)) and self._cluster().uses_tls
 
     @property
     def plain_hosts(self) -> set[str]:
         """The names and addresses of the nodes that have registered without TLS."""
         return {host for host, _ in self._cluster().plain_nodes}
 
+    @property
+    def idle_count(self) -> int:
+        """The number of connections that are kept for further requests."""
+        return self._client.idle_count if self._client else 0
+
     def is_controller(self, address: Address) -> bool:
-        """Return whether `address` is that of one of the cluster's controllers."""
-        return any((entry.host, entry.port) == address for entry in self._cluster().controllers)
+        """Return whether `address` is that of a controller of the cluster, and that uses TLS."""
+        return self.is_enabled and any((entry.host, entry.port) == address for entry in self._cluster().controllers)
 
     def needs_tls(self, connection: socket.socket, address: Address) -> bool:
         """Return whether a new connection to the daemon at `address` must use TLS."""
@@ -145,6 +151,7 @@ class ClusterTransport(Transport):
 PLAIN = Transport()
 default = PLAIN
 """The transport of a caller that names none."""
+_clusters: dict[Path, ClusterTransport] = {}
 
 
 def set_default(config: Config) -> None:
@@ -169,9 +176,20 @@ def switched_cluster(config: Config | None = None) -> ClusterTransport | None:
     return found if isinstance(found, ClusterTransport) and found.is_enabled else None
 
 
+def for_any_server(address: Address, transport: Transport | None = None) -> Transport:
+    """Return the transport to a server that may be outside the cluster, and then has no certificate from its CA."""
+    transport = transport or default
+    return transport if transport.is_controller(address) else PLAIN
+
+
 def for_command(pin: str) -> Transport:
     """Return the transport to the ports of a command. Slurm's own commands have no pin."""
     return CommandTransport(pin) if pin else PLAIN
+
+
+def count_idle_connections() -> int:
+    """Return how many descriptors this process keeps open for further requests."""
+    return sum(cluster.idle_count for cluster in _clusters.values())
 
 
 def stays_on_host(connection: socket.socket) -> bool:
@@ -189,4 +207,5 @@ def file_stamp(path: Path) -> tuple[int, ...]:
     return status.st_mtime_ns, status.st_ino, status.st_size
 
 
-_for_state_dir = functools.cache(ClusterTransport)
+def _for_state_dir(state_dir: Path) -> ClusterTransport:
+    return _clusters.get(state_dir) or _clusters.setdefault(state_dir, ClusterTransport(state_dir))

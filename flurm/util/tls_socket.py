@@ -44,7 +44,10 @@ _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class Session:
-    """One end of a TLS connection, without I/O. Thread-safe. Its methods raise ssl.SSLError, which is an OSError."""
+    """One end of a TLS connection, without I/O. Thread-safe. Methods raise OSError.
+
+    PermissionError means that the peer's certificate was rejected.
+    """
 
     def __init__(self, context: ssl.SSLContext, verify: Callable[[ssl.SSLObject], None] | None = None) -> None:
         """Start a session. A client has `verify`, which raises OSError to reject the server."""
@@ -52,12 +55,18 @@ class Session:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=verify is None)
         self._verify, self._lock = verify, threading.Lock()
         self.is_established = False
+        self._bytes_without_content = 0
 
     def shake_hands(self, received: bytes) -> bytes:
         """Continue the handshake with the peer's data, and return the data to send."""
         self._incoming.write(received)
-        with contextlib.suppress(ssl.SSLWantReadError):
+        try:
             self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLCertVerificationError as error:
+            raise PermissionError(f"the peer's TLS certificate is not trusted: {error.verify_message}") from error
+        else:
             if self._verify is not None:
                 self._verify(self._tls)
             self.is_established = True
@@ -72,6 +81,9 @@ class Session:
                 parts.append(part)
             if self._incoming.pending:
                 raise ConnectionResetError("the peer sent data after the end of its TLS session")
+        self._bytes_without_content = 0 if parts else self._bytes_without_content + len(received)
+        if self._bytes_without_content > 2 * _RECORD_BYTES:  # They would keep the reader busy for ever.
+            raise ConnectionResetError("the peer sends TLS records without content")
         return b"".join(parts)
 
     def encrypt(self, data: bytes) -> bytes:

@@ -29,6 +29,7 @@ from flurm.config.reconfigure import effective_config
 from flurm.core.records.registry import INITIAL_REGISTRY, ClusterRecord, Registry, Row, with_cluster
 from flurm.net import rpc
 from flurm.net.persistent import PersistentRpcError
+from flurm.net.transport import for_any_server
 from flurm.storage.errors import StorageError
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
@@ -110,7 +111,15 @@ class DbdBackend(AccountingBackend):
         """Return whether the cluster's registered controller answers REQUEST_PING."""
         address, ping = (cluster.host, cluster.port), MessageType.REQUEST_PING
         try:
-            rpc.call(address, ping, None, version=cluster.version, signer=self._signer, timeout_s=PUSH_TIMEOUT_S)
+            rpc.call(
+                address,
+                ping,
+                None,
+                version=cluster.version,
+                signer=self._signer,
+                timeout_s=PUSH_TIMEOUT_S,
+                transport=for_any_server(address),
+            )
         except (rpc.UnreachableError, ProtocolError):
             return False
         return True

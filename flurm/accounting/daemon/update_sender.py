@@ -14,6 +14,7 @@ import structlog
 from flurm.accounting.controller_rpc import build_registry_updates
 from flurm.core.records.registry import Registry
 from flurm.net import rpc
+from flurm.net.transport import for_any_server
 from flurm.util.backoff import next_delay_s
 from flurm.util.threads import background_thread
 from protocol.auth import FrameSigner
@@ -103,7 +104,7 @@ class UpdateSender:
         try:
             response = rpc.call(
                 address, kind, AccountingUpdate(changes), version=cluster.version, signer=self._signer,
-                timeout_s=timeout_s, connect_s=PUSH_TIMEOUT_S,
+                timeout_s=timeout_s, connect_s=PUSH_TIMEOUT_S, transport=for_any_server(address),
             ).body  # fmt: skip
         except (rpc.UnreachableError, ProtocolError) as error:
             if not self._retry_delay_s:

@@ -2,7 +2,7 @@
 
 A fork would cost more than the command. Each command therefore gets the launcher's environment, directory and streams
 in this process, and reads the configuration again. Whatever it learned about the host is forgotten afterwards. A worker
-exits if a command leaves a thread or a descriptor behind, or uses much memory.
+exits if a command leaves a thread or a descriptor behind, or uses much memory. Only idle TLS connections stay open.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from flurm.cli.warm.channel import Channel, Declined
 from flurm.cli.warm.installation import Installation
 from flurm.client import caller
 from flurm.client.native_launcher import COMMANDS, FLURM_COMMANDS
+from flurm.net.transport import count_idle_connections
 from flurm.util.deferred_imports import is_deferred
 from flurm.util.output_errors import run_and_flush
 
@@ -158,7 +159,7 @@ class Worker:
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return (
             threading.active_count() == 1
-            and _count_fds() == self._fd_count + 1
+            and _count_fds() == self._fd_count + 1 + count_idle_connections()
             and usage.ru_maxrss < self._max_rss_kib
             and usage.ru_utime + usage.ru_stime < MAX_CPU_S
         )

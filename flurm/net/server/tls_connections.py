@@ -18,7 +18,7 @@ import structlog
 from flurm.config import Config
 from flurm.net.transport import HOST_IDENTITY_FILE, file_stamp
 from flurm.util.tls_socket import Session, TlsSocket, server_context
-from protocol.tls_streams import GREETING_BYTES, READY, decode_greeting
+from protocol.tls_streams import GREETING_BYTES, GREETING_STARTS, READY, decode_greeting
 
 __all__ = ["ServerConnection", "ServerIdentity", "callback_pin"]
 
@@ -74,6 +74,8 @@ class ServerConnection(TlsSocket):
             if not (data := super().recv(GREETING_BYTES - len(self._greeting), flags)):
                 return b""
             self._greeting += data
+            if not self._greeting.startswith(GREETING_STARTS):
+                raise ConnectionResetError("the client sent no greeting")
             if len(self._greeting) == GREETING_BYTES:
                 self.pin, is_waiting = decode_greeting(self._greeting)
                 if is_waiting:

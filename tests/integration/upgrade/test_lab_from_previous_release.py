@@ -12,6 +12,7 @@ import pytest
 import flurm
 from flurm.core.versions import NEWEST_VERSION
 from tests.support.controller import notification_services
+from tests.support.hosts.capture import capturing
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.transcripts import ROOT
@@ -88,6 +89,7 @@ def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
             lab.controllers[2].check("flurm stop; flurm start")  # The others keep running from the release's directory.
             lab.wait_for("flurm status", host=lab.controllers[2])
         assert observe(lab) == before
+        use_encryption(lab)
         use_quotas(lab)
         use_notifications(lab)
         rotate_keys(lab)
@@ -147,6 +149,15 @@ def upgrade_all_hosts(lab, release):
         rows = json.loads(node.check("flurm versions --node --json"))
         assert [row["version"] for row in rows if row["state"] == "runs"] == [flurm.__version__]
     wait_until(lambda: releases(lab) == (NEWEST_VERSION, [flurm.__version__] * 3), TIMEOUT_S)
+
+
+def use_encryption(lab):
+    lab.wait_for("flurm doctor | grep 'other hosts are encrypted'", host=lab.controllers[0])
+    for node in lab.nodes:
+        lab.wait_for("""grep -q '"plain_nodes":\\[\\]' /var/lib/flurm/cluster.json""", host=node)
+    with capturing(*lab.nodes) as capture:
+        assert lab.controllers[0].check("flurm srun -w cpu1 --mem=10 echo secret-$?", "bob") == "secret-0\n"
+    assert capture.first_payloads() and b"secret-0" not in capture.data
 
 
 def use_quotas(lab):

@@ -15,6 +15,7 @@ from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tl
 from flurm.config.auth import load_provider_keys
 from flurm.config.jwks import JWKS_SUFFIX, KeySet
 from flurm.config.munge_key import DENY_NONE, DENY_OTHERS, SYSTEM_SOCKET, is_munged_key_unreadable, read_key
+from flurm.net.transport import switched_cluster
 from flurm.tls.files import CertificateError, describe, find_issuers, read_certificate
 
 EXPIRY_WARNING_DAYS = 30
@@ -24,6 +25,8 @@ _DAY_S = 86400
 def check(context: DoctorContext) -> Iterator[Finding]:
     """Yield findings on this host's authentication keys and TLS certificates."""
     config = context.config
+    if config.host_role:
+        yield _check_encryption(config)
     if context.is_served and context.status is None and not _holds_certificate(context):
         yield ok("the controller accepts this user's credentials")
         return
@@ -49,6 +52,20 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         yield note("this host is not a controller, so it needs no certificate", advice)
     else:
         yield from _check_certificates(config)
+
+
+def _check_encryption(config: Config) -> Finding:
+    """Check that a joined host uses TLS with all others."""
+    try:
+        cluster = switched_cluster(config)
+    except OSError as error:
+        return failure(f"cannot read the cluster's TLS settings: {error}", "restart this host's daemon")
+    enrol = "run `flurm join` with a new token on a host that joined under 0.2.0 or with `flurmd --token`"
+    if cluster is None:
+        return warning("this host does not encrypt its connections yet", f"upgrade all controllers, and {enrol}")
+    if hosts := ", ".join(sorted(cluster.plain_hosts)):
+        return warning(f"connections to these nodes are not encrypted: {hosts}", f"upgrade their daemons, and {enrol}")
+    return ok("connections to the other hosts are encrypted")
 
 
 def _holds_certificate(context: DoctorContext) -> bool:
