@@ -9,12 +9,31 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from flurm.net.transport import AUTHORITIES_FILE, HOST_IDENTITY_FILE, file_stamp
+import structlog
+
+from flurm.config import Config
+from flurm.net.transport import AUTHORITIES_FILE, HOST_IDENTITY_FILE, modified_s
+from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 
 OLD_AUTHORITIES_FILE = "cluster-ca.pem"
 """Where releases up to 0.3.0 keep the CA."""
 RENEWAL_INTERVAL_S = 86400
+
+log = structlog.get_logger(__name__)
+
+
+def prepare_files(config: Config) -> None:
+    """Make a host's TLS files usable before its node or login daemon first connects. A failure is only logged."""
+    if config.host_role == "controller":  # It has the CA key, and its certificate may have expired while it was off.
+        from flurm.controller.join.certificates import renew_certificates
+
+        renew_certificates(config)
+        return
+    try:
+        move_old_authorities(config.state_dir)
+    except (OSError, StorageError) as error:
+        log.error("cannot move the cluster's CA certificate", to=AUTHORITIES_FILE, reason=str(error))
 
 
 def write_authorities(state_dir: str, certificates: Iterable[bytes]) -> None:
@@ -34,9 +53,9 @@ def move_old_authorities(state_dir: str) -> None:
         old.symlink_to(AUTHORITIES_FILE)
 
 
-def is_renewal_due(state_dir: str) -> bool:
+def is_renewal_due(config: Config) -> bool:
     """Return whether the host's certificate is missing, a day old, or older than the CAs. Raises OSError."""
-    identity, authorities = (file_stamp(Path(state_dir, name)) for name in (HOST_IDENTITY_FILE, AUTHORITIES_FILE))
-    if not (identity and authorities):
-        return bool(authorities)  # A host that joined without a credential has neither.
-    return identity[0] < authorities[0] or abs(time.time() - identity[0] / 1e9) > RENEWAL_INTERVAL_S
+    if config.host_role == "controller" or (trusted_s := modified_s(Path(config.state_dir, AUTHORITIES_FILE))) is None:
+        return False  # The host signs its own certificate, or joined without a credential.
+    issued_s = modified_s(Path(config.state_dir, HOST_IDENTITY_FILE))
+    return issued_s is None or issued_s < trusted_s or abs(time.time() - issued_s) > RENEWAL_INTERVAL_S

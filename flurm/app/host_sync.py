@@ -49,6 +49,8 @@ class HostSync:
         self._owns_files = config.host_role != "controller"
         """False for an embedded node daemon, which only watches the cache that its controller writes."""
         self._has_client_conf = False
+        if self._owns_files:
+            host_certificate.prepare_files(config)
         self._uses_tls = transport.switched_cluster(config) is not None
         self._wake = threading.Event()
         self._interval_s = MIN_POLL_INTERVAL_S
@@ -85,8 +87,6 @@ class HostSync:
         """Update the cache and slurm.conf, and return whether anything changed. A failure is only logged."""
         previous, used_tls = self._config, self._uses_tls
         try:
-            if self._owns_files:
-                host_certificate.move_old_authorities(self._config.state_dir)
             self._update_cache()
             self._problem = ""
         except (rpc.UnreachableError, ConfigError, StorageError, OSError) as error:
@@ -121,7 +121,7 @@ class HostSync:
             current, self._interval_s, self._hosts_digest = update.cluster, update.interval_s, update.hosts_digest
             if update.has_new_keys:
                 self._keys.check(config, is_urgent=True)
-            elif current.uses_tls and host_certificate.is_renewal_due(config.state_dir):
+            elif current.uses_tls and host_certificate.is_renewal_due(config):
                 self._certificate.renew_certificate(config)
             self._releases.follow(config, update.rollout_id)
         if current != cached or (current.text, current.controllers) != (config.cluster_text, config.controllers):

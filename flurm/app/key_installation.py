@@ -23,7 +23,7 @@ from flurm.controller.join import client, tokens
 from flurm.controller.join.certificates import publish_authorities
 from flurm.controller.join.client import JoinError, JoinRejectedError
 from flurm.controller.join.credential import ClusterKeys, HostCredential
-from flurm.controller.join.messages import PREVIOUS_CA_NAME, JoinRequest, JoinResponse, KeyDelivery, Step
+from flurm.controller.join.messages import PREVIOUS_CA_NAME, JoinRequest, KeyDelivery, Step
 from flurm.controller.join.tokens import CONTROLLER, JoinClaims
 from flurm.core.records.cluster import format_host_id
 from flurm.net.transport import AUTHORITIES_FILE, HOST_IDENTITY_FILE, ROTATION_FILE
@@ -68,7 +68,13 @@ def _write_identity(config: Config, ca_certificates: bytes, identity: bytes) -> 
 
 
 def call_as_host(
-    config: Config, credential: HostCredential, step: Step, timeout_s: float, first: str = "", server_name: str | None = None, **fields: Any
+    config: Config,
+    credential: HostCredential,
+    step: Step,
+    timeout_s: float,
+    first: str = "",
+    server_name: str | None = None,
+    **fields: Any,
 ) -> client.Answer:
     """Send the leader's join server a request that this host has signed, trying the address `first` first."""
     is_controller = config.host_role == CONTROLLER

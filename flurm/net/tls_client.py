@@ -12,7 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from flurm.net.transport import AUTHORITIES_FILE, ROTATION_FILE, Address, file_stamp
+from flurm.net.transport import AUTHORITIES_FILE, ROTATION_FILE, Address, modified_s
+from flurm.util.file_stamp import file_stamp
 from flurm.util.tls_socket import POLLED_READ_BYTES, Session, TlsSocket, client_context
 from protocol.tls_streams import READY, encode_greeting
 
@@ -106,7 +107,7 @@ class DaemonClient:
 
     def _context(self) -> ssl.SSLContext:
         paths = [self._state_dir / AUTHORITIES_FILE]
-        if (rotation := file_stamp(self._state_dir / ROTATION_FILE)) and time.time_ns() < rotation[0]:
+        if time.time() < (modified_s(self._state_dir / ROTATION_FILE) or 0):
             paths.append(self._state_dir / ROTATION_FILE)
         stamp = [file_stamp(path) for path in paths]
         if self._trust is None or self._trust[0] != stamp:

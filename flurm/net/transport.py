@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from flurm.config.errors import ConfigError
 from flurm.config.managed.cache import CACHE_FILE, ClusterConfig, read_cache
+from flurm.util.file_stamp import file_stamp
 
 if TYPE_CHECKING:
     from flurm.config.records import Config
@@ -95,7 +96,7 @@ class ClusterTransport(Transport):
     @property
     def is_enabled(self) -> bool:
         """Whether the cluster has switched to TLS. A host that joined without a credential lacks the CA."""
-        return bool(file_stamp(self.state_dir / AUTHORITIES_FILE)) and self._cluster().uses_tls
+        return modified_s(self.state_dir / AUTHORITIES_FILE) is not None and self._cluster().uses_tls
 
     @property
     def plain_hosts(self) -> set[str]:
@@ -198,13 +199,12 @@ def stays_on_host(connection: socket.socket) -> bool:
     return bool(local == peer or peer.startswith("127."))
 
 
-def file_stamp(path: Path) -> tuple[int, ...]:
-    """Return a value that changes with a file, and is empty if there is none. Raises OSError."""
+def modified_s(path: Path) -> float | None:
+    """Return when a file was written, or None if there is none. Raises OSError if this user may not find out."""
     try:
-        status = path.stat()
+        return path.stat().st_mtime
     except (FileNotFoundError, NotADirectoryError):
-        return ()
-    return status.st_mtime_ns, status.st_ino, status.st_size
+        return None
 
 
 def _for_state_dir(state_dir: Path) -> ClusterTransport:

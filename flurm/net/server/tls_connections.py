@@ -16,7 +16,8 @@ from typing import Any
 import structlog
 
 from flurm.config import Config
-from flurm.net.transport import HOST_IDENTITY_FILE, file_stamp
+from flurm.net.transport import HOST_IDENTITY_FILE
+from flurm.util.file_stamp import file_stamp
 from flurm.util.tls_socket import Session, TlsSocket, server_context
 from protocol.tls_streams import GREETING_BYTES, GREETING_STARTS, READY, decode_greeting
 

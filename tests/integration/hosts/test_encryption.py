@@ -49,6 +49,10 @@ def wait_for(host, condition, user="alice"):
     host.check(f"until {condition}; do sleep 0.2; done", user)
 
 
+def ports(ends):
+    return {int(end.split()[-1]) for end in ends}
+
+
 def test_run_logs_and_cp_show_no_secret(lab):
     with only_tls(lab):
         run = "flurm run --sync --env TOKEN -J first 'echo $TOKEN; cat input > result'"
@@ -92,8 +96,14 @@ def test_waiting_salloc_notices_and_sattach_show_no_secret(lab):
 
 
 def test_x11_shows_no_secret(lab):
-    display = "import socket as s; x = s.socket(s.AF_UNIX); x.bind('/tmp/.X11-unix/X77'); x.listen(); print('up', flush=True); print(x.accept()[0].recv(99))"
-    program = f"import os, socket; socket.create_connection(('127.0.0.1', 6000 + int(float(os.environ['DISPLAY'].split(':')[1])))).sendall(b'{SECRET}'); import time; time.sleep(1)"
+    display = """
+import socket
+x = socket.socket(socket.AF_UNIX); x.bind('/tmp/.X11-unix/X77'); x.listen(); print('up', flush=True)
+print(x.accept()[0].recv(99))"""
+    program = f"""
+import os, socket
+x = socket.create_connection(('127.0.0.1', 6000 + int(float(os.environ['DISPLAY'].split(':')[1]))))
+x.sendall(b'{SECRET}'); x.recv(1)"""
     lab.login.check("mkdir -p /tmp/.X11-unix; mount -t tmpfs tmpfs /tmp/.X11-unix")
     lab.login.check(f"xauth add :77 . {'ab' * 16}", "alice")
     with only_tls(lab), in_background(lab.login, "alice", f'exec python -c "{display}"') as server:
@@ -107,7 +117,6 @@ def test_pmix_wires_up_over_tls(lab):
     lab.login.check(f"mpicc.openmpi -o sum {ROOT}/tests/support/steps/sum.c", "alice")
     with capturing(lab.node1) as capture:
         lab.login.check("OMPI_MCA_btl_tcp_port_min_v4=5000 flurm srun --mpi=pmix -N2 ./sum", "alice")
-    ports = lambda ends: {int(end.split()[-1]) for end in ends}
     assert any(20000 <= port < 32000 for ends in capture.first_payloads() for port in ports(ends))
     # The program's own messages are not FLURM's.
     assert all(ports(ends) & set(range(5000, 5010)) for ends in capture.plain_connections())
@@ -176,7 +185,7 @@ def test_only_an_enrolled_host_gets_a_certificate(lab):
     ask = """
 from flurm.app import key_installation as k
 from flurm.config import load
-k._ask(load('/etc/flurm/flurm.toml'), k.HostCredential(), k.Step.CERTIFY, 0)"""
+k.call_as_host(load('/etc/flurm/flurm.toml'), k.HostCredential(), k.Step.CERTIFY, 0)"""
     assert "no valid credential" in lab.node1.run(f'python -c "{ask}"').stderr
 
 

@@ -19,6 +19,7 @@ from flurm.controller.join import client, tokens
 from flurm.controller.peers.identity import TlsIdentity, UntrustedPeerError
 from flurm.net import rpc, transport
 from flurm.net.gateway_client import trust_only
+from flurm.net.server import partial_requests
 from flurm.net.server.listener import Listener
 from flurm.net.server.sockets import send_all
 from flurm.net.server.tls_connections import ServerIdentity, callback_pin
@@ -94,6 +95,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
+    monkeypatch.setattr(partial_requests, "SWEEP_INTERVAL_S", 0.05)
     monkeypatch.setattr(transport, "stays_on_host", lambda connection: False)
     monkeypatch.setattr(rpc, "REUSE_TIMEOUT_S", 5)
     yield (site := Site(tmp_path))
@@ -240,6 +242,7 @@ def test_command_is_recognized_only_by_its_own_pin():
         daemon.shake_hands(command.shake_hands(daemon.shake_hands(b"")))
         return daemon.is_established
 
-    assert shake_hands(derive_identity(b"one"), pin := tls_socket.pin_of(derive_identity(b"one")))
+    pin = tls_socket.pin_of(derive_identity(b"one"))
+    assert shake_hands(derive_identity(b"one"), pin)
     with pytest.raises(PermissionError):
         shake_hands(derive_identity(b"other"), pin)

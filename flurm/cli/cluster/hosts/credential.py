@@ -26,6 +26,7 @@ def is_enrolled(config: Config) -> bool:
     """Return whether this host has a credential that the cluster does not reject."""
     if (credential := HostCredential.load(config.state_dir)) is None:
         return False
+    move_old_authorities(config.state_dir)
     try:
         fetch_delivery(config, credential, 0)
     except JoinError as error:
