@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 from flurm.config.errors import ConfigError
 from flurm.config.managed.cache import CACHE_FILE, ClusterConfig, read_cache
-from flurm.util.file_stamp import file_stamp
 
 if TYPE_CHECKING:
     from flurm.config.records import Config
@@ -141,6 +140,8 @@ class ClusterTransport(Transport):
         return self._client
 
     def _cluster(self) -> ClusterConfig:
+        from flurm.util.file_stamp import file_stamp  # A command on a single machine never gets here.
+
         if (stamp := file_stamp(self.state_dir / CACHE_FILE)) != self._cached[0]:
             try:
                 self._cached = stamp, read_cache(self.state_dir)
