@@ -240,12 +240,8 @@ def test_controller_that_dies_before_it_fetches_a_new_ca_gets_back_in():
         join = first.init().controller
         second.check(join)
         third.check(join)
-        never_fetches = "import flurm.app.key_installation as k; k.replace_keys = lambda *_: None"
-        third.check(
-            "until ! echo n | flurm cluster rotate-keys 2>&1 | grep 'try again'; do sleep 0.5; done; flurm stop"
-        )
-        third.check(patched("flurm start", never_fetches))
-        wait_for(third, "flurm status | head -1 | grep -q '(healthy)'", "root")
+        wait_for(first, "echo n | flurm cluster rotate-keys 2>&1 | grep -q 'Replace the keys'", "root")
+        third.check("ip rule add ipproto tcp dport 6815 prohibit")  # It cannot reach a join server until it reboots.
         first.run("flurm cluster rotate-keys -y --ca")
         third.power_off()
         third.boot()
