@@ -8,16 +8,18 @@ import socket
 import ssl
 import threading
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
-from flurm.net.transport import AUTHORITIES_FILE, ROTATION_FILE, Address, modified_s
 from flurm.util.file_stamp import file_stamp
 from flurm.util.tls_socket import POLLED_READ_BYTES, Session, TlsSocket, client_context
 from protocol.tls_streams import READY, encode_greeting
 
 __all__ = ["DaemonClient"]
+
+Address = tuple[str, int]
 
 MAX_IDLE, MAX_IDLE_PER_PEER = 128, 8
 IDLE_TIMEOUT_S = 50.0
@@ -51,9 +53,9 @@ class _Connection(TlsSocket):
 class DaemonClient:
     """One process's trust in the cluster's CA, and its idle connections. Thread-safe. Methods raise OSError."""
 
-    def __init__(self, state_dir: Path) -> None:
-        """Trust the CAs in a host's state directory, also after they are replaced."""
-        self._state_dir = state_dir
+    def __init__(self, trusted_files: Callable[[], list[Path]]) -> None:
+        """Trust the CAs in the files that `trusted_files` returns, also after they are replaced."""
+        self._trusted_files = trusted_files
         self._trust: tuple[object, ssl.SSLContext] | None = None
         self._idle: list[_Connection] = []
         """The oldest comes first."""
@@ -106,9 +108,7 @@ class DaemonClient:
         return True
 
     def _context(self) -> ssl.SSLContext:
-        paths = [self._state_dir / AUTHORITIES_FILE]
-        if time.time() < (modified_s(self._state_dir / ROTATION_FILE) or 0):
-            paths.append(self._state_dir / ROTATION_FILE)
+        paths = self._trusted_files()
         stamp = [file_stamp(path) for path in paths]
         if self._trust is None or self._trust[0] != stamp:
             try:

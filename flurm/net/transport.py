@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -136,8 +137,12 @@ class ClusterTransport(Transport):
         if self._client is None:
             from flurm.net.tls_client import DaemonClient
 
-            self._client = DaemonClient(self.state_dir)
+            self._client = DaemonClient(self._trusted_files)
         return self._client
+
+    def _trusted_files(self) -> list[Path]:
+        authorities, rotation = self.state_dir / AUTHORITIES_FILE, self.state_dir / ROTATION_FILE
+        return [authorities, rotation] if time.time() < (modified_s(rotation) or 0) else [authorities]
 
     def _cluster(self) -> ClusterConfig:
         from flurm.util.file_stamp import file_stamp  # A command on a single machine never gets here.

@@ -14,6 +14,8 @@ import select
 import signal
 import socket
 import struct
+import threading
+from collections.abc import Callable
 from typing import Any
 
 from flurm.node.event_loop import wait_readable
@@ -27,7 +29,9 @@ __all__ = ["RELAY_OP", "run_relay"]
 
 RELAY_OP = "relay a tunnel"
 HANDSHAKE_TIMEOUT_S = 10
-POLL_MS = 500
+HALF_CLOSED_TIMEOUT_S = 10
+"""How long a client may be silent after the job has ended its direction."""
+POLL_S = 0.5
 
 
 def run_relay(request: dict[str, Any], connection: int, server: socket.socket) -> None:
@@ -48,22 +52,31 @@ def run_relay(request: dict[str, Any], connection: int, server: socket.socket) -
 
 def _relay(gateway: socket.socket, server: socket.socket) -> None:
     """Copy both directions until each has ended, or the gateway's connection breaks."""
-    replies = background_thread("copies a job's replies", lambda: _copy(server, gateway))
+    has_server_ended = threading.Event()
+
+    def copy_replies() -> None:
+        """Copy the job's direction. The job's limits must also bound the relays, so none outlasts it for long."""
+        _copy(server, gateway, lambda: None)
+        has_server_ended.set()
+        signal.alarm(HALF_CLOSED_TIMEOUT_S)
+
+    replies = background_thread("copies a job's replies", copy_replies)
     replies.start()
-    _copy(gateway, server)
+    _copy(gateway, server, lambda: has_server_ended.is_set() and signal.alarm(HALF_CLOSED_TIMEOUT_S))
     # A client that has finished sending may still go away, and a silent service would never notice.
     errors = select.poll()
     errors.register(gateway, 0)
     while replies.is_alive():
-        replies.join(POLL_MS / 1000)
+        replies.join(POLL_S)
         if replies.is_alive() and any(events & select.POLLERR for _, events in errors.poll(0)):
             _abort(server)
 
 
-def _copy(source: socket.socket, target: socket.socket) -> None:
+def _copy(source: socket.socket, target: socket.socket, on_data: Callable[[], object]) -> None:
     """Copy one direction, and pass on its end or its reset."""
     try:
         while data := source.recv(CHUNK_BYTES):
+            on_data()
             try:
                 target.sendall(data)
             except OSError:
