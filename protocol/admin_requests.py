@@ -83,6 +83,26 @@ class RolloutStatus(TypedDict):
     """The nodes that take no part, because they were not added with `flurm join`."""
 
 
+class UserRow(TypedDict):
+    """A user's state, unfinished jobs, uid and problem by host, and the hosts that have yet to act on a change."""
+
+    name: str
+    state: str
+    jobs: int
+    uids: dict[str, int]
+    problems: dict[str, str]
+    waiting: list[str]
+
+
+class UserListing(TypedDict):
+    """The users and hosts of a joined cluster. `revision` increases when a user is added or removed."""
+
+    revision: int
+    hosts: list[str]
+    unreachable: list[str]
+    users: list[UserRow]
+
+
 class GetStatus(AdminRequest[Report], tag="status"):
     """Get the controller's health and the number of nodes and jobs."""
 
@@ -202,6 +222,25 @@ class RevokeJoinToken(AdminRequest[str], tag="join_tokens.revoke"):
     token: str
 
 
+class AddUser(AdminRequest[None], tag="users.add"):
+    """Give a user an account on every host."""
+
+    name: str
+    ssh_keys: list[str]
+    time_limit_s = 60
+
+
+class RemoveUser(AdminRequest[None], tag="users.remove"):
+    """End a user's jobs and access."""
+
+    name: str
+    time_limit_s = 60
+
+
+class ListUsers(AdminRequest[UserListing], tag="users.list"):
+    """List the users and their accounts."""
+
+
 class PlanKeyRotation(AdminRequest[KeyPlan], tag="keys.plan"):
     """List the hosts that would get new keys."""
 
@@ -265,7 +304,8 @@ class GetAuditLog(AdminRequest[list[Report]], tag="accounting.audit"):
     """Get the newest entries of the audit log."""
 
     since_s: int
-    uid: int | None
+    uid: int | str | None
+    """A uid or a name, which only the controller can resolve on a joined cluster."""
     target: str | None
     last: int
     time_limit_s = 60

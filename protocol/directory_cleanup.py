@@ -21,6 +21,8 @@ class Request(msgspec.Struct, frozen=True):
     delete: Annotated[list[str], msgspec.Meta(max_length=MAX_DIRECTORIES)] = []
     job_ids: Annotated[list[int], msgspec.Meta(max_length=MAX_DIRECTORIES)] = []
     """Unless this is empty, only the directories of these jobs and arrays are listed, and measured."""
+    user: str | msgspec.UnsetType = msgspec.UNSET
+    """The name of the directories' owner, by which a node of a joined cluster finds its own uid."""
 
 
 class Directory(msgspec.Struct, frozen=True):

@@ -21,6 +21,7 @@ from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
 from protocol.gpu_samples import GpuInfo, GpuReport
+from protocol.host_accounts import MAX_REPORT_BYTES, AccountReport
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages.job_info import BatchScript, JobInfoResponse
@@ -163,6 +164,7 @@ _MAX_USER_JSON_BYTES = 32 << 10
 
 TO_CONTROLLER = _by_address(
     Extension(HealthReport, "health", Callers.DAEMONS, "Get a node's health checks, or report a result"),
+    Extension(AccountReport, "accounts", Callers.DAEMONS, "Report a host's accounts", max_json_bytes=MAX_REPORT_BYTES),
     Extension(GpuReport, "gpusamples", Callers.DAEMONS, "Report the use of a node's GPUs"),
     Extension(ListGpus, "gpus", Callers.NODE_VIEWERS, "List the GPUs with their jobs and use", is_relayed=True),
     Extension(LeaseRequest, "lease", Callers.DAEMONS, "Renew the leases of a node's fenced runs",

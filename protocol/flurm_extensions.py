@@ -94,3 +94,16 @@ class BatchCompletionInfo(NamedTuple):
             return cls()
         run = value & _RUN_MASK
         return cls(None if run == _RUN_MASK else run, bool(value & _CLEANED_UP), _CAUSE_BY_MAGIC[magic])
+
+
+_OTHER_HOMES = "flurm-homes:"
+
+
+def encode_other_homes(homes: list[str]) -> str:
+    """Return the GECOS field of a launch credential that lists the user's home directories on other hosts."""
+    return _OTHER_HOMES + ":".join(homes) if homes else ""
+
+
+def decode_other_homes(gecos: str | None) -> list[str]:
+    """Return the directories of `encode_other_homes`. No user can forge them, since a passwd field has no colon."""
+    return gecos.removeprefix(_OTHER_HOMES).split(":") if gecos and gecos.startswith(_OTHER_HOMES) else []

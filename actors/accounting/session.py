@@ -21,6 +21,7 @@ import structlog
 
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.session import ClientSession, is_session_limit_reached
+from flurm.bridge import host_ids
 from flurm.bridge.configure import slurm_user_id
 from flurm.controller.accounting.environment import AccountingEnvironment
 from flurm.core.records.name_case import ascii_lower
@@ -33,11 +34,12 @@ from flurm.slurm.sanitize import sanitize_record
 from flurm.util.keepalive import enable_keepalive
 from protocol.auth import CredentialError
 from protocol.auth.authenticator import AccessDenied, UserNameConflict
-from protocol.constants import MessageType
+from protocol.codec import unpack_at
+from protocol.constants import DbdMessageType, MessageType
 from protocol.dbd_constants import PersistFlag
 from protocol.errno import Errno
 from protocol.errors import DecodeError, EncodeError
-from protocol.messages import ReturnCode
+from protocol.messages import DbdJobs, ReturnCode
 from protocol.persist import CloseReceived, InitReceived, PersistServer, PersistState, PersistTarget, RequestReceived
 
 __all__ = ["Session", "accept_connection"]
@@ -111,7 +113,7 @@ def _authenticate(
     cluster, (host, port, *_) = ascii_lower(opening.init.cluster_name or ""), arrival.connection.getsockname()
     session = ClientSession(
         env.accounts, uid, opening.version, cluster, arrival.peer[0], (host.removeprefix("::ffff:"), port),
-        identity.name,
+        identity.name, host_view=host_ids.view_of(identity),
     )  # fmt: skip
     # Without this flag, sacctmgr converts user names to lower case before it sends them.
     flags = PersistFlag.P_USER_CASE if env.accounts.config.preserve_case_user else 0
@@ -215,7 +217,9 @@ def _dispatch(request: RequestReceived, session: ClientSession) -> tuple[int, An
 
     if request.record is not None:
         sanitize_record(request.record)
-    reply = handle_request(request.number, request.record, session)
+    reply_type, reply = handle_request(request.number, host_ids.to_cluster(request.record, session.host_view), session)
+    if session.host_view.differs and reply_type == DbdMessageType.DBD_GOT_JOBS and isinstance(reply, bytes | bytearray):
+        reply = unpack_at(DbdJobs, bytes(reply), 0, session.version)[0]
     backend.request_counts[request.number, session.uid] += 1
     backend.request_times_us[request.number, session.uid] += int((time.monotonic() - started_s) * 1e6)
-    return reply
+    return reply_type, host_ids.to_host(reply, session.host_view)

@@ -246,7 +246,7 @@ def _send(
             msg_type,
             record,
             version=srun["version"],
-            signer=system.env.authority.signer,
+            signer=system.env.authority.signer_for(uid),
             restrict_uid=uid,
             timeout_s=settings.message_timeout_s,
             connect_s=connect_s,

@@ -16,6 +16,7 @@ from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.bridge.configure import slurm_user_id
 from flurm.core.policy.quotas import DEFAULT_ACCOUNT
 from flurm.core.records.registry import Association, Registry, Tres
+from flurm.core.users.index import SAME_IDS, HostView
 from flurm.net.persistent import PersistentRpcError
 from flurm.slurm import name_service
 from protocol.errno import Errno
@@ -50,6 +51,8 @@ class ClientSession:
     local_address: tuple[str, int] = ("", 0)
     user_name: str | None = None
     """The client's login name according to its credential."""
+    host_view: HostView = SAME_IDS
+    """The ids of the client's host when it connected."""
     is_closed: bool = False
     """Whether the client has disconnected or should be disconnected."""
     is_controller: bool = False

@@ -41,6 +41,7 @@ from flurm.controller.accounting.dbd_agent import DbdAgent
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.build_environment import attach_environment
 from flurm.controller.checkpoints import CheckpointWriter
+from flurm.controller.cluster_users import translate_users
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha.membership import Membership
 from flurm.controller.health import create_watchdog
@@ -258,6 +259,7 @@ class Application:
             peers=self.peering.peers if self.peering is not None else None,
             request_ids=RequestIdGenerator(self.config.member_name) if self.peering is not None else None,
         )
+        translate_users(system)
         env.reading, env.munge, env.checkpoints = reading, self.munge, CheckpointWriter(env)
         env.notifier = Notifier(env, partial(notification_text.compose, env), partial(system.cast, JOB_MANAGER))
         env.primary_programs = PrimaryPrograms(lambda: env.config, env.failures)

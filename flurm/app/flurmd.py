@@ -37,6 +37,7 @@ from flurm.node.daemon import messages as m
 from flurm.node.daemon.controllers import ControllerClient
 from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon.health_and_reboot import NodeMaintenance
+from flurm.node.daemon.job_user import translate_sender
 from flurm.node.daemon.settings import RESTART_ONLY_SETTINGS, FlurmdSettings, build_flurmd_settings
 from flurm.node.daemon.slow_requests import MAX_LAUNCHES, MAX_LAUNCHES_PER_USER, SlowRequestPool
 from flurm.node.daemon.spank import check_plugins, load_plugins
@@ -46,6 +47,7 @@ from flurm.node.daemon_startup import SCRIPT_DRAIN_TIMEOUT_S, SpoolLock, check_s
 from flurm.node.spank.daemon_side import SlurmdPlugins
 from flurm.otp import Crash, OtpError, RuntimeEvent, System
 from flurm.portable import kernel, trusted_paths
+from flurm.slurm.local_accounts import this_host
 from flurm.slurm.name_service import current_user_name, uid_and_gid
 from flurm.util import inherited_fds
 from flurm.util.log_levels import LEVELS
@@ -148,17 +150,12 @@ class NodeDaemon:
         check_spool_allows_exec(config, Path(settings.spool_dir))
         # Creating a new key first would make its parents inaccessible.
         os.close(trusted_paths.make_directory(Path(settings.spool_dir)))
-        return (
-            config,
-            settings,
-            create_authenticator(
-                config,
-                user_ids=uid_and_gid,
-                user_names=current_user_name,
-                replay_cache=SharedReplayCache(),
-                is_node=True,
-            ),
+        authority = create_authenticator(
+            config, user_ids=uid_and_gid, user_names=current_user_name, replay_cache=SharedReplayCache(), is_node=True
         )
+        if (host := this_host(config)) is not None:
+            authority.host, authority.translate = host, translate_sender
+        return config, settings, authority
 
     def start(self) -> None:
         """Start the daemon. Raises ConfigError, SpoolLockedError, OSError or StartError."""
@@ -377,7 +374,7 @@ class NodeDaemon:
             job_request_slots=threading.Semaphore(HANDLERS - 1),
             controllers=controllers,
             completion_tree=StepCompletionTree(controllers, authority.signer),
-            displays=X11Displays(authority.signer),
+            displays=X11Displays(authority.signer_for),
             started_s=int(time.time()),
             shutdown=self.request_stop,
             maintenance=NodeMaintenance(lambda: self.system.env.settings if self.system is not None else settings),

@@ -1,7 +1,7 @@
 """Keeps the cached cluster configuration of a node or login host current.
 
 The host polls the controllers, and so catches up after any outage. A reconfigure request makes a node poll at once.
-The poll also keeps the cluster's names in /etc/hosts current (`host_names`).
+The poll also keeps the cluster's names in /etc/hosts current (`host_names`), and the accounts (`account_sync`).
 Only a confirmed leader answers, so its answer is taken even if the revision is older, as it is after a restore.
 """
 
@@ -15,10 +15,18 @@ from collections.abc import Callable, Iterable, Iterator
 import structlog
 
 from flurm.app import client_conf, host_certificate
+from flurm.app.account_sync import AccountSync, SyncError
 from flurm.app.host_names import HostNames
 from flurm.app.key_sync import KeySync
 from flurm.app.release_sync import ReleaseSync
-from flurm.bridge.cluster_config import HOSTS_FLAG, MANAGED_HOST_FLAG, MIN_POLL_INTERVAL_S, ConfigUpdate, decode_update
+from flurm.bridge.cluster_config import (
+    HOSTS_FLAG,
+    MANAGED_HOST_FLAG,
+    MIN_POLL_INTERVAL_S,
+    USERS_FLAG,
+    ConfigUpdate,
+    decode_update,
+)
 from flurm.bridge.host_addresses import AddressTable
 from flurm.config import Config, ConfigError, create_signer, load
 from flurm.config.addresses import is_loopback
@@ -31,11 +39,15 @@ from flurm.storage.errors import StorageError
 from flurm.util.supervised_threads import ServiceThread
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
+from protocol.extensions import encode_request
+from protocol.host_accounts import AccountReport, UserList, UserStatus
 from protocol.messages import ConfigRequest, ConfigResponse
 
 TIMEOUT_S, CONNECT_TIMEOUT_S = 5.0, 2.0
 MAX_RETRY_DELAY_S, POLL_JITTER = 30.0, 0.25
 MAX_RESPONSE_BYTES = 16 << 20
+FIRST_REPORT_WAIT_S = 10.0
+"""A node reports its accounts before it registers, so that it is never given a job for an account that it lacks."""
 
 log = structlog.get_logger(__name__)
 
@@ -60,6 +72,9 @@ class HostSync:
         self._keys, self._certificate = KeySync(self._closed), KeySync(self._closed)
         self._releases = ReleaseSync()
         self.names = HostNames(config)
+        self._accounts = AccountSync(config, self._fetch_users, self._send_accounts)
+        self._user_status: UserStatus | None = None
+        self._report_wait_s = FIRST_REPORT_WAIT_S
 
     def start(self, on_change: Callable[[], None]) -> None:
         """Poll in the background, and call `on_change` after each change of the cache."""
@@ -100,7 +115,28 @@ class HostSync:
             self._has_client_conf = client_conf.write(self._config)
             client_conf.link(self._config)
         self.names.follow(self._hosts_digest, self._fetch_hosts)
+        self._accounts.follow(self._user_status, self._report_wait_s)
+        self._report_wait_s = 0
         return has_changed
+
+    def _fetch_users(self) -> UserList:
+        try:
+            return fetch_update(self._config, filter(None, [self._preferred]), with_users=True)[1].user_list
+        except rpc.UnreachableError as error:
+            raise SyncError(str(error)) from error
+
+    def _send_accounts(self, report: AccountReport) -> None:
+        assert self._preferred is not None
+        try:
+            response = rpc.call(
+                self._preferred, MessageType.REQUEST_FORWARD_DATA, encode_request(report), version=PREFERRED_VERSION,
+                signer=create_signer(self._config), timeout_s=TIMEOUT_S, connect_s=CONNECT_TIMEOUT_S,
+                transport=transport.for_config(self._config),
+            )  # fmt: skip
+        except (rpc.UnreachableError, ProtocolError) as error:
+            raise SyncError(str(error)) from error
+        if (code := return_code(response)) != 0:
+            raise SyncError(describe_controller_error(code))
 
     def _fetch_hosts(self) -> AddressTable | None:
         """Return the leader's address table, or None if that must wait for the next poll."""
@@ -115,10 +151,11 @@ class HostSync:
         """Store the leader's configuration, provided that this host could start from it."""
         config = self._config
         current = cached = read_cache(config.state_dir)
-        self._hosts_digest = ""
+        self._hosts_digest, self._user_status = "", None
         if self._owns_files:
             self._preferred, update = fetch_update(config, self._addresses(cached))
             current, self._interval_s, self._hosts_digest = update.cluster, update.interval_s, update.hosts_digest
+            self._user_status = update.user_status
             if update.has_new_keys:
                 self._keys.check(config, is_urgent=True)
             elif current.uses_tls and host_certificate.is_renewal_due(config):
@@ -143,14 +180,16 @@ class HostSync:
 
 
 def fetch_update(
-    config: Config, addresses: Iterable[tuple[str, int]], *, with_hosts: bool = False
+    config: Config, addresses: Iterable[tuple[str, int]], *, with_hosts: bool = False, with_users: bool = False
 ) -> tuple[tuple[str, int], ConfigUpdate]:
     """Return the first controller that gives a verified answer, and that answer.
 
     Raises UnreachableError or ConfigError.
     """
     signer, failures = create_signer(config), []
-    request = ConfigRequest(flags=MANAGED_HOST_FLAG | (HOSTS_FLAG if with_hosts else 0))
+    request = ConfigRequest(
+        flags=MANAGED_HOST_FLAG | (HOSTS_FLAG if with_hosts else 0) | (USERS_FLAG if with_users else 0)
+    )
     for address in addresses:
         try:
             response = rpc.call(

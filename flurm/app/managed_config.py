@@ -16,6 +16,7 @@ import structlog
 from msgspec.structs import replace
 
 from flurm.app import client_conf
+from flurm.app.controller_accounts import ControllerAccounts
 from flurm.app.controller_keys import ControllerKeys
 from flurm.app.host_names import HostNames
 from flurm.app.reconfigure import ConfigReloader
@@ -58,6 +59,7 @@ class ManagedConfig:
         self._adopted: ClusterConfig | None = None
         self._names, self._keys = HostNames(self._env.config), ControllerKeys(stop)
         self._releases = ReleaseSync()
+        self._accounts = ControllerAccounts(system)
 
     def start(self, is_caught_up: Callable[[], bool]) -> None:
         """Follow the changes that other controllers make, except while this one is replaying older log entries."""
@@ -73,6 +75,7 @@ class ManagedConfig:
                     self._sync_names()
                     if rollout := self._env.published.cluster.rollout:
                         self._releases.follow(self._env.config, rollout.id)
+                    self._accounts.follow_state()
                 if self.sync():
                     self._stop.wait(RETRY_DELAY_S)
 

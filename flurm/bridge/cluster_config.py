@@ -14,11 +14,14 @@ from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration
 from protocol import messages as wire
 from protocol.auth import NoneSigner, Signer, TokenSigner
+from protocol.host_accounts import UserList, UserStatus
 
 MANAGED_HOST_FLAG = 1 << 30
 """FLURM's own flag in REQUEST_CONFIG, which asks for a `ConfigUpdate` instead of Slurm's files."""
 HOSTS_FLAG = 1 << 29
 """With `MANAGED_HOST_FLAG`, also asks for the address table, which a host needs only when its digest has changed."""
+USERS_FLAG = 1 << 28
+"""Likewise asks for the list of users, which a host needs only when its `UserStatus` has changed."""
 MIN_POLL_INTERVAL_S, MAX_POLLS_PER_S = 2.0, 10
 
 _NO_TABLE = AddressTable("", ())
@@ -56,6 +59,8 @@ class ConfigUpdate(msgspec.Struct, frozen=True):
     """Whether the host should ask the join server for new keys."""
     rollout_id: str = ""
     """The latest upgrade of all hosts, about which the host asks the join server."""
+    user_status: UserStatus | None = None
+    user_list: UserList = UserList()
 
 
 def poll_interval_s(node_count: int) -> float:
@@ -78,14 +83,17 @@ def encode_update(
     *,
     has_new_keys: bool = False,
     rollout_id: str = "",
+    user_status: UserStatus | None = None,
+    user_list: UserList | None = None,
 ) -> wire.ConfigResponse:
     """Build the response to a managed host's REQUEST_CONFIG.
 
     Slurm's responses carry no credential. This one names programs that run as root, so it includes a signature.
     """
     update = ConfigUpdate(
-        current, now_s, poll_interval_s(node_count), table.digest, table.hosts, has_new_keys, rollout_id
-    )
+        current, now_s, poll_interval_s(node_count), table.digest, table.hosts, has_new_keys, rollout_id,
+        user_status=user_status, user_list=user_list or UserList(),
+    )  # fmt: skip
     text = msgspec.json.encode(update).decode()
     files = {"update.json": text, "update.sig": _sign(text, signer)}
     return wire.ConfigResponse(

@@ -17,13 +17,14 @@ from flurm.config.records import Config
 from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.core.users.index import SAME_IDS, HostView
 from flurm.raft.records import Configuration
 from flurm.sched.results import PendingReason
 from flurm.slurm import name_service
 from flurm.slurm.sanitize import sanitize_text
 from flurm.util.user_names import is_same_user
 from protocol.auth import Authenticator
-from protocol.auth.identity import TokenIdentity
+from protocol.auth.identity import Origin, TokenIdentity
 
 
 class LocalNameResolver:
@@ -99,6 +100,9 @@ class Context:
     """The issuer of user tokens."""
     caller_name: str | None = None
     """The caller's login name, or None if a user is only a uid (`flurm.util.user_names`)."""
+    origin: Origin | None = None
+    host_view: HostView = SAME_IDS
+    """The caller's host and its ids. Only FLURM's own messages need them: see `flurm.bridge.host_ids` for Slurm's."""
     client_identity: TokenIdentity | None = None
     """The caller's identity as reported by its own host. Set only with AuthInfo=use_client_ids."""
     accounting_queue_size: Callable[[], int] = _no_queued_events

@@ -4,7 +4,15 @@ import errno
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge import authorization, gateway_location, notifications, personal_credentials, quotas, tokens
+from flurm.bridge import (
+    authorization,
+    gateway_location,
+    host_accounts,
+    notifications,
+    personal_credentials,
+    quotas,
+    tokens,
+)
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
@@ -15,6 +23,7 @@ from protocol import extensions
 from protocol.constants import MessageType
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
+from protocol.host_accounts import AccountReport
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData, ReturnCodeText
 from protocol.node_health import HealthReport
@@ -34,6 +43,7 @@ PERMISSIONS = {
 }
 HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     HealthReport: health_reports.handle_report,
+    AccountReport: host_accounts.handle_report,
     GpuReport: gpus.handle_report,
     extensions.ListGpus: gpus.handle_listing,
     LeaseRequest: lambda request, context: request,  # The dispatcher passes it to the job manager.

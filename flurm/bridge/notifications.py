@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from msgspec.structs import replace
+
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.config import notifications
@@ -22,6 +24,8 @@ from protocol.notifications import AddRequest, DestinationInfo, Listing, ListReq
 
 def handle_request(request: NotifyRequest, context: Context) -> RpcResponse | Action:
     """List, add, test or remove destinations. The caller's credential decides whose they are."""
+    if not isinstance(request, AddRequest | ProbeRequest) and request.owner is not None:
+        request = replace(request, owner=context.host_view.uids.to_cluster(request.owner))
     if isinstance(request, ListRequest):
         return _list(context.uid if request.owner is None else request.owner, context)
     if not re.fullmatch(DESTINATION_NAME, request.name) or request.name in (ALL_DESTINATIONS, NO_DESTINATIONS):

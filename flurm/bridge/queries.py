@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.bridge import authorization, cluster_config, host_addresses
+from flurm.bridge import authorization, cluster_config, host_accounts, host_addresses
 from flurm.bridge import config_files as files
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
@@ -135,7 +135,7 @@ def config_files(request: wire.ConfigRequest, context: Context) -> RpcResponse:
     Only root and SlurmUser may fetch the node daemon's files or register as a sackd for change notifications.
     """
     if request.flags & cluster_config.MANAGED_HOST_FLAG:
-        return _managed_config(context, with_hosts=bool(request.flags & cluster_config.HOSTS_FLAG))
+        return _managed_config(context, request.flags)
     if context.config_files is None:
         return rc_response(Errno.ESLURM_CONFIGLESS_DISABLED)
     if request.flags & ConfigRequestFlag.SLURMD and not authorization.is_daemon(context):
@@ -147,7 +147,7 @@ def config_files(request: wire.ConfigRequest, context: Context) -> RpcResponse:
     )
 
 
-def _managed_config(context: Context, *, with_hosts: bool) -> RpcResponse:
+def _managed_config(context: Context, flags: int) -> RpcResponse:
     """Return the cluster settings and the controller list to the daemon of a managed host."""
     if not authorization.is_daemon(context):
         return rc_response(Errno.ESLURM_USER_ID_MISSING)
@@ -155,7 +155,7 @@ def _managed_config(context: Context, *, with_hosts: bool) -> RpcResponse:
         return rc_response(Errno.ESLURM_CONFIGLESS_DISABLED)
     current = cluster_config.current_cluster_config(context.config, context.cluster, context.members)
     table = host_addresses.current_table(context.cluster, current.controllers, context.now_s)
-    table = table if with_hosts else table._replace(hosts=())
+    table = table if flags & cluster_config.HOSTS_FLAG else table._replace(hosts=())
     return MessageType.RESPONSE_CONFIG, cluster_config.encode_update(
         current,
         len(context.cluster.nodes),
@@ -164,6 +164,8 @@ def _managed_config(context: Context, *, with_hosts: bool) -> RpcResponse:
         table,
         has_new_keys=is_rotating(context.cluster, context.now_s),
         rollout_id=context.cluster.rollout.id if context.cluster.rollout else "",
+        user_status=host_accounts.status_for(context.cluster, context.origin.host) if context.origin else None,
+        user_list=host_accounts.list_users(context.cluster) if flags & cluster_config.USERS_FLAG else None,
     )
 
 

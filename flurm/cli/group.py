@@ -57,6 +57,7 @@ COMMAND_GROUPS = {
         "cluster": "Manage the controllers and their Raft leadership.",
         "drain": "Stop accepting new jobs on the whole cluster.",
         "resume": "Accept new jobs again, or return nodes to service.",
+        "users": "Add, remove and list the users of all hosts.",
         "remote": "Manage access from computers outside the cluster.",
         "backup": "Create, verify and restore backups.",
         "cert": "Manage the controllers' TLS certificates.",

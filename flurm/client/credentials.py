@@ -19,8 +19,10 @@ from flurm.client.errors import NotConfiguredError
 from flurm.config.key_file import MungeKeyFile
 from flurm.config.load import SYSTEM_STATE_DIR
 from flurm.config.munge_key import SYSTEM_KEY, SYSTEM_SOCKET, is_socket, munge_key_path, munge_socket_path
+from flurm.config.named_users import directory_host_name
 from flurm.config.records import Config
 from protocol.auth.identity import FrameSigner, Signer
+from protocol.auth.realm import Realm
 from protocol.frame import Frame
 
 __all__ = ["Credentials", "authenticate_sender", "current_user_credentials"]
@@ -89,7 +91,9 @@ def _munge_credentials(config: Config, uid: int, gid: int) -> Credentials:
     prefers_key = config.munge_key is not None or config.munge_socket is None
     if os.access(key, os.R_OK) and (prefers_key or listening is None):
         # An srun may run for longer than the key lasts.
-        return Credentials(Signer(MungeKeyFile(key), uid, gid), f"the key {key}")
+        return Credentials(
+            Signer(MungeKeyFile(key), uid, gid, realm=Realm(directory_host_name(config))), f"the key {key}"
+        )
     if listening is not None:
         from flurm.client.munge_socket import MungeSocketSigner
 

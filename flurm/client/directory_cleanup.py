@@ -8,6 +8,10 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from flurm.client import users
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.errors import CommandError
@@ -50,6 +54,7 @@ class Nodes:
     ) -> None:
         """Prepare to ask the nodes with these names."""
         self._ends, self._uid, self._fail = {name: NodeFiles(controller, name) for name in names}, uid, fail
+        self._user = users.find_name(uid) or UNSET
 
     def find(self, names: Sequence[str] = ()) -> list[Found]:
         """Return the directories in the order of their jobs. Raises RpcError for an invalid name.
@@ -126,7 +131,7 @@ class Nodes:
                 yield outcome
 
     def _ask(self, node: str, request: Request) -> Reply:
-        reply = self._ends[node].ask(CleanDirectories(self._uid, request))
+        reply = self._ends[node].ask(CleanDirectories(self._uid, replace(request, user=self._user)))
         if reply.error:
             raise CommandError(f"node {node}: {sanitize_text(reply.error[:1000])}")
         return reply

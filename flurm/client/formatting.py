@@ -109,14 +109,14 @@ def format_memory(mib: int) -> str:
 
 
 @cache
-def user_name(uid: int) -> str:
-    """Return the user name for a uid, or `nobody` if it is unknown."""
+def user_name(uid: int, stated: str | None = None) -> str:
+    """Return the user name for a uid. If this host has none, return the one that the cluster `stated`, or `nobody`."""
     if users.remote is not None:
         return (users.remote.find_user(str(uid)) or (uid, "nobody"))[1]
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
-        return "nobody"
+        return stated or "nobody"
 
 
 @cache

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from flurm.slurm import name_service
 
-__all__ = ["Directory", "current_uid", "find_uid", "uid_of"]
+__all__ = ["Directory", "current_uid", "find_name", "find_uid", "uid_of"]
 
 
 class Directory(Protocol):
@@ -34,6 +34,11 @@ def find_uid(text: str) -> int | None:
     """Return the uid of the existing user with this name or number, or None."""
     found = name_service.uid_and_gid(text) if remote is None else remote.find_user(text)
     return None if found is None else found[0]
+
+
+def find_name(uid: int) -> str | None:
+    """Return the name of the user with this uid, or None."""
+    return name_service.user_name(uid) if remote is None else (remote.find_user(str(uid)) or (uid, None))[1]
 
 
 def uid_of(text: str) -> int | None:

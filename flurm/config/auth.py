@@ -28,10 +28,12 @@ from flurm.config.munge_key import (
     munge_key_path,
     read_key,
 )
+from flurm.config.named_users import directory_host_name
 from flurm.config.records import Config
 from protocol.auth import Authenticator, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
 from protocol.auth.authenticator import UserIdLookup
 from protocol.auth.identity import UserNameLookup
+from protocol.auth.realm import Realm
 from protocol.credential import LaunchSigner
 
 __all__ = [
@@ -72,7 +74,7 @@ def create_signer(config: Config, ids: tuple[int, int] | None = None) -> Signer 
             return NoneSigner(uid, gid, host)
     secret = load_or_create_munge_key(config)
     munge_key = MungeKeyFile(munge_key_path(config)) if config.host_role else MungeKey(secret)
-    return Signer(munge_key, uid, gid, config.munge_ttl)
+    return Signer(munge_key, uid, gid, config.munge_ttl, Realm(directory_host_name(config)))
 
 
 def reload_keys(authority: Authenticator) -> None:

@@ -11,7 +11,7 @@ from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.console.refused import CallRefusedError
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.environment import ControllerSystem
-from flurm.slurm.name_service import user_name
+from flurm.slurm.name_service import uid_of, user_name
 from flurm.storage.errors import StorageError
 from flurm.util.threads import run_in_thread
 from protocol.admin_requests import AccountingStatus
@@ -69,10 +69,12 @@ class Accounting:
             raise CallRefusedError(str(error)) from error
 
     def audit(
-        self, since_s: int = 0, uid: int | None = None, target: str | None = None, last: int = 100
+        self, since_s: int = 0, uid: int | str | None = None, target: str | None = None, last: int = 100
     ) -> list[dict[str, object]]:
         """Return the newest audit log entries. Entries without an origin come from the console or controller."""
         backend = self._embedded_backend()
+        if isinstance(name := uid, str) and (uid := uid_of(name)) is None:
+            raise CallRefusedError(f"Invalid user id: {name}")
         records = backend.query("audit", (since_s, uid, target, last), RegistryTransaction(backend.registry()))
         entries = [msgspec.structs.asdict(entry) for entry in records]
         return [

@@ -34,6 +34,7 @@ from flurm.console.processes import Observer, Recon, Sys, find_process
 from flurm.console.refused import CallRefusedError
 from flurm.console.releases import Releases
 from flurm.console.rollouts import Rollouts
+from flurm.console.users import Users
 from flurm.controller import messages as m
 from flurm.controller.environment import ControllerSystem
 from flurm.controller.names import SCHEDULER
@@ -72,6 +73,7 @@ def build_namespace(system: ControllerSystem) -> dict[str, Any]:
         "node_manager": NodeManagerCalls(system),
         "join_tokens": JoinTokens(system),
         "keys": Keys(system),
+        "users": Users(system),
         "cluster_config": ConfigCalls(system),
         "job_manager": JobManagerCalls(system),
         "consensus": Consensus(system),

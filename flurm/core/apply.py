@@ -63,6 +63,7 @@ from flurm.core.reservations import updates as reservations
 from flurm.core.scripts import results, triggers
 from flurm.core.steps import lifecycle as step_lifecycle
 from flurm.core.steps import time_limits
+from flurm.core.users import rules as users
 
 
 def _apply_wake(cluster: Cluster, command: c.WakeJobs) -> Outcome:
@@ -172,6 +173,10 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.IssueLoginCode: personal_credentials.issue_code,
     c.RedeemLoginCode: personal_credentials.redeem_code,
     c.RevokeCredentials: personal_credentials.revoke,
+    c.RecordAccounts: users.record_accounts,
+    c.EnrolUser: users.enrol_user,
+    c.AddUser: users.add_user,
+    c.RemoveUser: users.remove_user,
     c.AddDestination: destinations.add,
     c.RemoveDestination: destinations.remove,
     c.ProbeDestination: destinations.probe,

@@ -33,6 +33,7 @@ from flurm.core.records.scheduling import PriorityState, SchedulingSettings
 from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.triggers import Trigger
+from flurm.core.records.users import HostAccount, HostReport
 
 
 class Command(Record, frozen=True, tag=True, kw_only=True):
@@ -777,6 +778,36 @@ class RevokeCredentials(Command, frozen=True):
     digests: tuple[str, ...]
 
 
+class RecordAccounts(Command, frozen=True):
+    """Store a host's report on its accounts. Reply: Done or Rejected."""
+
+    host: str
+    report: HostReport
+    accounts: tuple[HostAccount, ...]
+
+
+class EnrolUser(Command, frozen=True):
+    """Give a cluster uid to a name for which a host has vouched with this uid. Reply: Done or Rejected."""
+
+    name: str
+    uid: int
+
+
+class AddUser(Command, frozen=True):
+    """Give a user an account on every host (`flurm users add`). Reply: Done or Rejected."""
+
+    user_id: int
+    name: str
+    ssh_keys: tuple[str, ...] = ()
+
+
+class RemoveUser(Command, frozen=True):
+    """End a user's jobs and access (`flurm users remove`). Reply: Done or Rejected."""
+
+    user_id: int
+    name: str
+
+
 class AddDestination(Command, frozen=True):
     """Store a notification destination of the caller. Reply: Done or Rejected."""
 
@@ -1046,7 +1077,7 @@ AnyCommand = (
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
-    | IssueLoginCode | RedeemLoginCode | RevokeCredentials
+    | IssueLoginCode | RedeemLoginCode | RevokeCredentials | RecordAccounts | EnrolUser | AddUser | RemoveUser
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
     | StorePackageChunk | SetRollout | SetHostProgress

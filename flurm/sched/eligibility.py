@@ -21,6 +21,7 @@ from flurm.core.records.text_budget import MAX_UNCOUNTED_CHARS
 from flurm.core.select import licenses
 from flurm.core.select.exclusive_user import NodeUsers, needs_user_exclusive
 from flurm.core.select.placement import resource_request_of
+from flurm.core.users.index import nodes_without_account
 from flurm.sched import avoidance, job_shapes, limits
 from flurm.sched.backfill import BackfillState
 from flurm.sched.cache.equivalence_keys import get_key_cache
@@ -236,7 +237,8 @@ class EligibilityChecker:
         label = label_for_nodes(self._cluster.settings.mcs, spec)
         is_preemptible = quotas.is_preemptible(self._cluster, spec)
         owner = None if self._node_users is None else spec.user_id
-        key = template_key, reservation, borrowed, label, owner, is_preemptible
+        no_account = nodes_without_account(self._cluster, spec.user_id)
+        key = template_key, reservation, borrowed, label, owner, is_preemptible, no_account
         if (shape := self._shapes.get(key)) is not None:
             return shape
         constraints = self.calendar.constraints_for(reservation, borrowed)
@@ -246,6 +248,7 @@ class EligibilityChecker:
             if template_key not in self._templates:
                 self._templates[template_key] = self._new_shape(spec, partition, context, UNCONSTRAINED, max_switches)
             shape = self._templates[template_key].fresh_copy(constraints)
+        job_shapes.exclude_nodes_without_account(shape, self._layout, no_account)
         self._shapes[key] = shape
         shape.mcs_label, shape.is_preemptible = label, is_preemptible
         if shape.is_user_exclusive and self._node_users is None:

@@ -30,6 +30,8 @@ from flurm.sched.reservations import UNCONSTRAINED, ReservationConstraints
 from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S
 
+NO_ACCOUNT_TEXT = f"{Reason.NODE_NOT_AVAIL}, NoAccountOn:"
+
 
 @dataclass(slots=True, eq=False)
 class JobShape:
@@ -125,6 +127,16 @@ def build_shape(
         if not fits_when_idle(demand, layout, shape.eligible):
             shape.static_reason = PendingReason(Reason.CONSTRAINTS)
     return shape
+
+
+def exclude_nodes_without_account(shape: JobShape, layout: NodeLayout, nodes: int) -> None:
+    """Keep a shape off the nodes in a mask, on which its jobs' owner has no account."""
+    if lacking := shape.eligible & nodes:
+        shape.eligible &= ~lacking
+        is_stranded = shape.demand.required & lacking or not fits_when_idle(shape.demand, layout, shape.eligible)
+        if is_stranded and shape.static_reason is None:
+            names = compress(layout.names_in(shape.demand.required & lacking or lacking))
+            shape.static_reason = PendingReason(Reason.NODE_NOT_AVAIL, f"{NO_ACCOUNT_TEXT}{names}")
 
 
 def restrict_demand(shape: JobShape, layout: NodeLayout, max_nodes: int, max_switches: int) -> Demand:

@@ -3,6 +3,9 @@
 Negative results expire quickly, because the user may be about to be added or the directory may have been down. An entry
 that is used in the second half of its lifetime is refreshed in the background, so callers do not wait again.
 
+A controller of a joined cluster asks the user directory first (`use_directory`), so its uids and gids are cluster ids.
+Only the functions named `local_*` then tell about this host's own accounts.
+
 Names are passed and returned in the form of `sanitize_text`. Password entries and identities keep the host's bytes.
 """
 
@@ -20,7 +23,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent import futures
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 
@@ -32,10 +35,14 @@ from flurm.util.threads import APPLICATION, background_thread, blocking_section,
 from protocol.auth.identity import TokenIdentity
 from protocol.messages.common import UserIdentity
 
+if TYPE_CHECKING:
+    from flurm.slurm.cluster_accounts import ClusterAccounts
+
 __all__ = [
     "Lookups",
     "UserGroups",
     "clear_cache",
+    "current_directory",
     "current_user_name",
     "display_host_name",
     "get_passwd_entry",
@@ -47,6 +54,8 @@ __all__ = [
     "identity_of",
     "invalidate_if_uid_reassigned",
     "is_identity_cached",
+    "local_entry",
+    "local_group_name",
     "prefetch_token_identity",
     "resolve_group",
     "resolve_host_name",
@@ -55,6 +64,7 @@ __all__ = [
     "uid_and_gid",
     "uid_ignoring_case",
     "uid_of",
+    "use_directory",
     "user_exists",
     "user_name",
 ]
@@ -72,7 +82,7 @@ MAX_PARALLEL_LOOKUPS = 16
 """The maximum number of concurrent lookups for one list of groups."""
 HOST_LOOKUP_TIMEOUT_S = 2.0
 """Well below a client's timeout of ten seconds."""
-PASSWD = Path("/etc/passwd")
+PASSWD, GROUP = Path("/etc/passwd"), Path("/etc/group")
 _MIN_EVICTION_SIZE, _MAX_CACHE_SIZE = 10_000, 400_000
 """In entries. Nothing is evicted below the minimum. Half the maximum holds the registry of the largest site."""
 _MAX_NAME_LENGTH = 256
@@ -104,11 +114,12 @@ class _CacheEntry(msgspec.Struct):
 class Lookups:
     """The cache entries that the current thread reads in a `with` block, for caching a result derived from them."""
 
-    __slots__ = ("entries",)
+    __slots__ = ("directory", "entries")
 
     def __init__(self) -> None:
         """Start with no entries. None stands for a lookup that timed out."""
         self.entries: dict[tuple[Any, ...], _CacheEntry | None] = {}
+        self.directory = _directory()
 
     def __enter__(self) -> Lookups:
         """Start recording. Blocks must not be nested."""
@@ -125,7 +136,7 @@ class Lookups:
         for key, entry in self.entries.items():
             if entry is None or _cache.get(key) is not entry or entry.expires_s <= now_s or entry.refresh_s <= now_s:
                 return False
-        return True
+        return self.directory is _directory()
 
 
 class _Recording(threading.local):
@@ -152,8 +163,32 @@ _case_variants: dict[str, frozenset[str]] = {}
 _refresh_slots = threading.Semaphore(MAX_REFRESHES)
 _lock = threading.Lock()
 _passwd_checked_s = -math.inf
-_passwd_version: tuple[int, int] | None = None
-"""The inode number and modification time of /etc/passwd at that check."""
+_passwd_version: tuple[int, ...] | None = None
+"""The inode numbers and modification times of /etc/passwd and /etc/group at that check."""
+_directory: Callable[[], ClusterAccounts | None] = lambda: None  # noqa: E731  # `use_directory` replaces it.
+
+
+def use_directory(get_directory: Callable[[], ClusterAccounts | None]) -> None:
+    """Make this process resolve the users and groups of a cluster's directory there, whenever the function has one."""
+    global _directory
+    _directory = get_directory
+
+
+def current_directory() -> ClusterAccounts | None:
+    """Return the directory in which this process resolves users now, or None."""
+    return _directory()
+
+
+def local_entry(user: str | int) -> pwd.struct_passwd | None:
+    """Return this host's own password entry for a login name or uid, or None. A changed /etc/passwd shows at once."""
+    _forget_if_passwd_changed()
+    return _local_by_uid(user) if isinstance(user, int) else _local_by_name(user)
+
+
+def local_group_name(gid: int) -> str | None:
+    """Return this host's own name for a gid, or None if it is unknown."""
+    entry = _get_cached(("group", gid), lambda: _look_up_or_none(grp.getgrgid, gid))
+    return sanitize_text(entry.gr_name) if entry else None
 
 
 def user_name(uid: int) -> str | None:
@@ -169,13 +204,13 @@ def current_user_name(uid: int) -> str | None:
 
 
 def _forget_if_passwd_changed() -> None:
-    """Discard the cache if /etc/passwd has changed. Most calls return early, because `stat` releases the GIL."""
+    """Discard the cache if /etc/passwd or /etc/group has changed. Most calls return early: `stat` releases the GIL."""
     global _passwd_checked_s, _passwd_version
     if (now_s := time.monotonic()) < _passwd_checked_s + PASSWD_CHECK_INTERVAL_S:
         return
     with contextlib.suppress(OSError):  # The file need not exist.
-        status = PASSWD.stat()
-        if _passwd_version != (version := (status.st_ino, status.st_mtime_ns)):
+        users, groups = PASSWD.stat(), GROUP.stat()
+        if _passwd_version != (version := (users.st_ino, users.st_mtime_ns, groups.st_ino, groups.st_mtime_ns)):
             clear_cache()
             _passwd_version = version
     _passwd_checked_s = now_s
@@ -183,8 +218,8 @@ def _forget_if_passwd_changed() -> None:
 
 def group_name(gid: int) -> str | None:
     """Return the group name for a gid, or None if it is unknown."""
-    entry = _get_cached(("group", gid), lambda: _look_up_or_none(grp.getgrgid, gid))
-    return sanitize_text(entry.gr_name) if entry else None
+    directory = _directory()
+    return (directory and directory.index.group_names.get(gid)) or local_group_name(gid)
 
 
 def group_names(gids: Sequence[int]) -> list[str]:
@@ -217,7 +252,8 @@ def uid_ignoring_case(name: str) -> int | None:
     if (uid := uid_of(name)) is not None:
         return uid
     _get_cached(("own logins",), _scan_local_logins)
-    uids = {entry.pw_uid for entry in map(_passwd_by_name, _case_variants.get(name, ())) if entry}
+    variants = {*_case_variants.get(name, ()), *(directory.case_variants(name) if (directory := _directory()) else ())}
+    uids = {entry.pw_uid for entry in map(_passwd_by_name, variants) if entry}
     return uids.pop() if len(uids) == 1 else None
 
 
@@ -240,8 +276,11 @@ def get_passwd_entry(name: str) -> pwd.struct_passwd:
 
 def gid_of(name: str) -> int | None:
     """Return the gid for a group name, or None if it is unknown."""
+    directory = _directory()
+    if directory is not None and name in directory.index.directory.groups:
+        return directory.index.directory.groups[name]
     entry = _look_up_or_none(grp.getgrnam, restore_text(name))
-    return None if entry is None else entry.gr_gid
+    return None if entry is None or (directory and entry.gr_gid in directory.index.group_names) else entry.gr_gid
 
 
 def resolve_group(text: str) -> int | None:
@@ -252,13 +291,15 @@ def resolve_group(text: str) -> int | None:
 
 
 def uid_and_gid(user: str | int) -> tuple[int, int] | None:
-    """Return the (uid, primary gid) for a uid, login name or numeric string, or None if it is unknown."""
+    """Return the (uid, primary gid) for a uid, login name or numeric string, or None if it is unknown or locked out."""
     _forget_if_passwd_changed()
     if isinstance(user, int):
         entry = _passwd_by_uid(user)
     elif (entry := _passwd_by_name(user)) is None and (uid := _parse_id(user)) is not None:
         entry = _passwd_by_uid(uid)
-    return (entry.pw_uid, entry.pw_gid) if entry else None
+    if entry is None or ((directory := _directory()) and not directory.may_log_in(sanitize_text(entry.pw_name))):
+        return None
+    return entry.pw_uid, entry.pw_gid
 
 
 def identity_of(uid: int, gid: int) -> UserIdentity:
@@ -269,9 +310,11 @@ def identity_of(uid: int, gid: int) -> UserIdentity:
     entry = _passwd_by_uid(uid)
     if entry is None:
         return UserIdentity(uid=uid, gid=gid)
+    directory = _directory()
+    groups = directory.launch_groups(uid, gid) if directory else {}
     return UserIdentity(
         uid=uid, gid=gid, pw_name=entry.pw_name, pw_gecos=entry.pw_gecos, pw_dir=entry.pw_dir, pw_shell=entry.pw_shell,
-        gids=list(_cached_gids(uid)),
+        gids=list(groups or _cached_gids(uid)), gr_names=list(groups.values()),
     )  # fmt: skip
 
 
@@ -296,6 +339,8 @@ def prefetch_token_identity(uid: int) -> futures.Future[Any] | None:
 
 def is_identity_cached(uid: int) -> bool:
     """Return whether a user's password entry and group IDs are available without a blocking lookup."""
+    if (directory := _directory()) and uid in directory.index.user_names:
+        return True
     entry = _cache.get(("user", uid))
     return entry is not None and _is_cached(("user", uid)) and (entry.value is None or _is_cached(("gids", uid)))
 
@@ -355,7 +400,14 @@ def _parse_id(text: str) -> int | None:
 
 
 def _passwd_by_uid(uid: int) -> pwd.struct_passwd | None:
-    """Return the password entry for a uid through the cache, or None if it is unknown."""
+    """Return the password entry for a uid, or None if it is unknown."""
+    if (directory := _directory()) is None:
+        return _local_by_uid(uid)
+    name = directory.index.user_names.get(uid)
+    return directory.entry(name) if name else directory.unless_taken(_local_by_uid(uid))
+
+
+def _local_by_uid(uid: int) -> pwd.struct_passwd | None:
     return _get_cached(("user", uid), lambda: _look_up_uid(uid))
 
 
@@ -381,7 +433,13 @@ def _record_case_variant(login: str) -> None:
 
 
 def _passwd_by_name(name: str) -> pwd.struct_passwd | None:
-    """Return the password entry for a login name through the cache, or None if it is unknown."""
+    """Return the password entry for a login name, or None if it is unknown."""
+    if (directory := _directory()) is None:
+        return _local_by_name(name)
+    return directory.entry(name) or directory.unless_taken(_local_by_name(name))
+
+
+def _local_by_name(name: str) -> pwd.struct_passwd | None:
     if len(name) > _MAX_NAME_LENGTH:
         return None
     return _get_cached(("name", name), lambda: _look_up_or_none(pwd.getpwnam, restore_text(name)))
@@ -389,6 +447,8 @@ def _passwd_by_name(name: str) -> pwd.struct_passwd | None:
 
 def _cached_gids(uid: int) -> tuple[int, ...]:
     """Return the IDs of all of a user's groups, looking them up on a cache miss."""
+    if (directory := _directory()) and (name := directory.index.user_names.get(uid)):
+        return directory.index.gids_of(name)
     return _get_cached(("gids", uid), lambda: _look_up_gids(_passwd_by_uid(uid)))
 
 
@@ -410,6 +470,8 @@ def _gid_by_name(name: str) -> tuple[int, ...]:
         """Query the name service for the group. Return `(gid,)`, or `()` if it is unknown."""
         return () if "\0" in name or (gid := gid_of(name)) is None else (gid,)
 
+    if (directory := _directory()) and name in directory.index.directory.groups:
+        return look_up()
     return _get_cached(("named", name), look_up)
 
 

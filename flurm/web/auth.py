@@ -35,6 +35,7 @@ from flurm.net.server.http_callers import ACCOUNT
 from flurm.net.server.http_servers import PEER
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
 from flurm.slurm.name_service import user_name
+from flurm.util.user_names import FIRST_UID, RESERVED_UIDS
 from flurm.web.limits import CallerLimiter
 from flurm.web.rest_api.packed import PackedReply, decode_controller_reply
 from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
@@ -64,7 +65,7 @@ MAX_QUEUED_PER_USER = 64
 BACKOFF_S = 1.0
 THIS_HOST = ("127.0.0.1", 0)
 HTTPS_REQUIRED = "this port requires HTTPS; use an https:// URL"
-SYSTEM_UID_RANGES = (range(1000), range(60_000, 65_536))
+SYSTEM_UID_RANGES = (range(FIRST_UID), RESERVED_UIDS)
 _LENGTH_BYTES = 4
 
 _R = TypeVar("_R", bound=Record)
@@ -101,7 +102,7 @@ class HttpUser:
         if token:
             holder = authority.authenticate_token(token, system.env.clock.time())
         elif socket_peer is not None:
-            holder = Identity(socket_peer.uid, socket_peer.gid)
+            holder = authority.identify_local(socket_peer.uid, socket_peer.gid)
         else:
             raise NoCredential("the request has no authentication token; create one with `flurm scontrol token`")
         peer = THIS_HOST if socket_peer is not None or request.client is None else request.client

@@ -14,11 +14,12 @@ from typing import Any
 
 import msgspec
 
-from flurm.util.user_names import describe_conflict, is_same_user
+from flurm.util.user_names import describe_conflict, is_ordinary_uid, is_same_user
 from protocol.auth.identity import (
     FrameSigner,
     Identity,
     NoCredential,
+    Origin,
     Signer,
     UnsupportedPlugin,
     UserNameLookup,
@@ -42,6 +43,7 @@ from protocol.auth.munge import (
     RestrictedCredential,
     inspect_credential,
 )
+from protocol.auth.realm import LocalHost, Realm
 from protocol.auth.replay_cache import ReplayCache
 from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, parse_unverified_claims, verify_slurm_token
 from protocol.auth.tokens import TokenKey, read_unverified_header, verify_jwt
@@ -72,7 +74,7 @@ class AccessDenied(CredentialError):
 
 
 class UserNameConflict(AccessDenied):
-    """The credential's uid belongs to another user here. The message names both, and is meant for the sender."""
+    """The credential's user has no valid account here. The message says why, and is meant for the sender."""
 
 
 class NoneSigner(msgspec.Struct, frozen=True):
@@ -147,6 +149,14 @@ class Authenticator:
         """Returns whether a logout has revoked a token. Only a controller has this data and replaces the default."""
         self.privileged_user_name: UserNameLookup = lambda uid: None
         """Returns the operator or coordinator to whom accounting assigns a uid. Only a controller has this data too."""
+        self.host: LocalHost | None = None
+        """This host, if its cluster translates users by name. The daemon then also replaces the next defaults."""
+        self.translate: Callable[[Identity], Identity] = lambda sender: sender
+        """Returns the sender of a MUNGE credential with the ids that this daemon uses. Raises UserNameConflict."""
+        self.locate: Callable[[Identity, str], Identity] = lambda holder, peer: holder
+        """Returns the holder of a token with the origin of the address from which it came, if that is a known host."""
+        self.check_user: Callable[[int], None] = lambda uid: None
+        """Raises UserNameConflict for a user who was removed from the cluster."""
 
     @property
     def launch_key(self) -> MungeKey | TokenKey | None:
@@ -177,6 +187,7 @@ class Authenticator:
         uid = identity.uid
         if self._user_names is None or uid == 0:  # Root is root on every host.
             return identity if identity.name is None else msgspec.structs.replace(identity, name=None)
+        self.check_user(uid)
         local_name = self._user_names(uid)
         name = identity.name or local_name
         if not is_same_user(name, local_name):
@@ -192,7 +203,23 @@ class Authenticator:
     def signer_as(self, identity: Identity) -> Signer | TokenSigner | NoneSigner:
         """Return a signer for requests that this daemon makes to another one on behalf of a user."""
         signer = msgspec.structs.replace(self.signer, uid=identity.uid, gid=identity.gid)
-        return msgspec.structs.replace(signer, user_name=identity.name) if isinstance(signer, Signer) else signer
+        return (
+            msgspec.structs.replace(signer, realm=Realm(user=identity.name)) if isinstance(signer, Signer) else signer
+        )
+
+    def signer_for(self, reader_uid: int) -> Signer | TokenSigner | NoneSigner:
+        """Return the signer for a message to a user's program, such as srun, on a host that may have other uids."""
+        signer = self.signer
+        if self.host is None or not (is_ordinary_uid(reader_uid) and isinstance(signer, Signer)):
+            return signer
+        return msgspec.structs.replace(signer, realm=Realm(reader=self.user_name(reader_uid)))
+
+    def identify_local(self, uid: int, gid: int) -> Identity:
+        """Return the user of a process on this host, whose ids the kernel has reported. Raises UserNameConflict."""
+        if (host := self.host) is None:
+            return Identity(uid, gid)
+        origin = Origin(host.name, uid, gid, host.secondary_group(uid, gid))
+        return self.translate(Identity(uid, gid, name=host.user_name(uid), origin=origin))
 
     def identify(self, frame: Frame, now_s: float, peer: str = "") -> Identity:
         """Authenticate a frame received from address `peer` and return its sender.
@@ -208,12 +235,13 @@ class Authenticator:
             raise NoCredential("the message has no authentication credential")
         plugin = auth.plugin_id
         if plugin == AUTH_PLUGIN_JWT and (self.jwt_key or self.provider):
-            return self._authenticate_jwt(auth, now_s)
+            return self.locate(self._authenticate_jwt(auth, now_s), peer)
         signer = self.signer
         if plugin == AUTH_PLUGIN_MUNGE and isinstance(signer, Signer):
-            return authenticate(
+            sender = authenticate(
                 frame, signer.key, now_s, self._replay_cache, reader_uids=self.reader_uids, reader_gid=signer.gid
             )
+            return self.translate(sender)
         if plugin == AUTH_PLUGIN_SLURM and isinstance(signer, TokenSigner):
             return self._authenticate_slurm_token(frame, auth, signer.key, now_s)
         if plugin == AUTH_PLUGIN_NONE and isinstance(signer, NoneSigner):
@@ -308,14 +336,16 @@ class Authenticator:
         return Identity(*ids)
 
 
-def get_forwarded_identity(frame: Frame, uid: int, gid: int, name: str | None = None) -> Identity:
+def get_forwarded_identity(
+    frame: Frame, uid: int, gid: int, name: str | None = None, origin: Origin | None = None
+) -> Identity:
     """Return the sender of a frame that another controller has authenticated as `uid`, `gid` and `name`.
 
     The user details in an auth/slurm token are included without verifying the token again.
     """
     auth = frame.auth
     if auth is None or auth.plugin_id != AUTH_PLUGIN_SLURM or not auth.token:
-        return Identity(uid, gid, name=name)
+        return Identity(uid, gid, name=name, origin=origin)
     claims = parse_unverified_claims(auth.token)
     return Identity(uid, gid, claims.id if claims.uid == uid else None, name)
 

@@ -29,8 +29,8 @@ from protocol.auth.munge import (
     get_credential_serial,
     seal,
     unseal,
-    user_realm,
 )
+from protocol.auth.realm import Realm
 from protocol.auth.replay_cache import ReplayCache
 from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, HASH_K12, HASH_NONE, HASH_SHA3
@@ -42,6 +42,7 @@ __all__ = [
     "FrameSigner",
     "Identity",
     "NoCredential",
+    "Origin",
     "Signer",
     "TokenIdentity",
     "UnsupportedPlugin",
@@ -54,6 +55,7 @@ __all__ = [
 ]
 
 _K12_PREFIX = bytes((HASH_K12,))
+_NO_NAMES = Realm()
 _U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 
 UserNameLookup = Callable[[int], str | None]
@@ -84,6 +86,15 @@ class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     """Gids by group name, sent when nss_slurm needs the names."""
 
 
+class Origin(msgspec.Struct, frozen=True):
+    """The host of a joined cluster from which a request comes, and the sender's ids and chosen group there."""
+
+    host: str
+    uid: int
+    gid: int
+    group: str | None = None
+
+
 class Identity(msgspec.Struct, frozen=True):
     """The authenticated sender of a frame."""
 
@@ -93,6 +104,13 @@ class Identity(msgspec.Struct, frozen=True):
     """The user's passwd and group data on the host that issued the token, if the token includes it."""
     name: str | None = None
     """The user's login name, on a cluster that compares names (`flurm.util.user_names`)."""
+    origin: Origin | None = None
+    """Set if the sender's host has its own ids, which `uid` and `gid` are translated from."""
+
+    @property
+    def stated_uid(self) -> int:
+        """The uid in the sender's credential, to which a reply is restricted."""
+        return self.uid if self.origin is None else self.origin.uid
 
 
 class FrameSigner(Protocol):
@@ -111,8 +129,8 @@ class Signer(msgspec.Struct, frozen=True):
     uid: int
     gid: int
     ttl_s: int = DEFAULT_TTL_S
-    user_name: str | None = None
-    """The login name that auth sections state."""
+    realm: Realm = _NO_NAMES
+    """The names that auth sections state."""
 
     def auth_section(
         self, msg_type: int, body: Body, now_s: float, restrict_uid: int = ANY, version: int = 0
@@ -120,7 +138,7 @@ class Signer(msgspec.Struct, frozen=True):
         """Return a MUNGE auth section for a frame with this body. Only `restrict_uid` may decode it."""
         return sign(
             msg_type, body, self.key, self.uid, self.gid, now_s,
-            restrict_uid=restrict_uid, ttl_s=self.ttl_s, user_name=self.user_name,
+            restrict_uid=restrict_uid, ttl_s=self.ttl_s, realm=self.realm,
         )  # fmt: skip
 
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
@@ -146,12 +164,12 @@ def sign(
     *,
     restrict_uid: int = ANY,
     ttl_s: int = DEFAULT_TTL_S,
-    user_name: str | None = None,
+    realm: Realm = _NO_NAMES,
 ) -> AuthSection:
     """Return a MUNGE auth section from `uid` that is bound to the body's hash. It suits all versions."""
     payload = _K12_PREFIX + body_digest(msg_type, body)
-    realm = user_realm(user_name)
-    token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid, realm=realm)
+    names = realm.encode()
+    token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid, realm=names)
     return AuthSection(AUTH_PLUGIN_MUNGE, token)
 
 
@@ -183,7 +201,11 @@ def authenticate(
     check_body_hash(frame, credential.payload)
     if replay_cache is not None:
         replay_cache.check(credential, now_s)
-    return Identity(credential.uid, credential.gid, name=credential.user_name if credential.realm else None)
+    if not credential.realm:
+        return Identity(credential.uid, credential.gid)
+    realm = Realm.decode(credential.realm)
+    origin = Origin(realm.host, credential.uid, credential.gid, realm.group) if realm.host else None
+    return Identity(credential.uid, credential.gid, name=realm.user, origin=origin)
 
 
 def credential_id(frame: Frame) -> str:

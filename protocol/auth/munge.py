@@ -10,7 +10,7 @@ key that all hosts of the cluster share. The format is `MUNGE:<base64>:`, with t
 With k1 = SHA-1(key + "1") and k2 = SHA-1(key + "2"), the MAC is HMAC(k2, outer + inner) and the cipher key is HMAC(k1,
 MAC).
 
-FLURM puts the sender's login name into the realm, which munged accepts and Slurm ignores.
+FLURM puts names into the realm (`protocol.auth.realm`).
 
 The defaults match munged's: AES-128-CBC, SHA-256 and no compression. The C extension handles only these; the other
 algorithms are in `munge_algorithms`. The caller supplies the time and owns the `ReplayCache`.
@@ -64,7 +64,6 @@ __all__ = [
     "inspect_credential",
     "seal",
     "unseal",
-    "user_realm",
 ]
 
 ANY = 0xFFFFFFFF
@@ -75,8 +74,6 @@ MAX_TTL_S = 3600
 _PREFIX, _SUFFIX = "MUNGE:", ":"
 _VERSION = 3
 _SALT_BYTES = 8
-_USER_REALM = b"user="
-_MAX_REALM_BYTES = 255
 _INNER = Struct(">6I")
 _U32 = Struct(">I")
 _MAX_INNER_BYTES = (1 << 20) + 1024
@@ -163,16 +160,6 @@ class Credential(msgspec.Struct, frozen=True):
     realm: bytes = b""
     mac: bytes = b""
     algorithms: tuple[int, int, int] = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
-
-    @property
-    def user_name(self) -> str | None:
-        """The name of `uid` on the host that created the credential, if that host has stated it."""
-        return self.realm[len(_USER_REALM) :].decode(errors="replace") if self.realm.startswith(_USER_REALM) else None
-
-
-def user_realm(user_name: str | None) -> bytes:
-    """Return the realm of a credential that states this login name, or that states none."""
-    return (_USER_REALM + user_name.encode())[:_MAX_REALM_BYTES] if user_name else b""
 
 
 def seal(

@@ -35,6 +35,7 @@ from protocol.auth.identity import UserNameLookup
 from protocol.auth.message_reader import SingleMessageReader
 from protocol.auth.munge import ANY, DEFAULT_TTL_S, MAX_TTL_S, Credential, MungeKey
 from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
+from protocol.auth.realm import LocalHost, Realm
 from protocol.auth.replay_cache import ReplayCache, TooManyCredentials
 from protocol.errors import DecodeError
 
@@ -233,15 +234,22 @@ def to_munge_errno(error: munge.CredentialError) -> MungeErrno:
 class Munged:
     """munged's request handling, without I/O. `addr` is the packed IPv4 origin of its credentials."""
 
-    def __init__(self, key: MungeKey, *, addr: bytes = b"\x7f\0\0\1", user_names: UserNameLookup | None = None) -> None:
+    def __init__(
+        self,
+        key: MungeKey,
+        *,
+        addr: bytes = b"\x7f\0\0\1",
+        user_names: UserNameLookup | None = None,
+        host: LocalHost | None = None,
+    ) -> None:
         """Set up munged's request handling with the cluster's key and an empty replay cache.
 
         `addr` is the packed IPv4 address that new credentials name as their origin. With `user_names`, they state their
-        user's login name in place of the realm that the client asks for.
+        user's login name in place of the realm that the client asks for. With `host` too, they name this host.
         """
         self._key = key
         self._addr = addr
-        self._user_names = user_names
+        self._user_names, self._host = user_names, host
         self._replay_cache = ReplayCache()
 
     def handle(
@@ -266,7 +274,7 @@ class Munged:
                 uid_restriction=request.uid_restriction,
                 gid_restriction=request.gid_restriction,
                 addr=self._addr,
-                realm=munge.user_realm(self._user_names(peer.uid)) if self._user_names else request.realm,
+                realm=self._realm_of(peer, request),
                 cipher=_resolve_algorithm(request.cipher, CipherType.AES128),
                 mac=_resolve_algorithm(request.mac, MacType.SHA256),
                 compression=_resolve_algorithm(request.compression, ZipType.NONE),
@@ -275,13 +283,29 @@ class Munged:
             return EncodeResponse(to_munge_errno(error), str(error))
         return EncodeResponse(credential=text.encode())
 
+    def _realm_of(self, peer: Peer, request: EncodeRequest) -> bytes:
+        """Return the realm of a new credential. Where names count, the client has no say in it."""
+        if self._user_names is None:
+            return request.realm
+        if (host := self._host) is None:
+            return Realm(user=self._user_names(peer.uid)).encode()
+        return Realm(host.name, self._user_names(peer.uid), host.secondary_group(peer.uid, peer.gid)).encode()
+
+    def _with_local_reader(self, credential: Credential, peer: Peer) -> Credential:
+        """Return a credential for a named reader as one for the peer's uid. Raises RestrictedCredential for others."""
+        if self._host is None or (reader := Realm.decode(credential.realm).reader) is None:
+            return credential
+        if reader != self._host.user_name(peer.uid):
+            raise munge.RestrictedCredential(f"the credential is restricted to {reader}")
+        return msgspec.structs.replace(credential, uid_restriction=peer.uid)
+
     def _handle_decode(self, request: DecodeRequest, peer: Peer, now_s: float) -> DecodeResponse:
         """Decode a credential and check its restrictions, its age and the replay cache."""
         text = request.credential.decode(errors="replace").strip(_PADDING_CHARS)
         if not text:
             return DecodeResponse(MungeErrno.SNAFU, "there is no credential in the request")
         try:
-            credential = munge.inspect_credential(self._key, text)
+            credential = self._with_local_reader(munge.inspect_credential(self._key, text), peer)
             munge.check_restrictions(credential, peer.uid, None if credential.gid_restriction == ANY else peer.groups())
         except munge.RestrictedCredential:
             return DecodeResponse(MungeErrno.CRED_UNAUTHORIZED, f"credential is not for uid {peer.uid}, gid {peer.gid}")

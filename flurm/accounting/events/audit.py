@@ -35,6 +35,7 @@ ACTIONS: dict[type, str] = {
     c.RotateKeys: "rotate keys", c.SetQuota: "set quota", c.AddDestination: "add destination",
     c.RemoveDestination: "remove destination", c.ProbeDestination: "test destination",
     c.IssueLoginCode: "issue code", c.RedeemLoginCode: "log in", c.RevokeCredentials: "revoke credential",
+    c.AddUser: "add user", c.RemoveUser: "remove user",
 }  # fmt: skip
 _TARGET_FIELDS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _OMITTED_FIELDS = {
@@ -106,6 +107,8 @@ def _describe_command(command: Any, reply: Reply) -> tuple[str, dict[str, Any]]:
             return command.digest[:ID_LENGTH], {"code": command.code_digest[:ID_LENGTH], "computer": command.label}
         case c.RevokeCredentials():
             return ",".join(digest[:ID_LENGTH] for digest in command.digests), {}
+        case c.AddUser():
+            return command.name, {"ssh_keys": len(command.ssh_keys)}
         case c.SetCrontab():
             return _format_uid(command.owner), {"entries": len(command.entries)}
         case c.SetSuspendExclusions():

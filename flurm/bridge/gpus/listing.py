@@ -96,4 +96,6 @@ def _filter_process(process: OutsideProcess, context: Context) -> OutsideProcess
     is_private = context.uid == authorization.ANONYMOUS_UID or authorization.is_hidden_from_caller(
         context, PrivateData.JOBS
     )
-    return OutsideProcess() if is_private and process.uid != context.uid else process
+    # The process's uid is that of its node.
+    is_own = process.user == context.caller_name if context.caller_name and process.user else process.uid == context.uid
+    return OutsideProcess() if is_private and not is_own else process

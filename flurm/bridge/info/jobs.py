@@ -133,7 +133,7 @@ def shared_job_info(
     _fill_allocation(info, cluster, job)
     if job.federation is not None and cluster.federation is not None:
         _fill_federation(info, cluster.federation, job.federation, origin_of(job.id))
-    if version >= Version.V25_05:
+    if version >= Version.V25_05 or cluster.directory is not None:  # The client's host may lack the account.
         info.user_name = spec.user_name or user_name(spec.user_id)
     return info
 

@@ -33,6 +33,8 @@ def job_runs(request: GetJobRuns, context: Context) -> RpcResponse:
             return rc_response(Errno.ESLURM_ACCESS_DENIED)
         runs = to_job_runs(job)
         runs.awaits_output_start = awaits_output_start(job, cluster)
+        runs.user_id = context.host_view.uids.to_host(runs.user_id)
+        runs.group_id = context.host_view.gids.to_host(runs.group_id)
         items.append(encode_reply_item(runs))
         if (size := size + len(items[-1])) > MAX_REPLY_CHARS:
             break

@@ -23,6 +23,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.scripts.prolog_epilog import MAIL, POWER, REBOOT, RESERVATION, RESUME, TRIGGER
+from flurm.slurm.local_accounts import local_gid_of, local_uid_of
 from flurm.slurm.sanitize import restore_text
 from protocol.constants import JobExclusive
 from protocol.hostlist import expand, fold, fold_sorted
@@ -61,7 +62,7 @@ def build_script_request(run: ProgramRun, index: int, cluster: Cluster, config: 
         "env": {name: _to_c_string(value) for name, value in environment.items()},
         "names": names,
         "files": {"SLURM_RESUME_FILE": resume_file(cluster, run.arguments[0])} if run.kind == RESUME else {},
-        "uid": cluster.settings.slurm_user_id if run.user_id is None else run.user_id,
+        "uid": cluster.settings.slurm_user_id if run.user_id is None else local_uid_of(run.user_id),
         "login": run.kind == TRIGGER,
         "limit_s": run.limit_s,
     }
@@ -107,7 +108,7 @@ def _job_variables(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str
         "SLURM_JOB_END_TIME": job.end_s or None,
         "SLURM_JOB_EXCLUSIVE": _exclusive_mode_name(job, cluster),
         "SLURM_JOB_EXTRA": script.extra,
-        "SLURM_JOB_GID": spec.group_id,
+        "SLURM_JOB_GID": local_gid_of(spec.group_id),
         "SLURM_JOB_ID": job.id,
         "SLURM_JOBID": job.id,
         "SLURM_JOB_LICENSES": spec.licenses,
@@ -122,7 +123,7 @@ def _job_variables(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str
         "SLURM_JOB_STDERR": _resolve_in_work_dir(job, script.std_err),
         "SLURM_JOB_STDIN": _resolve_in_work_dir(job, script.std_in or ("/dev/null" if script.digest else None)),
         "SLURM_JOB_STDOUT": _resolve_in_work_dir(job, script.std_out),
-        "SLURM_JOB_UID": spec.user_id,
+        "SLURM_JOB_UID": local_uid_of(spec.user_id),
         "SLURM_JOB_USER": spec.user_name,
         "SLURM_JOB_WORK_DIR": script.work_dir,
         "SLURM_WCKEY": spec.wckey,
@@ -130,7 +131,7 @@ def _job_variables(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str
         **_het_job_variables(job, cluster),
         **_array_variables(job),
     }
-    names = {"SLURM_JOB_GROUP": ("group", spec.group_id)}
+    names = {"SLURM_JOB_GROUP": ("group", local_gid_of(spec.group_id))}
     if spec.user_name is None:
         names["SLURM_JOB_USER"] = ("user", spec.user_id)
     return {name: str(value) for name, value in variables.items() if value is not None}, names

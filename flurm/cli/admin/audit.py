@@ -9,7 +9,7 @@ import click
 from flurm.cli.common import format_table, read_config, to_local_time
 from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
-from flurm.client.accounting.connection import parse_past_time, parse_uid
+from flurm.client.accounting.connection import parse_past_time
 from flurm.util.terminal_text import sanitize_text
 from protocol import admin_requests as admin
 
@@ -47,7 +47,7 @@ def command(
       flurm audit --since now-2days --user alice
     """
     try:
-        request = admin.GetAuditLog(parse_past_time(since), parse_uid(user) if user else None, target, last)
+        request = admin.GetAuditLog(parse_past_time(since), user or None, target, last)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
     ask_and_print(read_config(config_path), request, as_json, _format_entries)

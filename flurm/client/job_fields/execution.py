@@ -112,7 +112,7 @@ def _expand_pattern(path: str, job: JobInfo) -> str:
         "A": str(job.array_job_id or job.job_id),
         "a": str(job.array_task_id),
         "j": str(job.job_id),
-        "u": user_name(job.user_id),
+        "u": user_name(job.user_id, job.user_name),
         "x": job.name or "",
     }
     return re.sub(r"%([Aajux])", lambda match: replacements[match[1]], path)

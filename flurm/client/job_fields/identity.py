@@ -93,6 +93,10 @@ def _parse_nice_update(value: str, now_s: float) -> int:
     return NICE_OFFSET + int(value or 0)
 
 
+def _owner_name(job: JobInfo, view: object) -> str:
+    return user_name(job.user_id, job.user_name)
+
+
 def _parse_user_id(value: str, now_s: float) -> int:
     """Parse `UserId=`, which selects the owner of the jobs to update."""
     try:
@@ -137,7 +141,7 @@ FIELDS = (
         squeue=Column("UID", "U", names="userid", sort_key=True),
         show=new_line("UserId", lambda uid: f"{user_name(uid)}({uid})")),
     JobField("user_id",
-        squeue=Column("USER", "u", user_name, names="username", sort_key=lambda job, view: user_name(job.user_id))),
+        squeue=Column("USER", "u", names="username", text=_owner_name, sort_key=_owner_name)),
     JobField("group_id", squeue=Column("GROUP", "G", names="groupid", sort_key=True),
         show=same_line("GroupId", _format_group)),
     JobField("group_id",

@@ -23,7 +23,8 @@ def expand_job_path(job: JobInfo, pattern: str | None, host: str | None) -> Path
     """
     spec = LaunchSpec(
         job_id=job.job_id, uid=job.user_id, gid=job.group_id, script=b"", array_job_id=job.array_job_id,
-        array_task_id=job.array_task_id, user_name=user_name(job.user_id), job_name=job.name or "",
+        array_task_id=job.array_task_id, user_name=user_name(job.user_id, job.user_name),
+        job_name=job.name or "",
         restart_count=job.restart_cnt, std_out=pattern or "",
     )  # fmt: skip
     if job.array_task_str:

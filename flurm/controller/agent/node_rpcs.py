@@ -210,8 +210,9 @@ def run_task(
 def _call_blocking(request: AgentRpc, env: BaseEnvironment) -> rpc.RpcResponse:
     """Send an RPC and wait for its response."""
     return env.call_node(
-        request.address, request.msg_type, request.record, version=request.version, signer=env.authority.signer,
-        restrict_uid=request.uid, timeout_s=env.config.message_timeout, connect_s=env.config.tcp_timeout or None,
+        request.address, request.msg_type, request.record, version=request.version,
+        signer=env.authority.signer_for(request.uid), restrict_uid=request.uid,
+        timeout_s=env.config.message_timeout, connect_s=env.config.tcp_timeout or None,
     )  # fmt: skip
 
 

@@ -265,8 +265,8 @@ class AgentPool:
     def _encode(self, agent_rpc: AgentRpc, forward: Forward | None = None) -> bytes:
         """Return an RPC as a signed frame."""
         return make_request(
-            agent_rpc.msg_type, agent_rpc.record, agent_rpc.version, self._env.authority.signer, time.time(),
-            restrict_uid=agent_rpc.uid, forward=forward,
+            agent_rpc.msg_type, agent_rpc.record, agent_rpc.version, self._env.authority.signer_for(agent_rpc.uid),
+            time.time(), restrict_uid=agent_rpc.uid, forward=forward,
         )  # fmt: skip
 
     def start_forwarded(self, tasks: Sequence[AgentTask], cluster: Cluster, on_done: ResultCallback) -> None:

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from flurm.bridge import host_ids
 from flurm.bridge.context import Context
 from flurm.bridge.replies import NO_CHANGE, is_unchanged
 from flurm.bridge.requests import authorize_rpc, lookup_rpc
@@ -29,7 +30,7 @@ from flurm.controller.rpc.routing import queried_job_ids
 from flurm.net.server.sockets import send_blocks
 from flurm.otp import OtpError
 from flurm.util.threads import hand_off_dispatcher
-from protocol.auth.identity import TokenIdentity
+from protocol.auth.identity import Identity, Origin, TokenIdentity
 from protocol.auth.k12 import body_digest
 from protocol.chunked_body import BLOCK_BYTES, Body, ChunkedBody, iter_blocks
 from protocol.codec import encode_body
@@ -68,6 +69,7 @@ class _Query(NamedTuple):
     client_identity: TokenIdentity | None
     accepts_job_export: bool
     has_socket: bool
+    origin: Origin | None = None
 
 
 class _KeptBody(NamedTuple):
@@ -96,7 +98,7 @@ def serve_from_replica(
             return framer.reply(frame, *NO_CHANGE)
     query = _Query(
         frame.msg_type, request.record, context.version, context.uid, context.gid, context.caller_name, context.now_s,
-        context.client_identity, context.accepts_job_export, type(connection) is socket.socket,
+        context.client_identity, context.accepts_job_export, type(connection) is socket.socket, context.origin,
     )  # fmt: skip
     try:
         answer: Answer | None = yield ManagerCall(FEEDER, Read(build_reply, (query,)))
@@ -141,8 +143,10 @@ def build_reply(view: ReplicaView, query: _Query) -> tuple[int, bytes | _KeptBod
     if type(response) is not tuple:
         return None
     msg_type, content = response
-    if isinstance(content, NodeInfoResponse):
+    host_view = host_ids.view_of(Identity(query.uid, query.gid, origin=query.origin))
+    if isinstance(content, NodeInfoResponse) and not host_view.differs:
         content = view.node_encoder.encode(content, query.version)
+    content = host_ids.reply_to_host(msg_type, content, query.version, host_view)
     body = content if isinstance(content, Body) else encode_body(msg_type, content, query.version)
     if not query.has_socket or len(body) < BLOCK_BYTES:
         return msg_type, bytes(body)

@@ -17,11 +17,13 @@ from flurm.bridge.info.node_encoder import NodeEncoder
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.bridge.info.response_cache import ResponseCache
 from flurm.bridge.info.stats import Counters
+from flurm.config.named_users import directory_host_name
 from flurm.config.records import Config
 from flurm.controller.job_counts import JobCountCache
 from flurm.core.records.cluster import Cluster
 from flurm.sched.results import PendingReason
 from flurm.slurm import name_service
+from flurm.slurm.cluster_accounts import latest_accounts
 
 FORWARDED: dict[str, Callable[[Any], Any]] = {
     "config": attrgetter("config"),
@@ -72,6 +74,8 @@ class ReplicaView:
         if "config" in values:
             name_service.clear_cache()
             name_service.set_lifetimes(self.config)
+            if directory_host_name(self.config):
+                name_service.use_directory(latest_accounts(lambda: self.cluster))
 
     def make_context(self, version: int, uid: int, gid: int, now_s: int, **fields: Any) -> Context:
         """Build the context for a listing of the latest state."""

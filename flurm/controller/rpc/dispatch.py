@@ -15,7 +15,7 @@ import msgspec
 import structlog
 
 from flurm.accounting.events.audit import ACTIONS
-from flurm.bridge import handler_results, replies
+from flurm.bridge import handler_results, host_ids, replies
 from flurm.bridge.admin_requests import AdminRequest, Notify, ReadAccounts
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
@@ -157,10 +157,11 @@ class RpcService:
             self.unsupported_clients.record(frame.version, peer[0])
             raise RequestRefusedError(OLD_VERSION, describe_unsupported(frame.version), self._framer.bad_version(frame))
         identity = self._authenticate(frame, peer, forwarded)
-        frame.sender_uid = identity.uid
+        frame.sender_uid = identity.stated_uid
         record = self.published.decoder.decode(frame.msg_type, frame.body, frame.version)
         if record is not None:
             sanitize_record(record)
+            record = host_ids.to_cluster(record, host_ids.view_of(identity))
         if forwarded is None or forwarded.is_local:
             peer = routable_client_host(peer[0], self.env.config), peer[1]
         rpc_request = RpcRequest(frame, identity, record, peer, data)
@@ -180,7 +181,9 @@ class RpcService:
         try:
             if forwarded is None:
                 return self._authority.identify(frame, self._clock.time(), peer[0])
-            identity = get_forwarded_identity(frame, forwarded.uid, forwarded.gid, forwarded.user_name)
+            identity = get_forwarded_identity(
+                frame, forwarded.uid, forwarded.gid, forwarded.user_name, forwarded.origin
+            )
             return self._authority.check_user_name(identity)
         except UserNameConflict as error:
             text = ReturnCodeText(return_code=Errno.ESLURMD_UID_NOT_FOUND, err_msg=str(error))
@@ -280,7 +283,7 @@ class RpcService:
         identity = rpc_request.identity
         request = ForwardedRequest(
             rpc_request.request_id, rpc_request.data, identity.uid, identity.gid, rpc_request.peer,
-            is_retry=rpc_request.is_retry, user_name=identity.name,
+            is_retry=rpc_request.is_retry, user_name=identity.name, origin=identity.origin,
         )  # fmt: skip
         hand_off_dispatcher()
         with self.pool.blocking(system):
@@ -373,7 +376,7 @@ class RpcService:
                 rpc_request.is_from_http or self._authority.is_key_still_accepted(frame)
             ):
                 return self._framer.return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
-            return self._framer.reply(frame, *call)
+            return self._reply_to_host(frame, call, context)
         if isinstance(call, AdminRequest):
             hand_off_dispatcher()
             self._audit(call, context, system)
@@ -488,6 +491,15 @@ class RpcService:
             response = replies.add_plugin_message(response, rpc_request.message)
         return self._framer.reply(frame, *response)
 
+    def _reply_to_host(self, request: Frame, response: handler_results.RpcResponse, context: Context) -> ReplyFrame:
+        """Encode a response that may name users, with the ids of the client's host."""
+        msg_type, body = response
+        if context.host_view.differs and msg_type in host_ids.ENCODED_REPLIES:
+            hand_off_dispatcher()
+        return self._framer.reply(
+            request, msg_type, host_ids.reply_to_host(msg_type, body, request.version, context.host_view)
+        )
+
     def _allocation_reply(self, rpc_request: RpcRequest, system: SystemPort[object]) -> ManagerCoroutine[ReplyFrame]:
         """Build the reply to srun or salloc for a new job. An immediate job that did not start is withdrawn."""
         self._await_decision(rpc_request.job_id, system)
@@ -497,8 +509,8 @@ class RpcService:
                 yield from call_manager(handler_results.JOB_MANAGER, m.Request(cancel), system, self._clock)
             code = allocations.immediate_error(context.cluster.jobs[rpc_request.job_id])
             return self._framer.return_code(rpc_request.frame, code)
-        return self._framer.reply(
-            rpc_request.frame, *allocations.initial_response(rpc_request.job_id, context, rpc_request.message)
+        return self._reply_to_host(
+            rpc_request.frame, allocations.initial_response(rpc_request.job_id, context, rpc_request.message), context
         )
 
     def _audit(self, admin_request: AdminRequest, context: Context, system: SystemPort[object]) -> None:
@@ -593,6 +605,8 @@ class RpcService:
             uid=identity.uid,
             gid=identity.gid,
             caller_name=identity.name,
+            origin=identity.origin,
+            host_view=host_ids.view_of(identity),
             client_identity=identity.token_identity if self.env.config.use_client_ids else None,
             sibling_status=self.published.contacts,
             now_s=int(self._clock.time()),

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 
 from flurm.controller.peers import FrameError, PeerError, Peers, PeerTimeoutError
 from flurm.controller.published import Published
+from protocol.auth.identity import Origin
 from protocol.chunked_body import Body
 
 FORWARD_CALL = "slurm"
@@ -83,6 +84,8 @@ class ForwardedRequest(msgspec.Struct, frozen=True):
     """Whether a local request is from the gateway, whose clients decode only Slurm's messages."""
     user_name: str | None = None
     """The user's name on the host that the request came from, which the receiver compares with its own."""
+    origin: Origin | None = None
+    """The host whose ids are in `data` and belong in the reply. `uid` and `gid` are already cluster ids."""
 
     def __repr__(self) -> str:
         """Describe the request for a crash report or a trace, without its content, which may hold secrets."""

@@ -9,7 +9,7 @@ from flurm.core.records.cluster import Cluster
 
 
 def supports_user_names(cluster: Cluster) -> bool:
-    """Return whether crontabs and notification destinations can record their owner's name."""
+    """Return whether the cluster can have a user directory, and crontabs and destinations their owner's name."""
     return cluster.machine_version >= 8
 
 

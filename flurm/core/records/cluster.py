@@ -37,6 +37,7 @@ from flurm.core.records.singleton_index import SingletonIndex
 from flurm.core.records.steps import JobSteps
 from flurm.core.records.topology import Topology
 from flurm.core.records.triggers import Trigger, TriggerEvents
+from flurm.core.records.users import UserDirectory
 
 DEFAULT_JOB_RETENTION_S = 7 * 86400
 
@@ -312,7 +313,7 @@ class Cluster(Record, frozen=True):
     next_priority: int = HIGHEST_PRIORITY
     version: int = 0
     daemons_version: int = 0
-    """Incremented when `Node.lacks_supervision` or `image_support` changes, which invalidates cached eligible nodes."""
+    """Incremented when `directory`, `Node.lacks_supervision` or `image_support` changes which nodes jobs can use."""
     shape_version: int = 0
     """Increases when the node configuration changes."""
     jobs_changed_s: int = 0
@@ -404,6 +405,8 @@ class Cluster(Record, frozen=True):
     """The latest quarantine by node name."""
     rollout: Rollout | None = None
     """The latest upgrade of all hosts with a package (`flurm.core.nodes.rollout`)."""
+    directory: UserDirectory | None = None
+    """The users of a joined cluster by name (`flurm.core.users`), or None if users are only uids."""
 
     @property
     def job_retention_s(self) -> int:

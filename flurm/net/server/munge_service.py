@@ -20,10 +20,12 @@ from flurm.net.server.credential_socket import (
     UnsafeSocketPathError,
 )
 from flurm.net.server.munge_socket import MungeSocket
+from flurm.slurm.local_accounts import this_host
 from flurm.util.supervised_threads import ServiceThread
 from protocol.auth.identity import UserNameLookup
 from protocol.auth.munge import CredentialError, MungeKey, inspect_credential
 from protocol.auth.munged import EncodeRequest, EncodeResponse
+from protocol.auth.realm import LocalHost
 from protocol.errors import DecodeError
 
 STANDBY_S = 5.0
@@ -35,16 +37,22 @@ class MungeService:
     """A MUNGE socket server that stands by while another process serves it. `start` and `close` never raise."""
 
     def __init__(
-        self, path: str, key: MungeKey, *, standby_s: float = STANDBY_S, user_names: UserNameLookup | None = None
+        self,
+        path: str,
+        key: MungeKey,
+        *,
+        standby_s: float = STANDBY_S,
+        user_names: UserNameLookup | None = None,
+        host: LocalHost | None = None,
     ) -> None:
         """Prepare to serve MUNGE credentials with `key` at the socket `path`, once `start` is called.
 
-        While another process serves the socket, it is checked every `standby_s`. `user_names` is as for `MungeSocket`.
+        While another process serves the socket, it is checked every `standby_s`. The rest is as for `MungeSocket`.
         """
         self.path = path
         self.socket: MungeSocket | None = None
         self._key = key
-        self._user_names = user_names
+        self._user_names, self._host = user_names, host
         self._standby_s = standby_s
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
@@ -54,6 +62,8 @@ class MungeService:
         """Create the service for a configuration, or return None if it does not use MUNGE authentication."""
         if config.auth_type != "munge":
             return None
+        if (host := this_host(config)) is not None:
+            return cls(builtin_munge_socket_path(config), key, user_names=host.user_name, host=host)
         return cls(builtin_munge_socket_path(config), key, user_names=user_names if config.slurm_conf is None else None)
 
     def start(self) -> None:
@@ -80,7 +90,7 @@ class MungeService:
 
     def _serve(self) -> None:
         """Bind the MUNGE socket and serve it in the background. Raises SocketInUseError if it is taken."""
-        self.socket = MungeSocket(self.path, self._key, user_names=self._user_names)
+        self.socket = MungeSocket(self.path, self._key, user_names=self._user_names, host=self._host)
         log.info("serving the MUNGE socket", path=self.path)
 
     def _stand_by(self) -> None:

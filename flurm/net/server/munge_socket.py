@@ -9,6 +9,7 @@ from flurm.net.server.credential_socket import TIMEOUT_S, CredentialSocket, Peer
 from protocol.auth.identity import UserNameLookup
 from protocol.auth.munge import MungeKey
 from protocol.auth.munged import EncodeRequest, Munged, MungeErrno, MungeReader, decode_request, encode_response
+from protocol.auth.realm import LocalHost
 
 __all__ = ["MungeSocket"]
 
@@ -19,13 +20,19 @@ class MungeSocket(CredentialSocket):
     NAME = "MUNGE"
 
     def __init__(
-        self, path: str, key: MungeKey, *, timeout_s: float = TIMEOUT_S, user_names: UserNameLookup | None = None
+        self,
+        path: str,
+        key: MungeKey,
+        *,
+        timeout_s: float = TIMEOUT_S,
+        user_names: UserNameLookup | None = None,
+        host: LocalHost | None = None,
     ) -> None:
         """Start serving munged's protocol with `key` at the Unix socket `path`, with `timeout_s` per client.
 
-        With `user_names`, each new credential states its user's login name.
+        With `user_names`, each new credential states its user's login name, and with `host` this host's name.
         """
-        self._munged = Munged(key, addr=_local_ipv4_address(), user_names=user_names)
+        self._munged = Munged(key, addr=_local_ipv4_address(), user_names=user_names, host=host)
         super().__init__(path, timeout_s=timeout_s)
 
     def make_reader(self) -> MungeReader:

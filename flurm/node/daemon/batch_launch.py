@@ -7,7 +7,7 @@ import time
 import msgspec
 import structlog
 
-from flurm.node.daemon import allocation_check, x11
+from flurm.node.daemon import allocation_check, job_user, x11
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
@@ -18,9 +18,7 @@ from flurm.node.launch.extern_plan import ExternSpec, extern_spec
 from flurm.node.launch.plan import try_resolve_user
 from flurm.node.prolog_epilog import PrologJobInfo, prolog_environment
 from flurm.node.spank import launch_options
-from flurm.slurm.sanitize import sanitize_text
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
-from protocol.auth.identity import Identity
 from protocol.credential import verify_launch_credential
 from protocol.errno import Errno
 from protocol.flurm_extensions import FAST_COMPLETION_PROFILE
@@ -40,7 +38,7 @@ def launch_prolog(exchange: RpcExchange, system: NodeSystem) -> Response:
     credential = verify_job_credential(record.slurm_cred, record.job_id, exchange, exchange.frame.version, system)
     if credential is None:
         return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
-    check_job_user(credential, system)
+    job_user.check_job_user(credential, system.env.authority)
     add_job_nodes(credential, system)
     job_id = credential.step_id.job_id
     job_info = job_info_for_request(credential, record, settings, exchange.frame.version)
@@ -84,10 +82,10 @@ def launch_batch(exchange: RpcExchange, system: NodeSystem) -> Response:
     if settings.node_name not in hosts:
         log.error("launch credential is not for this node", job=job_id, nodes=record.nodes)
         return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
-    if from_wire.contradicts_credential(record, exchange.frame.version):
+    if job_user.contradicts_credential(record, credential, exchange.frame.version, system.env.authority):
         log.error("launch credential is not for this user and group", job=job_id, uid=record.uid, gid=record.gid)
         return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
-    check_job_user(credential, system)
+    job_user.check_job_user(credential, system.env.authority)
     add_job_nodes(credential, system)
     spec = from_wire.launch_spec(
         record,
@@ -102,6 +100,7 @@ def launch_batch(exchange: RpcExchange, system: NodeSystem) -> Response:
     except GresMismatchError as error:
         log.error("job launch refused", job=job_id, reason=str(error))
         return rc_response(Errno.ESLURM_INVALID_GRES)
+    spec = job_user.with_local_home(spec, credential)
     allocated_s = credential.ctime or int(time.time())
     job_info = job_info_for_request(credential, record, settings, record.cred_version or exchange.frame.version)
     if stack := settings.programs.spank:
@@ -115,12 +114,6 @@ def launch_batch(exchange: RpcExchange, system: NodeSystem) -> Response:
     return rc_response(allocation_check.launch_if_allocated(request, job_id, exchange, system, CALL_TIMEOUT_S))
 
 
-def check_job_user(credential: CredentialBody, system: NodeSystem) -> None:
-    """Raise UserNameConflict if a job's uid belongs to another user on this node."""
-    name = sanitize_text(credential.pw_name or credential.id.pw_name or "")
-    system.env.authority.check_user_name(Identity(*from_wire.credential_owner(credential), name=name or None))
-
-
 def add_job_nodes(credential: CredentialBody, system: NodeSystem) -> None:
     """Make the names of a job's nodes resolve before it starts, even if they have joined since the last poll."""
     if system.env.add_job_nodes is not None and credential.job_alias_list:
@@ -130,7 +123,7 @@ def add_job_nodes(credential: CredentialBody, system: NodeSystem) -> None:
 def verify_job_credential(
     credential: LaunchCredential, job_id: int, exchange: RpcExchange, version: int, system: NodeSystem
 ) -> CredentialBody | None:
-    """Return a job credential's contents, or None if its signature is invalid or it is for another job.
+    """Return a job credential's contents, with local ids, or None if it is invalid or for another job.
 
     A `job_id` of 0 matches any job. Only tokens must be signed. Other credentials come directly from the controller,
     which has already been authenticated.
@@ -151,7 +144,7 @@ def verify_job_credential(
     except CredentialError as error:
         log.error("invalid launch credential; refusing the launch", message=exchange.frame.msg_type, reason=str(error))
         return None
-    return body
+    return job_user.translate_credential(body, system.env.authority)
 
 
 def job_info_for_request(

@@ -12,7 +12,7 @@ import time
 import structlog
 
 from flurm.node.bcast import resolve_bcast_path
-from flurm.node.daemon import allocation_check
+from flurm.node.daemon import allocation_check, job_user
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, Response, RpcExchange, rc_response
@@ -49,6 +49,7 @@ def handle_file_bcast(exchange: RpcExchange, system: NodeSystem) -> Response:
     credential = _verify_credential(exchange, system)
     if credential is None:
         return rc_response(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
+    job_user.check_job_user(credential, system.env.authority)
     path, size = record.fname or "", record.uncomp_len if record.compress else len(record.block)
     if not path.startswith("/") or len(path) > MAX_PATH_LENGTH or size > MAX_BLOCK_BYTES:
         return rc_response(errno.EINVAL)
@@ -121,4 +122,4 @@ def _verify_credential(exchange: RpcExchange, system: NodeSystem) -> SbcastCrede
     except (CredentialError, HostlistError) as error:
         log.error("invalid sbcast credential; refusing the file", uid=exchange.identity.uid, reason=str(error))
         return None
-    return credential
+    return job_user.translate_credential(credential, authority)

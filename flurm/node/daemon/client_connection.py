@@ -63,7 +63,7 @@ class ClientConnection:
             response.body,
             signer=self._authority.reply_signer(request),
             now_s=time.time(),
-            peer_uid=self.identity.uid,
+            peer_uid=self.identity.stated_uid,
             ret_list=list(forwarded_replies),
         )
         connection = self.connection

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flurm.node import job_directory
+from flurm.node.daemon import job_user
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.allocation_check import JobPhase, query_job_phase
 from flurm.node.daemon.authorization import recorded_owner
@@ -46,13 +47,18 @@ class CleanupError(Exception):
     """A request cannot be served now."""
 
 
+def directories_owner(request: CleanDirectories, system: NodeSystem) -> int:
+    """Return this host's uid of the user whose directories a request is about."""
+    return job_user.local_uid(request.uid, name, system.env.authority) if (name := request.data.user) else request.uid
+
+
 def serve(request: CleanDirectories, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
     """List or delete a user's job directories in the background."""
 
     def clean() -> Response:
         cleaner = Cleaner(
             spool_dir=Path(system.env.settings.spool_dir),
-            uid=request.uid,
+            uid=directories_owner(request, system),
             active_ids={key.job_id for key in system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)},
             query_phase=partial(query_job_phase, system=system),
             run_as_user=lambda operation, block: request_file_op(operation, system, block),

@@ -125,7 +125,7 @@ def _owner_of_extension(request: object, caller: Identity, system: NodeSystem) -
         case CopyFiles():
             return job_files.directory_owner(request, caller, system)
         case CleanDirectories():
-            return request.uid
+            return directory_cleanup.directories_owner(request, system)
     return None
 
 

@@ -142,7 +142,8 @@ def _with_credential(request: m.Terminate, exchange: RpcExchange, system: NodeSy
     if not record.has_slurm_cred:
         if not settings.programs.epilog:
             return request
-        is_unknown = exchange.frame.msg_type == MessageType.REQUEST_ABORT_JOB
+        # On a joined cluster, the request's uid need not be this host's.
+        is_unknown = exchange.frame.msg_type == MessageType.REQUEST_ABORT_JOB or system.env.authority.host is not None
         owner = system.call(m.STEPS, m.GetJobOwner(request.job_id), CALL_TIMEOUT_S) if is_unknown else None
         return _with_epilog(request, record, job_info_from_kill_request(record, owner), settings)
     job_id = record.step_id.job_id

@@ -17,9 +17,9 @@ import structlog
 from flurm.net.server.tls_connections import ServerConnection, callback_pin
 from flurm.net.transport import switched_cluster
 from flurm.node.cpu_bind import CpuBindError
-from flurm.node.daemon import allocation_check, callback_check, x11
+from flurm.node.daemon import allocation_check, callback_check, job_user, x11
 from flurm.node.daemon import messages as m
-from flurm.node.daemon.batch_launch import add_job_nodes, check_job_user
+from flurm.node.daemon.batch_launch import add_job_nodes
 from flurm.node.daemon.callback_check import srun_host
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange
@@ -97,9 +97,9 @@ def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) 
     record: LaunchTasks = exchange.record
     settings = system.env.settings
     credential = _verify_credential(exchange, system)
-    if credential is None or not _matches_credential(record, credential, exchange.frame.version, settings.node_name):
+    if credential is None or not _matches_credential(record, credential, exchange.frame.version, system):
         return Errno.ESLURMD_INVALID_JOB_CREDENTIAL
-    check_job_user(credential, system)
+    job_user.check_job_user(credential, system.env.authority)
     _check_supported_options(record)
     add_job_nodes(credential, system)
     try:
@@ -121,6 +121,7 @@ def _validate_and_launch(exchange: RpcExchange, system: NodeSystem, wait: bool) 
     except (DecodeError, HostlistError) as error:
         log.warning("invalid step launch request refused", job=credential.step_id.job_id, reason=str(error))
         return Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
+    spec = job_user.with_local_home(spec, credential)
     if len(spec.task_ids) > settings.max_tasks:
         return Errno.ESLURM_BAD_TASK_COUNT
     spec = msgspec.structs.replace(spec, srun=msgspec.structs.replace(spec.srun, pin=callback_pin(exchange.connection)))
@@ -180,7 +181,7 @@ def _reply_fallback(exchange: RpcExchange, system: NodeSystem) -> Iterator[m.Rep
             ReturnCodeText(),
             signer=system.env.authority.reply_signer(frame),
             now_s=time.time(),
-            peer_uid=exchange.identity.uid,
+            peer_uid=exchange.identity.stated_uid,
             ret_list=fan_out.optimistic_replies(lambda: launch_reply_fallback.cancel_fallback(channel))
             if fan_out
             else [],
@@ -205,7 +206,7 @@ def _verify_credential(exchange: RpcExchange, system: NodeSystem) -> CredentialB
         try:
             if authority.launch_key is None:
                 raise MalformedCredential("this node has no key to verify job credentials")
-            exchange.credential = verify_launch_credential(
+            verified = verify_launch_credential(
                 record.cred,
                 record.cred_version or exchange.frame.version,
                 authority.launch_key,
@@ -213,16 +214,19 @@ def _verify_credential(exchange: RpcExchange, system: NodeSystem) -> CredentialB
                 signer_uids=system.env.settings.trusted_uids,
                 reader_uids=authority.reader_uids,
             )
+            exchange.credential = job_user.translate_credential(verified, authority)
         except CredentialError as error:
             log.error("invalid launch credential; refusing the launch", uid=exchange.identity.uid, reason=str(error))
     return exchange.credential
 
 
-def _matches_credential(record: LaunchTasks, credential: CredentialBody, version: int, node_name: str) -> bool:
+def _matches_credential(record: LaunchTasks, credential: CredentialBody, version: int, system: NodeSystem) -> bool:
     """Return whether the request's step and user match its credential, and the step includes this node."""
     requested = msgspec.structs.replace(record.step_id, sluid=credential.step_id.sluid)  # srun may not know the SLUID.
-    matches = requested == credential.step_id and node_name in expand(credential.step_hostlist or "")
-    if not matches or from_wire.contradicts_credential(record, version):
+    matches = requested == credential.step_id and system.env.settings.node_name in expand(
+        credential.step_hostlist or ""
+    )
+    if not matches or job_user.contradicts_credential(record, credential, version, system.env.authority):
         log.error("launch credential is for another step", job=credential.step_id.job_id, asked=record.step_id.job_id)
         return False
     return True

@@ -11,6 +11,7 @@ import contextlib
 import socket
 import threading
 import time
+from collections.abc import Callable
 from functools import partial
 
 import structlog
@@ -54,9 +55,9 @@ def wants_x11(flags: int, job_nodes: str | None, node: str) -> bool:
 class X11Displays:
     """The forwarded X11 displays of this node, by job. Thread-safe."""
 
-    def __init__(self, signer: FrameSigner) -> None:
-        """Start with no X11 displays. `signer` authenticates the forwarding requests to salloc or srun."""
-        self._signer = signer
+    def __init__(self, signer_for: Callable[[int], FrameSigner]) -> None:
+        """Start with no X11 displays. `signer_for` signs the forwarding requests to a uid's salloc or srun."""
+        self._signer_for = signer_for
         self._open: dict[int, tuple[Display, socket.socket]] = {}
         self._changed = threading.Condition()
         self._slots = threading.Semaphore(MAX_CONNECTIONS)
@@ -122,7 +123,7 @@ class X11Displays:
         forward = NetForward(job_id, port=launch.x11_target_port, target=target)
         for version in list(versions):
             request = make_request(
-                MessageType.SRUN_NET_FORWARD, forward, version, self._signer, time.time(), restrict_uid=uid
+                MessageType.SRUN_NET_FORWARD, forward, version, self._signer_for(uid), time.time(), restrict_uid=uid
             )
             salloc = rpc.secure(socket.create_connection(address, TIMEOUT_S), address, for_command(pin), TIMEOUT_S)
             with salloc, contextlib.suppress(rpc.NoResponseError):

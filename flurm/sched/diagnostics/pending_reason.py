@@ -31,6 +31,7 @@ from flurm.core.select.node_names import NodeListError, compress, expand
 from flurm.core.select.placement import resource_request_of
 from flurm.core.select.request import takes_whole_nodes
 from flurm.sched.budget import DEFERRED_REASON
+from flurm.sched.diagnostics.why_accounts import describe_missing_accounts
 from flurm.sched.diagnostics.why_avoidance import describe_avoidance, describe_first_node
 from flurm.sched.diagnostics.why_cleanup import (
     describe_lost_run,
@@ -40,7 +41,7 @@ from flurm.sched.diagnostics.why_cleanup import (
 )
 from flurm.sched.diagnostics.why_quota import describe_quota
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
-from flurm.sched.job_shapes import max_duration_s
+from flurm.sched.job_shapes import NO_ACCOUNT_TEXT, max_duration_s
 from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S, has_unlimited_time
 
@@ -70,6 +71,8 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
         if pending.reason in _WAITS_FOR_NODES and (first_node := describe_first_node(cluster, job, now_s)):
             text += f"; {first_node}"
         partition = cluster.partitions.get(pending.partition or job.partition)
+        if pending.reason in _WAITS_FOR_NODES and (no_account := describe_missing_accounts(cluster, job, partition)):
+            text = f"cannot start: {no_account}" if NO_ACCOUNT_TEXT in (pending.text or "") else f"{text}; {no_account}"
         cleaning = nodes_in_cleanup(cluster, job, partition) if partition and pending.reason in _WAITS_FOR_NODES else []
         if cleaning:
             text += f"; {describe_others_cleanup(cluster, cleaning, now_s)}"

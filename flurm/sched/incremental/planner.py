@@ -148,7 +148,7 @@ class _PlannerState:
         if self._wake_s is not None and now_s >= self._wake_s:
             self._wake_s, changes = None, changes._replace(nodes=self.cache.free.usable | changes.nodes)
             self._sweep.request()
-        if cluster.avoided_nodes is not before.avoided_nodes:
+        if cluster.avoided_nodes is not before.avoided_nodes or cluster.directory is not before.directory:
             changes = changes._replace(nodes=self.cache.free.usable | changes.nodes)
         if _RULES(before) != _RULES(cluster):
             self._list_released_groups(before)

@@ -108,6 +108,9 @@ class SimAuthenticator:
         assert frame.auth is not None
         return Identity(frame.auth.uid, frame.auth.gid)
 
+    def signer_for(self, reader_uid: int) -> None:
+        """Return no signer, because simulated nodes verify nothing."""
+
     def check_user_name(self, identity: Identity) -> Identity:
         """Accept the identity. All simulated hosts have the same users."""
         return identity

@@ -22,9 +22,9 @@ from starlette.responses import Response
 from flurm.config.addresses import is_loopback
 from flurm.controller.environment import ControllerSystem
 from flurm.net.ports import local_peer_uid_by_address
-from flurm.slurm.name_service import uid_and_gid
+from flurm.slurm.name_service import local_entry
 from flurm.web.auth import HttpUser, is_system_uid
-from protocol.auth import Identity
+from protocol.auth.authenticator import UserNameConflict
 
 __all__ = [
     "clear_cookie",
@@ -105,7 +105,11 @@ def local_user(system: ControllerSystem, request: Request) -> HttpUser | None:
     # A proxy that runs as a service would log everyone in under its identity.
     if uid is None or is_system_uid(uid) or not system.env.authority.is_user_allowed(uid):
         return None
-    return HttpUser(system, Identity(*ids)) if (ids := uid_and_gid(uid)) else None
+    authority, entry = system.env.authority, local_entry(uid)
+    try:
+        return entry and HttpUser(system, authority.check_access(authority.identify_local(uid, entry.pw_gid)))
+    except UserNameConflict:
+        return None
 
 
 def direct_uid(system: ControllerSystem, request: Request) -> int | None:

@@ -33,6 +33,7 @@ from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
 from flurm.net.rpc import UnreachableError
 from flurm.net.server.http_servers import TRANSPORT
+from flurm.slurm import name_service
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.rest_api.exchange import JSON, RestExchange
 from flurm.web.rest_api.packed import Rpc
@@ -230,7 +231,8 @@ class _Responder:
         settings = config.cluster_name, config.accounting_storage_type
         is_encrypted = self._request.scope["scheme"] == "https"
         is_chunked = self._request.scope["http_version"] >= "1.1" and not is_encrypted
-        task = messages.Task(self._exchange.api_request, *settings, is_chunked, CHUNK_BYTES, CLIENT_TIMEOUT_S)
+        names = directory.names_only() if (directory := name_service.current_directory()) else None
+        task = messages.Task(self._exchange.api_request, *settings, is_chunked, CHUNK_BYTES, CLIENT_TIMEOUT_S, names)
         with workers.open_channel() as channel:
             await channel.send(task)
             started, body = await self._serve_worker(channel)

@@ -32,7 +32,7 @@ from flurm.net.server.credential_socket import (
 )
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.munge_socket import MungeSocket
-from protocol.auth.munge import MungeKey, seal, user_realm
+from protocol.auth.munge import MungeKey, seal
 from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
 from protocol.auth.munged import (
     DecodeRequest,
@@ -42,6 +42,7 @@ from protocol.auth.munged import (
     MungeErrno,
     encode_request,
 )
+from protocol.auth.realm import Realm
 from tests.support.waiting import wait_until
 from tests.thorough import THOROUGH
 
@@ -151,7 +152,7 @@ def test_all_algorithms_interoperate_with_munged(server, munged, flurm_encodes):
 @needs_munge
 @pytest.mark.parametrize("name", ["a", "alice", "é" * 200])
 def test_munged_accepts_a_credential_that_states_a_user_name(munged, name):
-    credential = seal(KEY, b"hello", uid=7, gid=7, now_s=time.time(), realm=user_realm(name))
+    credential = seal(KEY, b"hello", uid=7, gid=7, now_s=time.time(), realm=Realm(user=name).encode())
     status, printed = unmunge(munged, credential)
     assert status == 0 and printed.endswith("hello"), printed
 

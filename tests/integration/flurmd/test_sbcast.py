@@ -116,7 +116,7 @@ def test_controller_decides_which_job_an_early_file_belongs_to(monkeypatch, resp
     orders = []
     monkeypatch.setattr(bcast, "request_file_op", lambda order, *_: orders.append(order) or (0,))
     env = SimpleNamespace(
-        authority=SimpleNamespace(trusts_unsigned_launches=True),
+        authority=SimpleNamespace(trusts_unsigned_launches=True, host=None, check_user_name=lambda user: user),
         settings=SimpleNamespace(node_name="n1", private_dirs={"/tmp": "/local"}),
         controllers=SimpleNamespace(call=call),
     )

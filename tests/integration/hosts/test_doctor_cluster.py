@@ -93,7 +93,6 @@ def test_differences_are_reported(site):
         as_missing_user = doctor(ctl, "--nodes node1", "alice")
         as_text = ctl.run("flurm doctor --cluster --nodes node1 --directory '/run/my $data'").stdout
     for expected in (
-        "failure users bob has uid=4242",
         "warning users there is no user alice on node1",
         "warning shared /run/my $data is a different directory on node1",
         "warning shared /run/my $data is missing or inaccessible on node2",
@@ -102,6 +101,7 @@ def test_differences_are_reported(site):
         "warning versions FLURM is 9.9 on node2",
     ):
         assert expected in report
+    assert "uid=4242" not in report
     assert "no user alice on node1" in as_missing_user
     assert "or submit jobs with --sync" in " ".join(as_text.split())
 

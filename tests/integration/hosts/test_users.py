@@ -49,21 +49,21 @@ def test_command_line_and_variables_are_shown_only_to_the_owner_and_root(lab):
         host.check(f"scancel {job}")
 
 
-def test_request_from_a_host_where_the_uid_is_another_user_is_refused(lab, rename_bob):
+def test_user_with_the_same_uid_on_another_host_is_another_user(lab, rename_bob):
     job = lab.controllers[0].check("flurm submit --parsable -w node2 echo private", "bob").strip()
+    lab.controllers[0].check(f"flurm wait {job}")
     rename_bob(node := lab.nodes[0])
-    for command in (f"flurm logs {job}", "flurm run id", "srun -w node2 id", "squeue", "sacct", "flurm run --sync id"):
-        result = node.run(command, "bob")
-        assert result.exit and "uid 1002 of user erin belongs to bob on ctl1" in result.stderr, result
+    assert "the job belongs to another user" in node.run(f"flurm logs {job}", "bob").stderr
+    assert node.check("flurm run id -un", "bob") == "erin\n"
+    assert "private" not in node.check("sacct -aP -o SubmitLine", "bob")
 
 
-def test_node_on_which_the_uid_is_another_user_refuses_jobs_and_steps(lab, rename_bob):
-    host, conflict = lab.controllers[0], "uid 1002 of user bob belongs to erin on node1"
+def test_node_on_which_the_uid_is_another_user_runs_none_of_his_jobs(lab, rename_bob):
+    host = lab.controllers[0]
     rename_bob(lab.nodes[0])
-    result = host.run("srun -w node1 touch ran", "bob")
-    assert result.exit and conflict in result.stderr, result
+    assert host.run("srun --immediate=5 -w node1 touch ran", "bob").exit  # The node may not have reported yet.
     job = host.check("flurm submit --parsable -w node1 touch ran", "bob").strip()
-    lab.wait_for_output(host, f"flurm why {job}", conflict, "bob")
+    lab.wait_for_output(host, f"flurm why {job}", "bob has no account on node1", "bob")
     host.check(f"scancel {job}; flurm wait {job} || true")
     lab.nodes[0].check("test ! -e /mnt/bob/ran")
 
@@ -90,7 +90,7 @@ def test_new_account_with_a_reused_uid_works_and_inherits_nothing(lab, rename_bo
     own = wait_until(lambda: "COMPLETED" in (text := erin.check("flurm history", "bob")) and text, 30)
     assert "FAILED" not in own and "secret" not in erin.check("sacct -a -P -o ALL; scontrol show job", "bob")
     erin.check(f"scontrol release {held}")
-    lab.wait_for_output(erin, f"scontrol show job {held}", "uid 1002 of user bob belongs to erin on ctl1", "root")
+    lab.wait_for_output(erin, f"flurm why {held}", "bob has no account on node", "root")
     erin.check(f"scancel {held}")
 
 

@@ -50,5 +50,4 @@ def test_user_without_an_account(hosts):
     controller, _ = hosts
     for host in hosts:
         host.check("sed -i /^bob:/d /etc/passwd /etc/group")
-    controller.check("flurm submit true", "bob")
-    print(wait_for_output(controller, "flurm why 1", "failed to launch because uid 1002 is unknown on node1", "bob"))
+    wait_for_output(controller, "flurm submit true 2>&1 || true", "uid 1002 has no account on", "bob")

@@ -90,6 +90,7 @@ def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
             lab.wait_for("flurm status", host=lab.controllers[2])
         assert observe(lab) == before
         use_encryption(lab)
+        lab.wait_for("flurm users list | grep -E '^alice +found .* -$'", host=lab.controllers[0])
         use_quotas(lab)
         use_notifications(lab)
         rotate_keys(lab)

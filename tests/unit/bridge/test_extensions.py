@@ -25,6 +25,7 @@ from protocol.constants import MessageType
 from protocol.directory_cleanup import Request
 from protocol.errno import Errno
 from protocol.gpu_samples import GpuReport
+from protocol.host_accounts import AccountReport
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
@@ -41,6 +42,8 @@ DIGEST = "0" * 64
 ON_THE_WIRE = [
     (HealthReport("n1"), "health", b'{"node":"n1","problems":null,"was_in_service":true}'),
     (GpuReport("n1", 1, ()), "gpusamples", b'{"node":"n1","sequence":1,"samples":[]}'),
+    (AccountReport("n1", "node", ()), "accounts",
+        b'{"host":"n1","role":"node","accounts":[],"revision":0,"problems":{},"digest":""}'),
     (table.ListGpus(), "gpus", b""),
     (LeaseRequest("n1", "boot"), "lease", b'{"node":"n1","holder":"boot","frozen_s":{},"released":[]}'),
     (TimeLeftQuery(1, 2), "run", b'{"type":"TimeLeftQuery","job_id":1,"run":2}'),

@@ -22,7 +22,7 @@ def test_suspended_node_is_shut_down_but_not_one_that_never_ran(after_s):
     site.advance()
     site.advance(after_s)
     assert site.node("n2").is_powered_off
-    authority = SimpleNamespace(signer=None)
+    authority = SimpleNamespace(signer_for=lambda uid: None)
     env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=authority, call_node=call_node)
     shut_down_node_daemons(site.cluster, env)
     assert sorted(contacted) == ["n1", "n2"]

@@ -1,12 +1,15 @@
 """Credentials state their user's name, and a host on which that uid is someone else's refuses them."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from protocol.auth import munge
 from protocol.auth.authenticator import Authenticator, UserNameConflict
 from protocol.auth.identity import Identity, Signer
 from protocol.auth.munge import MungeKey, inspect_credential, seal
-from protocol.auth.munged import EncodeRequest, Munged
+from protocol.auth.munged import DecodeRequest, EncodeRequest, Munged, MungeErrno
+from protocol.auth.realm import Realm
 from protocol.frame import Frame
 from protocol.versions import NEWEST
 
@@ -19,7 +22,7 @@ def host_with(users):
 
 
 def identify(host, name, uid=UID):
-    auth = Signer(KEY, uid, uid, user_name=name).auth_section(1008, b"", NOW_S)
+    auth = Signer(KEY, uid, uid, realm=Realm(user=name)).auth_section(1008, b"", NOW_S)
     return host.identify(Frame(1008, NEWEST, auth=auth), NOW_S)
 
 
@@ -53,13 +56,13 @@ def test_uid_of_an_operator_is_refused_to_another_user():
 
 def test_request_on_behalf_of_a_user_states_that_users_name():
     signer = host_with({}).signer_as(Identity(UID, UID, name="alice"))
-    assert inspect_credential(KEY, signer.auth_section(1008, b"", NOW_S).token).user_name == "alice"
+    assert inspect_credential(KEY, signer.auth_section(1008, b"", NOW_S).token).realm == b"user=alice"
 
 
 @pytest.mark.parametrize(("users", "expected"), [({UID: "bob"}, "bob"), ({}, None)])
 def test_client_of_the_munge_socket_cannot_choose_its_name(users, expected):
     response = Munged(KEY, user_names=users.get).handle(EncodeRequest(realm=b"user=alice"), PEER, NOW_S)
-    assert inspect_credential(KEY, response.credential.decode()).user_name == expected
+    assert Realm.decode(inspect_credential(KEY, response.credential.decode()).realm).user == expected
 
 
 @pytest.mark.parametrize("size", [0, 1, 10, 16, 255])
@@ -71,3 +74,28 @@ def test_native_and_python_code_agree_on_a_credential_with_a_realm(size, monkeyp
     native = round_trip()
     monkeypatch.setattr(munge, "core", None)
     assert round_trip() == native and native[1].realm == b"r" * size
+
+
+def joined_socket(users):
+    host = SimpleNamespace(name="n1", user_name=users.get, secondary_group=lambda uid, gid: None)
+    return Munged(KEY, user_names=users.get, host=host)
+
+
+def test_client_of_a_joined_hosts_socket_cannot_choose_a_host_group_or_reader():
+    request = EncodeRequest(realm=Realm("n2", "alice", "sudo", "root").encode())
+    response = joined_socket({UID: "bob"}).handle(request, PEER, NOW_S)
+    assert Realm.decode(inspect_credential(KEY, response.credential.decode()).realm) == Realm("n1", "bob")
+
+
+@pytest.mark.parametrize(("uid", "error"), [(1002, MungeErrno.SUCCESS), (UID, MungeErrno.CRED_UNAUTHORIZED)])
+def test_message_for_a_user_is_read_by_that_name_and_not_by_that_uid(uid, error):
+    daemon = host_with({UID: "alice"})
+    daemon.host = SimpleNamespace(name="n2")
+    token = daemon.signer_for(UID).auth_section(1008, b"", NOW_S, UID).token
+    socket = joined_socket({UID: "bob", 1002: "alice"})
+    assert socket.handle(DecodeRequest(token.encode()), Identity(uid, uid), NOW_S).error == error
+
+
+@pytest.mark.parametrize("name", ["alice" + "x" * 250, "x\nuser=alice"])
+def test_name_that_does_not_fit_the_realm_is_left_out(name):
+    assert Realm.decode(Realm("n1", name).encode()) == Realm("n1")

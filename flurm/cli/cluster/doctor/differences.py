@@ -7,12 +7,15 @@ from collections.abc import Iterable, Iterator, Mapping
 from flurm.cli.cluster.doctor.clocks import MAX_SKEW_S, NTP_ADVICE
 from flurm.cli.cluster.doctor.findings import Finding, abbreviate_names, failure, note, ok, warning
 from flurm.cli.cluster.doctor.survey import Report, Survey
+from flurm.config.named_users import directory_host_name
+from flurm.config.records import Config
 from flurm.node.tunnels import sshd
 from flurm.util.terminal_text import sanitize_text
 from protocol.hostlist import fold_sorted
 
 Reports = Mapping[str, Report]
 _USER_ADVICE = "give each user the same UID and groups on all hosts, for example with LDAP"
+ADD_USER_ADVICE = "run `flurm users add NAME` as root; until then, their jobs keep off these nodes"
 _MOUNT_ADVICE = (
     "mount the same file system at that path on all hosts, or submit jobs with --sync and fetch their results with "
     "`flurm cp`"
@@ -24,13 +27,15 @@ _VERSIONS = (
 )
 
 
-def compare(survey: Survey, local: Report, reports: Reports, ttl_s: int) -> Iterator[tuple[str, Finding]]:
-    """Yield (area, finding) for users, directories, clocks and versions. `ttl_s` is the lifetime of a credential."""
+def compare(survey: Survey, local: Report, reports: Reports, config: Config) -> Iterator[tuple[str, Finding]]:
+    """Yield (area, finding) for users, directories, clocks and versions."""
     complete = fold_sorted([name for name, report in reports.items() if "done" in report.values])
+    by_name, users = directory_host_name(config) is not None, abbreviate_names(survey.users)
+    same_users = f"the accounts of {users} exist" if by_name else f"the IDs of {users} match"
     areas = (
-        ("users", _compare_users(survey, local, reports), f"the IDs of {abbreviate_names(survey.users)} match"),
+        ("users", _compare_users(survey, local, reports, by_name=by_name), same_users),
         ("shared", _compare_directories(survey, local, reports), ""),
-        ("clocks", _compare_clocks(reports, ttl_s), "no clock skew was found"),
+        ("clocks", _compare_clocks(reports, config.munge_ttl), "no clock skew was found"),
         ("versions", _compare_versions(local, reports), "FLURM, Python and the operating system match"),
     )
     for area, findings, agreement in areas:
@@ -60,18 +65,20 @@ def _group_different(key: str, local: Report, reports: Reports) -> dict[str, str
     )
 
 
-def _compare_users(survey: Survey, local: Report, reports: Reports) -> Iterator[Finding]:
+def _compare_users(survey: Survey, local: Report, reports: Reports, *, by_name: bool) -> Iterator[Finding]:
     missing: dict[str, list[str]] = {}
     for user in survey.users:
         here = local.values.get(f"user:{user}", "")
         for there, nodes in _group_different(f"user:{user}", local, reports).items():
-            if there:
+            if there and not by_name:
                 make_finding = warning if there.split()[0] == here.split()[0] else failure
                 yield make_finding(f"{user} has {there} on {nodes}, but {here} on this host", _USER_ADVICE)
-            else:
+            elif not there:
                 missing.setdefault(nodes, []).append(user)
     for nodes, users in missing.items():
-        yield warning(f"there is no user {abbreviate_names(users)} on {nodes}", _USER_ADVICE)
+        yield warning(
+            f"there is no user {abbreviate_names(users)} on {nodes}", ADD_USER_ADVICE if by_name else _USER_ADVICE
+        )
 
 
 def _compare_directories(survey: Survey, local: Report, reports: Reports) -> Iterator[Finding]:

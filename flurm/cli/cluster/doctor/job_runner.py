@@ -31,6 +31,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.job_monitor import fetch_all_jobs, kill_job
 from flurm.client.jobs import base_state
+from flurm.sched.job_shapes import NO_ACCOUNT_TEXT
 from flurm.util.deferred_signals import defer_signals
 from flurm.util.terminal_text import sanitize_text
 from protocol.constants import JobState, JobStateFlag
@@ -104,6 +105,13 @@ class JobRunner:
         finally:
             with contextlib.suppress(RpcError):  # `_cancel_jobs` tries again and reports a failure.
                 kill_job(granted[1], self._controller)
+
+    def nodes_without_account(self) -> list[str]:
+        """Return the nodes on which a job has not started because the user has no account there. Raises RpcError."""
+        reasons = (
+            job.state_desc or "" for job in fetch_all_jobs(self._controller, os.getuid()) if job.name == self.name
+        )
+        return [reason.removeprefix(NO_ACCOUNT_TEXT) for reason in reasons if reason.startswith(NO_ACCOUNT_TEXT)]
 
     def step_command(self, job_id: str, command: list[str], tasks: int = 1) -> list[str]:
         """Return the srun that runs a command in a job. As in other jobs, the user's library path applies."""

@@ -12,13 +12,15 @@ from typing import NamedTuple
 
 from flurm.cli.cluster.doctor import gpu_jobs, two_node_steps
 from flurm.cli.cluster.doctor.check_context import DoctorContext
-from flurm.cli.cluster.doctor.differences import compare, group_nodes
+from flurm.cli.cluster.doctor.differences import ADD_USER_ADVICE, compare, group_nodes
 from flurm.cli.cluster.doctor.findings import Finding, failure, note, ok, warning
 from flurm.cli.cluster.doctor.job_runner import JobRunner, NotRunError
 from flurm.cli.cluster.doctor.survey import Report, Survey, parse_values, plan_survey
 from flurm.client.connection import client_from_config
 from flurm.client.errors import NotConfiguredError, RpcError
+from flurm.client.formatting import user_name
 from flurm.client.nodes import load_nodes
+from flurm.config.records import Config
 from flurm.util.terminal_text import sanitize_text
 from protocol import messages as wire
 from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, PartitionFlag, PartitionState, ShowFlag
@@ -67,7 +69,7 @@ def check(context: DoctorContext, options: ClusterOptions) -> Iterator[tuple[str
         survey = plan_survey(options.directories)
         runner = JobRunner(controller, survey.name, options.config_path, options.timeout_s)
         with runner.running(["rmdir", *(f"{path}/{survey.marker}" for path in survey.directories)]):
-            findings = list(_run_jobs(runner, survey, selected, partitions, context.client_config.munge_ttl))
+            findings = list(_run_jobs(runner, survey, selected, partitions, context.client_config))
     except (RpcError, NotConfiguredError, OSError) as error:
         yield "nodes", failure(f"cannot check the nodes: {error}", "try again, as an operator or root if it was denied")
         return
@@ -82,7 +84,7 @@ def _run_jobs(
     survey: Survey,
     nodes: Sequence[wire.NodeInfo],
     partitions: Sequence[wire.PartitionInfo],
-    ttl_s: int,
+    config: Config,
 ) -> Iterator[tuple[str, Finding]]:
     local = _report(runner, survey.command(sys.executable))
     if local.error:
@@ -93,9 +95,12 @@ def _run_jobs(
     results = dict(zip(targets, runner.map(partial(_survey_node, runner, survey), targets.items()), strict=True))
     reports = {name: result for name, result in results.items() if isinstance(result, Report)}
     skipped |= {name: result for name, result in results.items() if isinstance(result, str)}
+    if lacking := runner.nodes_without_account():
+        yield "users", warning(f"there is no user {user_name(os.getuid())} on {fold_sorted(lacking)}", ADD_USER_ADVICE)
+        skipped = {name: reason for name, reason in skipped.items() if name not in lacking}
     yield from (("nodes", finding) for finding in _summarize(reports, skipped))
     if reports:
-        yield from compare(survey, local, reports, ttl_s)
+        yield from compare(survey, local, reports, config)
     working = {name: targets[name] for name, report in reports.items() if not report.error}
     if len(nodes) > 1:
         yield from (("steps", finding) for finding in two_node_steps.check(runner, working))

@@ -24,6 +24,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
+    from flurm.core.records.users import UserDirectory
     from flurm.web.rest_api.execution import ApiRequest
 
 __all__ = ["HEADER", "Failed", "Finished", "Progress", "Reply", "RpcFailure", "Started", "Task", "decode", "encode"]
@@ -41,6 +42,8 @@ class Task(NamedTuple):
     """Whether the body uses the chunked transfer coding, which HTTP/1.0 lacks."""
     chunk_bytes: int
     client_timeout_s: float
+    directory: UserDirectory | None = None
+    """The names behind the cluster's uids and gids."""
 
 
 class Reply(NamedTuple):

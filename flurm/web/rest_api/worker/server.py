@@ -14,8 +14,11 @@ import traceback
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from flurm.config import Config
+from flurm.core.users.index import UserIndex
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
+from flurm.slurm import name_service
+from flurm.slurm.cluster_accounts import ClusterAccounts
 from flurm.util.threads import background_thread
 from flurm.web.rest_api.execution import ApiResponse, PackedCall
 from flurm.web.rest_api.packed import PackedReply, Rpc
@@ -87,6 +90,9 @@ class _Conversation:
 
     def _answer(self, task: m.Task) -> None:
         """Execute the request, and return a short body to the controller or stream a long one to the client."""
+        if task.directory is not None:
+            accounts = ClusterAccounts(UserIndex(task.directory))
+            name_service.use_directory(lambda: accounts)
         config = Config(cluster_name=task.cluster_name, accounting_storage_type=task.accounting_storage_type)
         signer = cast("FrameSigner", None)  # Only pings sign messages themselves, and they are never handed over.
         response = ApiResponse(task.request, lambda version: PackedCall(version, config, self._fetch, signer))
