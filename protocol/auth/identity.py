@@ -168,7 +168,7 @@ def sign(
 ) -> AuthSection:
     """Return a MUNGE auth section from `uid` that is bound to the body's hash. It suits all versions."""
     payload = _K12_PREFIX + body_digest(msg_type, body)
-    names = realm.encode()
+    names = realm.encode(key, uid, now_s, payload)
     token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid, realm=names)
     return AuthSection(AUTH_PLUGIN_MUNGE, token)
 
@@ -203,7 +203,7 @@ def authenticate(
         replay_cache.check(credential, now_s)
     if not credential.realm:
         return Identity(credential.uid, credential.gid)
-    realm = Realm.decode(credential.realm)
+    realm = Realm.decode(key, credential)
     origin = Origin(realm.host, credential.uid, credential.gid, realm.group) if realm.host else None
     return Identity(credential.uid, credential.gid, name=realm.user, origin=origin)
 

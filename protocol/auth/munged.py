@@ -274,7 +274,7 @@ class Munged:
                 uid_restriction=request.uid_restriction,
                 gid_restriction=request.gid_restriction,
                 addr=self._addr,
-                realm=self._realm_of(peer, request),
+                realm=self._realm_of(peer, request, now_s),
                 cipher=_resolve_algorithm(request.cipher, CipherType.AES128),
                 mac=_resolve_algorithm(request.mac, MacType.SHA256),
                 compression=_resolve_algorithm(request.compression, ZipType.NONE),
@@ -283,17 +283,18 @@ class Munged:
             return EncodeResponse(to_munge_errno(error), str(error))
         return EncodeResponse(credential=text.encode())
 
-    def _realm_of(self, peer: Peer, request: EncodeRequest) -> bytes:
+    def _realm_of(self, peer: Peer, request: EncodeRequest, now_s: float) -> bytes:
         """Return the realm of a new credential. Where names count, the client has no say in it."""
         if self._user_names is None:
             return request.realm
         if (host := self._host) is None:
-            return Realm(user=self._user_names(peer.uid)).encode()
-        return Realm(host.name, self._user_names(peer.uid), host.secondary_group(peer.uid, peer.gid)).encode()
+            return Realm(user=self._user_names(peer.uid)).encode(self._key, peer.uid, now_s, request.payload)
+        realm = Realm(host.name, self._user_names(peer.uid), host.secondary_group(peer.uid, peer.gid))
+        return realm.encode(self._key, peer.uid, now_s, request.payload)
 
     def _with_local_reader(self, credential: Credential, peer: Peer) -> Credential:
         """Return a credential for a named reader as one for the peer's uid. Raises RestrictedCredential for others."""
-        if self._host is None or (reader := Realm.decode(credential.realm).reader) is None:
+        if self._host is None or (reader := Realm.decode(self._key, credential).reader) is None:
             return credential
         if reader != self._host.user_name(peer.uid):
             raise munge.RestrictedCredential(f"the credential is restricted to {reader}")

@@ -1,13 +1,19 @@
 """What FLURM states in the realm of a MUNGE credential, which munged accepts and Slurm ignores.
 
-The MAC covers the realm, and only a holder of the key writes it: the MUNGE socket replaces what its client asks for.
+The realm starts with a proof that a holder of the key has stated these names for this uid, time and payload. The MAC
+of the credential is not enough, because a real munged signs whatever realm its client asks for.
 """
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 from typing import NamedTuple, Protocol
 
-MAX_REALM_BYTES = 255
+from protocol.auth.munge import Credential, MungeKey
+
+PROOF_BYTES = 32
+MAX_NAMES_BYTES = 255 - PROOF_BYTES
 
 
 class Realm(NamedTuple):
@@ -21,19 +27,28 @@ class Realm(NamedTuple):
     reader: str | None = None
     """The only user who may decode the credential, whatever the uid of that user on the reading host."""
 
-    def encode(self) -> bytes:
-        """Return one `key=value` line for each name. A name that does not fit is left out, and never shortened."""
-        realm = b""
-        for key, name in zip(self._fields, self, strict=True):
-            if name and "\n" not in name and len(longer := realm + f"\n{key}={name}".encode()) <= MAX_REALM_BYTES + 1:
-                realm = longer
-        return realm[1:]
+    def encode(self, key: MungeKey, uid: int, now_s: float, payload: bytes) -> bytes:
+        """Return the proof and a `field=name` line for each name. One that does not fit is left out whole."""
+        lines = b""
+        for field, name in zip(self._fields, self, strict=True):
+            if name and "\n" not in name and len(longer := lines + f"\n{field}={name}".encode()) <= MAX_NAMES_BYTES:
+                lines = longer
+        return lines and _prove(key.get_keys()[0], uid, int(now_s), payload, lines) + lines
 
     @classmethod
-    def decode(cls, realm: bytes) -> Realm:
-        """Return the names in a realm. One from another MUNGE daemon has none."""
-        names = dict(line.partition("=")[::2] for line in realm.decode(errors="replace").split("\n"))
-        return cls(*(names.get(key) or None for key in cls._fields))
+    def decode(cls, key: MungeKey, credential: Credential) -> Realm:
+        """Return the names in a credential's realm. One from another MUNGE daemon has none."""
+        proof, lines = credential.realm[:PROOF_BYTES], credential.realm[PROOF_BYTES:]
+        facts = credential.uid, credential.encode_time_s, credential.payload, lines
+        if not any(hmac.compare_digest(proof, _prove(each, *facts)) for each in key.get_keys()):
+            return cls()
+        names = dict(line.partition("=")[::2] for line in lines.decode(errors="replace").split("\n"))
+        return cls(*(names.get(field) or None for field in cls._fields))
+
+
+def _prove(key: MungeKey, uid: int, time_s: int, payload: bytes, lines: bytes) -> bytes:
+    message = b"%d %d %d %s%s" % (uid, time_s, len(payload), payload, lines)
+    return hashlib.blake2s(message, key=key.mac_key, person=b"realm", digest_size=PROOF_BYTES // 2).hexdigest().encode()
 
 
 class LocalHost(Protocol):

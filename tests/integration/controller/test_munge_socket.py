@@ -20,6 +20,7 @@ import pytest
 import structlog
 
 from flurm.net import munge_client
+from flurm.net.munge_client import call_munged
 from flurm.net.server.credential_socket import (
     DISPLACED,
     MALFORMED,
@@ -32,7 +33,7 @@ from flurm.net.server.credential_socket import (
 )
 from flurm.net.server.munge_service import MungeService
 from flurm.net.server.munge_socket import MungeSocket
-from protocol.auth.munge import MungeKey, seal
+from protocol.auth.munge import MungeKey, inspect_credential, seal
 from protocol.auth.munge_algorithms import CipherType, MacType, ZipType
 from protocol.auth.munged import (
     DecodeRequest,
@@ -152,12 +153,19 @@ def test_all_algorithms_interoperate_with_munged(server, munged, flurm_encodes):
 @needs_munge
 @pytest.mark.parametrize("name", ["a", "alice", "é" * 200])
 def test_munged_accepts_a_credential_that_states_a_user_name(munged, name):
-    credential = seal(KEY, b"hello", uid=7, gid=7, now_s=time.time(), realm=Realm(user=name).encode())
+    credential = seal(KEY, b"hello", uid=7, gid=7, now_s=time.time(), realm=Realm(user=name).encode(KEY, 7, 0, b""))
     status, printed = unmunge(munged, credential)
     assert status == 0 and printed.endswith("hello"), printed
 
 
 @needs_munge
+def test_client_of_munged_cannot_state_a_name(munged):
+    copied = Realm("n1", "alice").encode(KEY, os.getuid(), time.time(), b"another request")
+    for realm in (b"host=n1\nuser=alice", copied):
+        credential = inspect_credential(KEY, call_munged(munged, EncodeRequest(realm=realm)).credential.decode())
+        assert credential.realm.rstrip(b"\0") == realm and Realm.decode(KEY, credential) == Realm()
+
+
 def test_unmunge_output_matches_munged(server, munged):
     def fields(path: str) -> list[str]:
         _, printed = unmunge(path, munge(path, "-t", "77", "-g", str(os.getgid()), "-s", "hello"))

@@ -56,13 +56,15 @@ def test_uid_of_an_operator_is_refused_to_another_user():
 
 def test_request_on_behalf_of_a_user_states_that_users_name():
     signer = host_with({}).signer_as(Identity(UID, UID, name="alice"))
-    assert inspect_credential(KEY, signer.auth_section(1008, b"", NOW_S).token).realm == b"user=alice"
+    assert Realm.decode(KEY, inspect_credential(KEY, signer.auth_section(1008, b"", NOW_S).token)) == Realm(
+        user="alice"
+    )
 
 
 @pytest.mark.parametrize(("users", "expected"), [({UID: "bob"}, "bob"), ({}, None)])
 def test_client_of_the_munge_socket_cannot_choose_its_name(users, expected):
     response = Munged(KEY, user_names=users.get).handle(EncodeRequest(realm=b"user=alice"), PEER, NOW_S)
-    assert Realm.decode(inspect_credential(KEY, response.credential.decode()).realm).user == expected
+    assert Realm.decode(KEY, inspect_credential(KEY, response.credential.decode())).user == expected
 
 
 @pytest.mark.parametrize("size", [0, 1, 10, 16, 255])
@@ -82,9 +84,9 @@ def joined_socket(users):
 
 
 def test_client_of_a_joined_hosts_socket_cannot_choose_a_host_group_or_reader():
-    request = EncodeRequest(realm=Realm("n2", "alice", "sudo", "root").encode())
+    request = EncodeRequest(realm=Realm("n2", "alice", "sudo", "root").encode(KEY, UID, NOW_S, b""))
     response = joined_socket({UID: "bob"}).handle(request, PEER, NOW_S)
-    assert Realm.decode(inspect_credential(KEY, response.credential.decode()).realm) == Realm("n1", "bob")
+    assert Realm.decode(KEY, inspect_credential(KEY, response.credential.decode())) == Realm("n1", "bob")
 
 
 @pytest.mark.parametrize(("uid", "error"), [(1002, MungeErrno.SUCCESS), (UID, MungeErrno.CRED_UNAUTHORIZED)])
@@ -98,4 +100,5 @@ def test_message_for_a_user_is_read_by_that_name_and_not_by_that_uid(uid, error)
 
 @pytest.mark.parametrize("name", ["alice" + "x" * 250, "x\nuser=alice"])
 def test_name_that_does_not_fit_the_realm_is_left_out(name):
-    assert Realm.decode(Realm("n1", name).encode()) == Realm("n1")
+    text = seal(KEY, b"", uid=UID, gid=UID, now_s=NOW_S, realm=Realm("n1", name).encode(KEY, UID, NOW_S, b""))
+    assert Realm.decode(KEY, inspect_credential(KEY, text)) == Realm("n1")
