@@ -170,6 +170,14 @@ class RemoveMember(AdminRequest[str], tag="consensus.remove_member"):
     time_limit_s = 60
 
 
+class RetireHost(AdminRequest[None], tag="consensus.retire_host"):
+    """Start to move the vote of an automatic host elsewhere, and to forget the host. A dry run only checks."""
+
+    name: str
+    dry_run: bool = False
+    time_limit_s = 60
+
+
 class TransferLeadership(AdminRequest[str], tag="consensus.transfer_leadership"):
     """Transfer leadership."""
 

@@ -50,6 +50,18 @@ class LocateGateways(msgspec.Struct, Request[GatewayLocation]):
     """A request for the addresses and CA of the gateways."""
 
 
+class FaultTolerance(msgspec.Struct):
+    """How many more controllers may fail, and which of the voting ones are down or cannot store changes."""
+
+    failures: int
+    voters: tuple[str, ...]
+    failed: tuple[str, ...]
+
+
+class GetFaultTolerance(msgspec.Struct, Request[FaultTolerance]):
+    """A request for the leader's view of the controllers."""
+
+
 class GetJobRuns(msgspec.Struct, Request[BatchScript]):
     """A request for the runs of a job or of an array's tasks. `flurm.slurm.run_records` decodes the reply."""
 
@@ -178,6 +190,7 @@ TO_CONTROLLER = _by_address(
     Extension(notifications.NotifyRequest, "notify", Callers.ANY_USER, "Manage the caller's notification destinations",
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(LocateGateways, "gateway", Callers.ANY_USER, "Get the gateways' addresses and CA"),
+    Extension(GetFaultTolerance, "tolerance", Callers.ANY_USER, "Get how many controllers may fail", is_relayed=True),
     Extension(personal_credentials.IssueRequest, "code", Callers.ANY_USER, "Issue a one-time login code",
         max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(personal_credentials.RedeemRequest, "redeem", Callers.CONTROLLERS, "Exchange a code for a credential"),

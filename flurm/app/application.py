@@ -23,7 +23,7 @@ import structlog
 
 import flurm.bridge.configure as configure
 import flurm.bridge.runtime_changes as runtime_changes
-from flurm.app import admin_requests, client_conf, notification_text, startup
+from flurm.app import admin_requests, client_conf, notification_text, spare_host, startup
 from flurm.app.controller_upgrades import ControllerUpgrades
 from flurm.app.embedded_node import EmbeddedNode
 from flurm.app.managed_config import ManagedConfig
@@ -77,6 +77,7 @@ SERVICE_TIMEOUT_S = 3.0
 SERVICE_POLL_S = 0.01
 VERSION_POLL_S = 0.002
 SUPERVISOR_EXIT_REASON = "the root supervisor exited after too many process crashes"
+DEMOTION_REASON = "the cluster does not need a controller on this host"
 
 log = structlog.get_logger(__name__)
 
@@ -212,6 +213,19 @@ class Application:
         if config.embedded_node_name is not None:
             self._node = self._upgrades.node = EmbeddedNode(lambda: self.config, self.config_path, self._nofile_limits)
         self._upgrades.resume()
+        if config.is_automatic_host:
+            stop = partial(self.request_stop, DEMOTION_REASON)
+            spare_host.watch_as_controller(lambda: self.config, self._stop, self._idle_term, stop)
+
+    def _idle_term(self) -> int | None:
+        """Return the Raft term, unless this controller serves clients or leads."""
+        status = self.system.env.published.consensus if self.system is not None else None
+        return None if status is None or self.listener.is_open or status.leader == status.member else status.term
+
+    @property
+    def is_demoted(self) -> bool:
+        """Whether `wait` has returned because this automatic host must continue as a spare."""
+        return self._stop_reason == DEMOTION_REASON
 
     def _start_serving(self) -> None:
         """Enable scheduling and accept clients: now if there are no peers, otherwise once ready."""
@@ -397,7 +411,8 @@ class Application:
 
     def request_stop(self, reason: str) -> None:
         """Make `wait` return, so that its caller stops the controller."""
-        self._stop_reason = reason
+        if not (reason == DEMOTION_REASON and self._stop.is_set()):  # Any other request to stop takes precedence.
+            self._stop_reason = reason
         self._stop.set()
 
     def fail(self, reason: str) -> None:
@@ -435,7 +450,7 @@ class Application:
         if hasattr(self, "listener"):
             self.listener.close()
         if self.munge is not None:
-            self.munge.close()
+            self.munge.close(keeps_socket=self.is_demoted)
         if self.sack is not None:
             self.sack.close()
         if self.store is not None:

@@ -16,6 +16,7 @@ import msgspec
 import structlog
 
 from flurm.config import Config, render_slurm_conf
+from flurm.config.directories import is_spare
 from flurm.config.discovery import CLIENT_CONF, CONFIGLESS_SLURM_CONF
 from flurm.config.drop_in import SYSTEM_SLURM_CONF
 from flurm.config.job_context import started_in_job_comment
@@ -51,7 +52,8 @@ def write(config: Config) -> bool:
 def _own_node_line(config: Config) -> str:
     """Return the NodeName line by which pam_slurm_adopt and `scontrol listpids` learn the name of a joined node."""
     name = config.slurmd.node_name
-    if config.host_role != "node" or config.node(name) is not None or not config.controllers:
+    runs_jobs = config.host_role == "node" or config.is_automatic_host or is_spare(config.state_dir)
+    if not runs_jobs or config.node(name) is not None or not config.controllers:
         return ""
     # Slurm's srun prefers this address to the controller's record, so it must be the one that the node registers.
     if (address := local_address_for(config.controllers[0].host)) is None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import structlog
 
 from flurm.app.key_sync import RETRY_DELAY_S, KeySync
-from flurm.config import munge_key_path
+from flurm.config import Config, munge_key_path
 from flurm.config.auth import supplied_jwt_key_path
 from flurm.config.key_file import key_id
 from flurm.config.munge_key import SYSTEM_KEY
@@ -18,6 +18,7 @@ from flurm.controller.ha import proposals
 from flurm.controller.join.credential import HostCredential
 from flurm.controller.join.tokens import CONTROLLER
 from flurm.core.commands import EnrolHost
+from flurm.core.compat import capabilities
 from flurm.core.nodes.host_credentials import is_rotating
 from flurm.core.records.cluster import EnrolledHost, format_host_id
 
@@ -27,8 +28,8 @@ log = structlog.get_logger(__name__)
 class ControllerKeys(KeySync):
     """The keys of a controller, which learns of a rotation from the replicated state."""
 
-    _enrolled: tuple[EnrolledHost | None, str] | None = None
-    """The record and key ID of this controller when they last needed no change."""
+    _enrolled: tuple[EnrolledHost | None, str, bool] | None = None
+    """The record and key ID of this controller, and whether it is automatic, when they last needed no change."""
 
     def follow_state(self, system: ControllerSystem) -> None:
         """Keep a controller's credential enrolled, and its keys current."""
@@ -38,28 +39,39 @@ class ControllerKeys(KeySync):
             return
         current, rotation = key_id(key), cluster.key_rotation
         host = cluster.hosts.get(format_host_id(CONTROLLER, config.member_name))
+        is_automatic = config.is_automatic_host and capabilities.supports_automatic_hosts(cluster)
         if host and host.sealed_keys and rotation and rotation.old_key_id == current:
             self.check(config, is_urgent=rotation.is_running(now_s) and not self._problem)
-        elif not is_rotating(cluster, now_s) and (host, current) != self._enrolled:
-            self._run(lambda: self._enrol_controller(system, host, current))
+        elif not is_rotating(cluster, now_s) and (host, current, is_automatic) != self._enrolled:
+            self._run(lambda: self._enrol_controller(system, host, current, is_automatic))
 
-    def _enrol_controller(self, system: ControllerSystem, known: EnrolledHost | None, current: str) -> None:
+    def _enrol_controller(
+        self, system: ControllerSystem, known: EnrolledHost | None, current: str, is_automatic: bool
+    ) -> None:
         """Store this controller's credential, unless it is `known`. Its TLS certificate vouches for the command."""
         config, now_s = system.env.config, int(time.time())
-        for path in filter(None, (munge_key_path(config), supplied_jwt_key_path(config))):
-            if path == SYSTEM_KEY or not os.access(Path(path).parent, os.W_OK):
-                log.info("this controller cannot take part in `flurm cluster rotate-keys`", key=path)
-                self._enrolled = known, current
-                return
+        # Placement needs the record of an automatic host even if that cannot take new keys.
+        if (path := find_fixed_key(config)) and not (is_automatic or (known and known.is_automatic)):
+            log.info("this controller cannot take part in `flurm cluster rotate-keys`", key=path)
+            self._enrolled = known, current, is_automatic
+            return
         if (credential := HostCredential.load(config.state_dir)) is None:
             (credential := HostCredential()).save(config.state_dir)
-        if known and (known.public_key, known.key_id) == (credential.public_key, current):
-            self._enrolled, self._delay_s = (known, current), RETRY_DELAY_S
-            return
-        host = EnrolledHost(
-            CONTROLLER, config.member_name, config.slurmctld_host, now_s, credential.public_key, current
+        host = (known or EnrolledHost(CONTROLLER, config.member_name, "", 0, b"", "")).with_(
+            public_key=credential.public_key, key_id=current, is_automatic=is_automatic, has_fixed_keys=bool(path)
         )
+        if host == known:
+            self._enrolled, self._delay_s = (known, current, is_automatic), RETRY_DELAY_S
+            return
+        is_leaving = host.is_leaving and is_automatic
+        host = host.with_(address=config.slurmctld_host, enrolled_s=now_s, sealed_keys=b"", is_leaving=is_leaving)
         try:
             proposals.propose(system, EnrolHost(now_s=now_s, host=host), self._stopped.is_set)
         except proposals.UnconfirmedCommandError as error:
             log.info("cannot enrol this controller's credential yet; will retry", reason=str(error))
+
+
+def find_fixed_key(config: Config) -> str | None:
+    """Return the path of a key file that this controller must not or cannot replace."""
+    paths = filter(None, (munge_key_path(config), supplied_jwt_key_path(config)))
+    return next((path for path in paths if path == SYSTEM_KEY or not os.access(Path(path).parent, os.W_OK)), None)

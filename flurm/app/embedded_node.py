@@ -22,6 +22,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from flurm.app import controller_priority
 from flurm.config import Config, ConfigError, load
 from flurm.config.machine import Machine, detect_machine
 from flurm.node import daemon_startup, spool
@@ -77,6 +78,7 @@ class EmbeddedNode:
                 env=environment,
                 start_new_session=True,
             )
+        controller_priority.reset(process.pid)
         set_process_file_limit(process.pid, self._nofile_limits)
         return process
 

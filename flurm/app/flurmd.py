@@ -22,6 +22,7 @@ from flurm.app.host_sync import HostSync
 from flurm.app.node_upgrades import NodeUpgrades
 from flurm.config import Config, ConfigError, create_authenticator, munge_key_path
 from flurm.config.auth import reload_keys
+from flurm.config.directories import is_spare
 from flurm.config.munge_key import read_key
 from flurm.config.reconfigure import check_file_not_empty
 from flurm.controller import sack_socket
@@ -126,7 +127,7 @@ class NodeDaemon:
         self._uses_client_ids = False
         self.lock: SpoolLock | None = None
         self.upgrades: NodeUpgrades | None = None
-        self._is_stop_requested = False
+        self._is_stop_requested = self._is_needed_as_controller = False
         self._sync: HostSync | None = None
         self._reload_lock = threading.Lock()
 
@@ -202,7 +203,23 @@ class NodeDaemon:
         self.upgrades.resume()
         if self._sync is not None:
             self._sync.start(self._reload)
+            if is_spare(config.state_dir):
+                self._watch_as_spare(self._sync)
         log.info("node daemon ready", node=settings.node_name, port=self.listener.address[1], pid=os.getpid())
+
+    def _watch_as_spare(self, sync: HostSync) -> None:
+        from flurm.app import spare_host  # Most node daemons never need it.
+
+        def stop_for_controller() -> None:
+            self._is_needed_as_controller = True
+            self._stop.set()
+
+        spare_host.watch_as_spare(lambda: sync.config, self._stop, stop_for_controller)
+
+    @property
+    def is_promoted(self) -> bool:
+        """Whether `wait` has returned because this spare must continue as a controller."""
+        return self._is_needed_as_controller and not self._is_stop_requested
 
     def wait(self) -> bool:
         """Block until a stop is requested and return True, or return False if the supervision tree fails.
@@ -280,7 +297,7 @@ class NodeDaemon:
             self.system.env.job_requests.wait(DRAIN_TIMEOUT_S)
             self.system.stop()
         if self.munge is not None:
-            self.munge.close()
+            self.munge.close(keeps_socket=self.is_promoted)
         if self.sack is not None:
             self.sack.close()
         self._plugins.stop()

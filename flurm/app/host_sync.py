@@ -22,6 +22,7 @@ from flurm.bridge.cluster_config import HOSTS_FLAG, MANAGED_HOST_FLAG, MIN_POLL_
 from flurm.bridge.host_addresses import AddressTable
 from flurm.config import Config, ConfigError, create_signer, load
 from flurm.config.addresses import is_loopback
+from flurm.config.directories import is_spare
 from flurm.config.managed.cache import ClusterConfig, read_cache
 from flurm.config.roles import ConfigRole
 from flurm.net import dns_srv, rpc
@@ -46,7 +47,7 @@ class HostSync:
     def __init__(self, config: Config) -> None:
         """Prepare to update the files of the host with this configuration."""
         self._config = config
-        self._owns_files = config.host_role != "controller"
+        self._owns_files = config.host_role != "controller" or is_spare(config.state_dir)
         """False for an embedded node daemon, which only watches the cache that its controller writes."""
         self._has_client_conf = False
         self._wake = threading.Event()
@@ -57,6 +58,11 @@ class HostSync:
         self._keys = KeySync(self._closed)
         self._releases = ReleaseSync()
         self.names = HostNames(config)
+
+    @property
+    def config(self) -> Config:
+        """The host's configuration with the latest settings and controllers."""
+        return self._config
 
     def start(self, on_change: Callable[[], None]) -> None:
         """Poll in the background, and call `on_change` after each change of the cache."""

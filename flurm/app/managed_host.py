@@ -21,6 +21,7 @@ from flurm.config.directories import has_controller_state
 from flurm.config.managed import new_cluster
 from flurm.config.managed.cache import CACHE_FILE, DEFAULT_TEXT, SOURCE_NAME, ClusterConfig
 from flurm.config.managed.rules import FIXED_KEYS, HOST_KEYS, check_cluster_text, find_secrets
+from flurm.config.nodes import controller_memory_mib
 from flurm.config.records import NodeConfig
 from flurm.config.toml_source import TomlSource
 from flurm.portable import trusted_paths
@@ -103,7 +104,11 @@ def seed_cluster(path: Path, current: Config, host: Mapping[str, Any], shared: M
         local["slurmd"] = {"node_name": node.name, **local.get("slurmd", {})}
         declared = load(None, overrides=local, cluster=ClusterConfig(tomlkit.dumps(document)))
         if declared.node(node.name) is None:
-            table.setdefault("nodes", tomlkit.aot()).append(_node_table(node, local["slurmctld_host"]))
+            entry = _node_table(node, local["slurmctld_host"])
+            # The jobs of a converted machine may already need all of its memory.
+            if current.slurmd.memory is None and not has_controller_state(current):
+                entry["mem_spec_limit"] = controller_memory_mib(node.real_memory_mib)
+            table.setdefault("nodes", tomlkit.aot()).append(entry)
     text = tomlkit.dumps(document)
     check_cluster_text(text)
     return install_host(path, local, ClusterConfig(text, is_seed=True, previous_text=previous_text))

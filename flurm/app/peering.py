@@ -20,7 +20,16 @@ from flurm.console.fleet import Fleet
 from flurm.controller.accounting import embedded
 from flurm.controller.agent import node_probes
 from flurm.controller.environment import ControllerSystem
-from flurm.controller.ha import blob_sync, config_sync, discovery, foreign_log, membership, proposals, replica_verifier
+from flurm.controller.ha import (
+    blob_sync,
+    config_sync,
+    discovery,
+    foreign_log,
+    membership,
+    proposals,
+    replica_contents,
+    replica_verifier,
+)
 from flurm.controller.ha.bootstrap import MembershipBootstrap
 from flurm.controller.ha.config_sync import ConfigSync
 from flurm.controller.ha.discovery import PeerDiscovery
@@ -113,6 +122,8 @@ class Peering:
             "monitors whether this controller is ready for clients",
             lambda: self._run_monitors([monitor.tick for monitor in monitors]),
         ).start()
+        if self._config.host_role is not None and (server := system.env.join_server) is not None:
+            ServiceThread("places the voters", lambda: server.placement.run(self._closed)).start()
 
     def _run_monitors(self, ticks: list[Callable[[], None]]) -> None:
         """Poll each monitor periodically until `close` is called."""
@@ -153,6 +164,8 @@ class Peering:
                 foreign_log.relay_log_tail(self.peers, payload, respond)
             case membership.MEMBERSHIP_CALL:
                 Membership(self._system).serve(payload, respond)
+            case replica_contents.CALL:
+                replica_contents.serve(self._system, respond)
             case node_probes.PROBE_CALL:
                 node_probes.serve_probe(self._system, payload, respond)
             case proposals.COMMAND_CALL:

@@ -20,6 +20,7 @@ from flurm.config.munge_key import read_key
 from flurm.config.records import bracket_ipv6
 from flurm.controller import job_submit
 from flurm.controller.environment import ControllerEnvironment, ControllerSystem
+from flurm.controller.ha.voter_placement import VoterPlacement
 from flurm.controller.join.certificates import renew_certificates
 from flurm.controller.join.server import JoinServer, ensure_join_certificate
 from flurm.controller.peers.identity import TlsIdentity
@@ -215,8 +216,15 @@ def create_trace_exporter(system: ControllerSystem) -> SpanExporter | None:
 
 def create_join_server(config: Config, system: ControllerSystem, key: bytes) -> JoinServer:
     """Create the server at which nodes exchange a join token for the cluster key. Raises StartupError."""
+
+    def administer(name: str, body: bytes) -> bytes:
+        from flurm.web.console import serve_request  # Startup loads the HTTP code last.
+
+        return bytes(serve_request(system, name, body).body)
+
     try:
-        return JoinServer(config, system, peer_tls_files(config) or ensure_join_certificate(config), key)
+        files = peer_tls_files(config) or ensure_join_certificate(config)
+        return JoinServer(config, system, files, key, VoterPlacement(system), administer)
     except (CertificateError, OSError) as error:
         address = f"{config.slurmctld_host}:{config.join_port}"
         reason = getattr(error, "strerror", None) or error

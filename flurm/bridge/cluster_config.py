@@ -26,11 +26,13 @@ AnySigner = Signer | TokenSigner | NoneSigner
 
 
 def current_cluster_config(config: Config, cluster: Cluster, members: Configuration) -> ClusterConfig:
-    """Return the newest cluster settings and the voting controllers, as the controller with `config` knows them."""
+    """Return the newest cluster settings and the controllers, as the controller with `config` knows them."""
     controllers = []
     # The membership of a former single machine still has its loopback address.
     addresses = members.addresses | {config.member_name: config.members()[config.member_name]}
-    for name in sorted({*members.voters, *members.outgoing} & addresses.keys()) if config.host_role else ():
+    # A learner may replace all voters at once, so the hosts must know it beforehand. They try it last.
+    names = sorted(members.members & addresses.keys(), key=lambda name: (name in members.learners, name))
+    for name in names if config.host_role else ():
         host, _, raft_port = addresses[name].rpartition(":")
         controllers.append(ControllerAddress(host.strip("[]"), config.slurmctld_port, name, int(raft_port)))
     if config.is_seed or not cluster.config_history:

@@ -17,7 +17,7 @@ from flurm.config.records import Config
 from flurm.core.outcome import can_modify_job
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.raft.records import Configuration
+from flurm.raft.records import Configuration, Status
 from flurm.sched.results import PendingReason
 from flurm.slurm import name_service
 from flurm.slurm.sanitize import sanitize_text
@@ -95,6 +95,7 @@ class Context:
     """The files served to hosts without a slurm.conf, or None if configless mode is disabled."""
     members: Configuration | None = None
     """The Raft membership."""
+    consensus: Status | None = None
     authority: Authenticator | None = None
     """The issuer of user tokens."""
     caller_name: str | None = None

@@ -4,7 +4,15 @@ import errno
 from collections.abc import Callable
 from typing import Any
 
-from flurm.bridge import authorization, gateway_location, notifications, personal_credentials, quotas, tokens
+from flurm.bridge import (
+    authorization,
+    fault_tolerance,
+    gateway_location,
+    notifications,
+    personal_credentials,
+    quotas,
+    tokens,
+)
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
@@ -45,6 +53,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     extensions.LoginAudit: tokens.audit_login,
     NotifyRequest: notifications.handle_request,
     extensions.LocateGateways: gateway_location.handle_request,
+    extensions.GetFaultTolerance: fault_tolerance.handle_request,
     IssueRequest: personal_credentials.issue_code,
     RedeemRequest: personal_credentials.redeem_code,
     ManageRequest: personal_credentials.manage,

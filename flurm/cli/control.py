@@ -9,7 +9,7 @@ from typing import Any
 import click
 import msgspec
 
-from flurm.cli.common import UnknownRequestError, control_request
+from flurm.cli.common import NotRunningError, UnknownRequestError, control_request
 from flurm.config import Config
 from flurm.console.formatting import format_value
 from protocol import admin_requests as admin
@@ -22,6 +22,8 @@ RESPONSE_MARGIN_S = 5.0
 def ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
     """Send a request to the local controller and return its reply.
 
+    An automatic host that runs no controller at present sends it to the leader instead.
+
     Raises NotRunningError, ControlPermissionError, or ClickException if the controller refuses the request.
     """
     path, timeout_s = admin.PATH + request.call_name(), request.time_limit_s + RESPONSE_MARGIN_S
@@ -33,6 +35,12 @@ def ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
         if not isinstance(request, _UPGRADE_REQUESTS):
             raise
         response = _ask_release_0_3(config, request)
+    except NotRunningError as error:
+        if error.is_listening or not config.is_automatic_host:
+            raise
+        from flurm.cli.remote_control import ask_leader
+
+        response = ask_leader(config, request, timeout_s, error)
     if response["error"]:
         raise click.ClickException(response["error"])
     return msgspec.convert(response["value"], reply_type(type(request)))

@@ -134,7 +134,12 @@ def main(
             joins_with=conf if dynamic else None,
             node_conf=conf,
         )
-        sys.exit(serve_node(daemon, streams, notify_ready))
+        status = serve_node(daemon, streams, notify_ready)
+        if daemon.is_promoted:
+            from flurm.cli.daemons.role_change import become_controller
+
+            become_controller(config)
+        sys.exit(status)
     except SpoolLockedError as lock_error:
         click.echo(f"flurmd: {lock_error}", err=True)
         notify_parent(EXIT_SPOOL_LOCKED)

@@ -7,7 +7,6 @@ applies PrivateData and hides partitions exactly as it does for those commands.
 from __future__ import annotations
 
 import json
-import os
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from typing import Any
 import click
 
 from flurm.cli import job_commands
+from flurm.cli.cluster import tolerance
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
@@ -54,12 +54,9 @@ def print_view(
 ) -> None:
     """Print what `view` fetches through Slurm RPCs, for a user without control socket access.
 
-    The output is JSON if `to_text` is None. `denied`, the control socket's error, is raised for root and if the cluster
-    does not serve this user at all.
+    The output is JSON if `to_text` is None. `denied`, the control socket's error, is raised if the cluster does not
+    serve this user at all.
     """
-    # Root's scripts rely on the error to learn that no controller runs on this host.
-    if os.geteuid() == 0 and (config_path is not None or not selected_login()):
-        raise denied
     try:
         with job_commands.connect(config_path) as controller:
             result = view(controller)
@@ -86,6 +83,8 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         down = sum(map(_is_down, nodes))
         result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
+    if controller.config.host_role or len(result["controllers"]) > 1:
+        result["tolerance"] = tolerance.fetch(controller)
     return result
 
 
@@ -100,6 +99,7 @@ def format_status(result: dict[str, Any]) -> str:
     lines = [
         ("cluster", f"{result['cluster']} (responding)"),
         ("controllers", ", ".join(result["controllers"])),
+        *([("failover", tolerance.describe(result["tolerance"]))] if result.get("tolerance") else []),
         ("nodes", unavailable_nodes.format_counts(result) if "nodes" in result else "hidden by PrivateData"),
         *unavailable_nodes.list_unavailable(result),
         ("jobs", "{running} running, {pending} pending".format(**result["jobs"])),

@@ -33,7 +33,11 @@ def resolve_node_address(controller: ControllerClient, name: str, *, for_bcast: 
         return _configured_host(node, for_bcast), node.port
     info = fetch_node(controller, name)
     host, config = (for_bcast and info.bcast_address) or info.node_addr or info.node_hostname or name, controller.config
-    if not controller.is_remote and config.host_role == "node" and name == config.slurmd.node_name:
+    if (
+        not controller.is_remote
+        and (config.host_role == "node" or config.is_automatic_host)
+        and name == config.slurmd.node_name
+    ):
         # Behind port forwarding, a node often cannot reach itself at the address that the cluster sees.
         host = local_address_for(host) or host
     return host, info.port

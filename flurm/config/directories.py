@@ -10,14 +10,20 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["SYSTEM_DIRECTORIES", "default_directory", "has_controller_state"]
+__all__ = ["SYSTEM_DIRECTORIES", "default_directory", "has_controller_state", "is_spare"]
 
 SYSTEM_DIRECTORIES = {"log_dir": "/var/log/flurm", "spool_dir": "/var/spool/flurm"}
+SPARE_FILE = "spare"
 
 
 def has_controller_state(config: Config) -> bool:
     """Return whether a controller has run in the state directory."""
     return os.access(Path(config.state_dir, "raft"), os.F_OK)
+
+
+def is_spare(state_dir: str) -> bool:
+    """Return whether this is an automatic host that runs only its node daemon at present (`flurm.app.spare_host`)."""
+    return os.access(f"{state_dir}/{SPARE_FILE}", os.F_OK) and not os.access(f"{state_dir}/raft", os.F_OK)
 
 
 def default_directory(key: str, nested: str, warnings: list[str], *, state_dir_is_explicit: bool) -> str:

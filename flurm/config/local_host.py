@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from flurm.config.directories import is_spare
 from flurm.config.discovery import CLIENT_CONF, identifies_cluster, is_started
 from flurm.config.errors import ConfigError
 from flurm.config.hostnames import find_local_nodes
@@ -64,6 +65,8 @@ class LocalHost(NamedTuple):
         """Return the role in words, such as "compute node n1"."""
         if self.role is HostRole.CONTROLLER:
             return "controller and compute node" if self.config.embedded_node else "controller"
+        if self.config.host_role == "controller":
+            return f"compute node {self.node_name}, and a controller when one is needed"
         return f"compute node {self.node_name}" if self.role is HostRole.NODE else "login host"
 
 
@@ -72,7 +75,9 @@ def identify_host(config: Config) -> LocalHost:
     if config.slurm_conf and _is_generated(path := Path(config.slurm_conf).resolve()):
         return _load_token_node(config, path.parent) or LocalHost(HostRole.CONTROLLER, Setup.FILES, config)
     if config.host_role:
-        return LocalHost(HostRole(config.host_role), Setup.MANAGED, config)
+        return LocalHost(
+            HostRole.NODE if is_spare(config.state_dir) else HostRole(config.host_role), Setup.MANAGED, config
+        )
     if not (config.controllers or config.slurmd.controllers or has_run_controller(config.state_dir)):
         if host := _load_token_node(config, Path(config.state_dir)):
             return host

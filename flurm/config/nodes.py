@@ -97,6 +97,11 @@ def build_local_node(machine: Machine, slurmd: SlurmdConfig, controller_host: st
     return build_node(slurmd.node_name, values, slurmd.slurmd_port, warnings)
 
 
+def controller_memory_mib(machine_memory_mib: int) -> int:
+    """Return the memory that jobs must leave to the controller on a host that may run one."""
+    return min(1024, machine_memory_mib // 8)
+
+
 def with_local_node(slurmd: SlurmdConfig, partition: PartitionConfig) -> PartitionConfig:
     """Return the partition with the local node added if [flurm.slurmd] lists the partition."""
     if partition.name not in slurmd.partitions or slurmd.node_name in partition.nodes:

@@ -242,6 +242,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     raft_snapshot_interval: int = 10000
     raft_clock_drift_bound: float | None = None
     raft_bootstrap: bool = True
+    voter_timeout: int = 600
     raft_ca: str = ""
     raft_certificate: str = ""
     raft_key: str = ""
@@ -379,6 +380,11 @@ class Config(SiteSettings, frozen=True, kw_only=True):
         """Whether `flurm config` may change the stored settings, because every host of the cluster gets them."""
         is_single_machine = self.embedded_node and len(self.nodes) == 1 and len(self.controllers) < 2
         return self.cluster_text is not None and (bool(self.host_role) or self.source is None or is_single_machine)
+
+    @property
+    def is_automatic_host(self) -> bool:
+        """Whether this host of a joined cluster runs jobs, and a controller while it is needed as a voter."""
+        return self.host_role == "controller" and self.embedded_node
 
     @property
     def has_launch_tokens(self) -> bool:

@@ -138,6 +138,7 @@ CLUSTER = (
     Key("read_replica", v.one_of("auto", "always", "never")),
     Key("raft_clock_drift_bound", v.fraction, restart=True),
     Key("raft_bootstrap", v.flag, restart=True),
+    Key("voter_timeout", POSITIVE),
     Key("raft_ca", v.text, restart=True),
     Key("raft_certificate", v.text, restart=True),
     Key("raft_key", v.text, restart=True),

@@ -13,12 +13,9 @@ from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.environment import ControllerSystem
 from flurm.slurm.name_service import user_name
 from flurm.storage.errors import StorageError
-from flurm.util.threads import run_in_thread
 from protocol.admin_requests import AccountingStatus
 
 __all__ = ["Accounting"]
-
-FLUSH_WAIT_S = 5.0
 
 
 class Accounting:
@@ -51,15 +48,7 @@ class Accounting:
 
     def flush(self) -> str | None:
         """Write the queued records and copy missing ones from other controllers. Return why that is unfinished."""
-        if not isinstance(backend := self._system.env.accounts, EmbeddedBackend):
-            return None
-        try:  # The thread continues with a long copy, which the console's time limit would interrupt.
-            run_in_thread("writes the accounting history", backend.store.flushed_database).result(FLUSH_WAIT_S)
-        except TimeoutError:
-            return "the accounting history is being copied"
-        except (AccountingUnavailableError, StorageError) as error:
-            return str(error)
-        return None
+        return backend.flush() if isinstance(backend := self._system.env.accounts, EmbeddedBackend) else None
 
     def repair_history(self) -> None:
         """Start replacing this controller's accounting history with a copy from another controller."""

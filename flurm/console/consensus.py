@@ -2,32 +2,29 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Any
 
+from flurm.console.base import ConsoleObject
 from flurm.console.fleet import ControllerInfo, Fleet
 from flurm.console.formatting import to_jsonable
 from flurm.console.refused import CallRefusedError
-from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha import membership
 from flurm.controller.ha.config_sync import ConfigSync
 from flurm.controller.ha.key_mismatch import majority_with_other_key
 from flurm.controller.ha.membership import Membership
+from flurm.core.commands import RetireHost
+from flurm.core.nodes.host_credentials import automatic_hosts, find_automatic_host
 from flurm.raft.records import Status
 
 __all__ = ["Consensus", "member_role"]
 
+REMOVAL_WAIT_S = 40.0
 
-class Consensus:
+
+class Consensus(ConsoleObject):
     """The console's `consensus` object, which inspects and changes the set of controllers."""
-
-    def __init__(self, system: ControllerSystem) -> None:
-        """Bind the admin console's `consensus` calls to the running controller."""
-        self._system = system
-
-    def __repr__(self) -> str:
-        """List the available calls, for display in the admin console."""
-        return "<Consensus: status, cluster_status, transfer_leadership, force_election, add_member, remove_member>"
 
     def status(self) -> dict[str, Any]:
         """Return this controller's Raft role, term, leader, and committed and durable log indexes."""
@@ -55,6 +52,7 @@ class Consensus:
         warnings += (f"{name} has damaged {about.storage_damage}" for name, about in answers if about.storage_damage)
         repaired = [f"{name}: {about.storage_repaired}" for name, about in answers if about.storage_repaired]
         cluster = self._system.env.published.known_cluster
+        spares = sorted(host.name for host in (automatic_hosts(cluster) if cluster else ()) if host.name not in names)
         return {
             "leader": status.leader or "none",
             "term": status.term,
@@ -62,6 +60,7 @@ class Consensus:
             "commit_index": status.commit_index,
             **({"warning": "; ".join(warnings)} if warnings else {}),
             **({"repaired": "; ".join(repaired)} if repaired else {}),
+            **({"spares": ", ".join(spares)} if spares else {}),
             "machine_version": cluster.machine_version if cluster is not None else 0,
             "members": [
                 _member_row(name, status) | _release_columns(info[name]) | {"configuration": configured[name]}
@@ -87,8 +86,32 @@ class Consensus:
         return self._run_change(lambda: f"{self._members.add(name, address)} is now a member of the cluster")
 
     def remove_member(self, name: str) -> str:
-        """Remove a controller from the cluster."""
+        """Remove a controller from the cluster, or a host that becomes one when it is needed."""
+        if (cluster := self._system.env.published.known_cluster) and find_automatic_host(cluster, name):
+            self.retire_host(name)
+            return self._await_removal(name)
         return self._run_change(lambda: f"{self._members.remove(name)} was removed from the cluster")
+
+    def retire_host(self, name: str, dry_run: bool = False) -> None:
+        """Have the leader move an automatic host's vote elsewhere and then forget it. Do nothing for another name."""
+        env = self._system.env
+        if (host := find_automatic_host(self._cluster, name)) is None:
+            return
+        members = env.published.members
+        if members.members == {name} and not (env.join_server and env.join_server.placement.has_spares()):
+            raise CallRefusedError(
+                f"{name} is the only controller and no spare is up, so the cluster would end with it"
+            )
+        if not dry_run:
+            self._commit(RetireHost(now_s=self._now_s(), id=host.id))
+
+    def _await_removal(self, name: str) -> str:
+        published, deadline_s = self._system.env.published, time.monotonic() + REMOVAL_WAIT_S
+        while name in published.members.members:
+            if time.monotonic() > deadline_s:
+                return f"{name} will be removed once the other controllers are ready; see `flurm cluster status`"
+            time.sleep(membership.POLL_INTERVAL_S)
+        return f"{name} was removed from the cluster"
 
     @property
     def _members(self) -> Membership:

@@ -13,9 +13,10 @@ from flurm.console.refused import CallRefusedError
 from flurm.controller.ha.config_sync import ConfigSync
 from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.controller.join import rotation
-from flurm.controller.join.tokens import CONTROLLER, NODE
+from flurm.controller.join.tokens import AUTO, CONTROLLER, NODE
 from flurm.core import commands as c
 from flurm.core.jobs.arrays import target_of
+from flurm.core.nodes.host_credentials import automatic_hosts
 from flurm.core.records.cluster import EnrolledHost
 from flurm.core.records.jobs import Job
 from protocol.admin_requests import KeyPlan, KeyStatus
@@ -33,7 +34,7 @@ class Keys(ConsoleObject):
     def plan(self, exclude: Sequence[str] = ()) -> KeyPlan:
         """Show which hosts would get new keys, and which nodes have no credential."""
         recipients = self._find_recipients(exclude)
-        covered = {host.name for host in recipients if host.role == NODE} | set(exclude)
+        covered = {host.name for host in recipients if host.role == NODE or host.is_automatic} | set(exclude)
         addresses = {host.address for host in recipients if host.role == CONTROLLER}
         config = self._system.env.config
         not_enrolled = [
@@ -50,6 +51,9 @@ class Keys(ConsoleObject):
         self._become_leader()
         recipients = [host for host in self._find_recipients(()) if _fingerprint(host) in hosts]
         self._check_controllers(recipients)
+        if not ca and (spares := {*automatic_hosts(self._cluster)} - {*recipients}):
+            name = min(host.name for host in spares)
+            raise CallRefusedError(f"{name} has the CA key and would not get the new keys, so use --ca")
         if len(recipients) != len(hosts):
             raise CallRefusedError("a host has left or enrolled again since the list was made; repeat the command")
         self.hold_root_jobs()
@@ -159,7 +163,7 @@ def _fingerprint(host: EnrolledHost) -> str:
 def _describe_host(host: EnrolledHost) -> dict[str, Any]:
     return {
         "host": host.name,
-        "role": host.role,
+        "role": AUTO if host.is_automatic else host.role,
         "address": host.address,
         "enrolled": _format_time(host.enrolled_s),
         "fingerprint": _fingerprint(host),

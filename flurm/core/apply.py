@@ -163,6 +163,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.UseJoinToken: join_tokens.use,
     c.RevokeJoinToken: join_tokens.revoke,
     c.EnrolHost: host_credentials.enrol,
+    c.RetireHost: host_credentials.retire,
+    c.ForgetHost: host_credentials.forget,
     c.RotateKeys: host_credentials.rotate,
     c.DeliverKeys: host_credentials.deliver,
     c.StorePackageChunk: rollout.store_chunk,

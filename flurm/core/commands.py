@@ -709,6 +709,19 @@ class EnrolHost(Command, frozen=True):
     host: EnrolledHost
 
 
+class RetireHost(Command, frozen=True):
+    """Mark an automatic host as leaving, so that the leader moves its vote elsewhere. Reply: Done or Rejected."""
+
+    id: str
+
+
+class ForgetHost(Command, frozen=True):
+    """Delete a host's credential, unless it has enrolled again with another `public_key`. Reply: Done."""
+
+    id: str
+    public_key: bytes
+
+
 class RotateKeys(Command, frozen=True):
     """Start to replace the cluster's keys. Reply: Done or Rejected."""
 
@@ -1045,6 +1058,7 @@ AnyCommand = (
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
+    | RetireHost | ForgetHost
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | IssueLoginCode | RedeemLoginCode | RevokeCredentials
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery

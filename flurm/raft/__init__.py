@@ -10,7 +10,7 @@ The driver (an actor, a test or a simulator) passes in one event at a time and e
     quorum     simple and joint majorities           limits     timeouts and size limits
 
 The rules are in ``election``, ``following``, ``replication``, ``membership``, ``snapshotting``, ``reads``,
-``transfer``, ``machine_versions`` and ``joining``.
+``transfer``, ``machine_versions`` and ``joining``. ``placement`` decides which membership changes a leader requests.
 
 This package may import no other FLURM package except ``flurm.util``.
 """

@@ -46,6 +46,8 @@ class Progress(msgspec.Struct):
     next_index: int
     last_contact_ms: int
     match_index: int = 0
+    last_stored_ms: int = 0
+    """When the member last confirmed new data, or that it lacks none."""
     phase: Phase = Phase.PROBE
     round: int = 0
     probing: bool = False

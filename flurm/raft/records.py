@@ -120,6 +120,8 @@ class MemberStatus(msgspec.Struct, frozen=True):
     phase: str
     silent_ms: int
     joining: bool = False
+    stalled_ms: int = 0
+    """The time since it last confirmed new data, or that it lacks none. A member with a full disk still replies."""
 
 
 class Status(msgspec.Struct, frozen=True):

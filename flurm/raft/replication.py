@@ -38,12 +38,12 @@ def become_leader(me: Member) -> None:
 
 def sync_progress(me: Member) -> None:
     """Start replicating to new Raft members, and keep removed ones briefly so that they learn of it."""
-    for name in sorted(me.others - me.progress.keys()):
-        me.progress[name] = Progress(next_index=me.log.last_index + 1, last_contact_ms=me.now_ms)
+    # A member that returns right after its removal may have discarded its storage.
+    known = {name for name, progress in me.progress.items() if progress.leaving_until_ms is None}
+    for name in sorted(me.others - known):
+        me.progress[name] = Progress(me.log.last_index + 1, last_contact_ms=me.now_ms, last_stored_ms=me.now_ms)
     for name, progress in me.progress.items():
-        if name in me.others:
-            progress.leaving_until_ms = None
-        elif progress.leaving_until_ms is None:
+        if name not in me.others and progress.leaving_until_ms is None:
             progress.leaving_until_ms = me.now_ms + 2 * me.reply_timeout_ms
 
 
@@ -170,6 +170,8 @@ def handle_append_reply(me: Member, reply: AppendReply) -> None:
         _backtrack(me, progress, reply)
         return
     advanced = progress.record_match(reply.index)
+    if advanced or progress.match_index >= me.log.last_index:
+        progress.last_stored_ms = me.now_ms
     if progress.phase is Phase.PROBE or (progress.phase is Phase.SNAPSHOT and reply.index >= me.log.base_index):
         progress.replicate()
     if advanced:

@@ -123,7 +123,12 @@ class RaftServer(Member):
             snapshot_index=self.snapshot_index,
             progress={
                 name: MemberStatus(
-                    p.match_index, p.next_index, p.phase.value, self.now_ms - p.last_contact_ms, p.joining
+                    p.match_index,
+                    p.next_index,
+                    p.phase.value,
+                    self.now_ms - p.last_contact_ms,
+                    p.joining,
+                    self.now_ms - p.last_stored_ms,
                 )
                 for name, p in self.progress.items()
             },

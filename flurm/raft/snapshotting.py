@@ -47,6 +47,8 @@ def handle_snapshot_reply(me: Member, message: SnapshotReply) -> None:
     progress.last_contact_ms = me.now_ms
     progress.round = max(progress.round, message.round)
     outgoing = progress.snapshot
+    if message.done or (outgoing is not None and message.offset > outgoing.offset):
+        progress.last_stored_ms = me.now_ms
     if message.done:
         advanced = progress.record_match(message.index)
         if progress.phase is Phase.SNAPSHOT and progress.match_index >= me.log.base_index:

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from flurm.simulation import raft_world
-from flurm.simulation.faults import FaultKind, Plan, generate_plan, with_disk_wipes
+from flurm.simulation import placement_world, raft_world
+from flurm.simulation.faults import FaultKind, Plan, generate_placement_plan, generate_plan, with_disk_wipes
 from flurm.simulation.recording import RaftTraceRecorder
 from flurm.simulation.shrink import shrink
 
@@ -41,6 +41,9 @@ def main(arguments: list[str] | None = None) -> int:
     exclusive = parser.add_mutually_exclusive_group()
     for name, (_, text) in _DAMAGE_OPTIONS.items():
         exclusive.add_argument(f"--{name}", dest="damage", action="store_const", const=name, default="", help=text)
+    exclusive.add_argument(
+        "--placement", dest="damage", action="store_const", const="placement", help="let the leaders place the voters"
+    )
     exclusive.add_argument(
         "--trace",
         type=Path,
@@ -90,6 +93,8 @@ def _run_seeds(seeds: range, processes: int, trace_dir: Path | None, damage: str
 
 def _plan_for_seed(seed: int, damage: str) -> Plan:
     """Generate a seed's fault schedule for the Raft simulation, with the disk `damage` if one is named."""
+    if damage == "placement":
+        return generate_placement_plan(seed)
     return with_disk_wipes(generate_plan(seed), _DAMAGE_OPTIONS[damage][0]) if damage else generate_plan(seed)
 
 
@@ -104,9 +109,11 @@ def _run_seed(seed: int, trace_dir: Path | None, damage: str) -> raft_world.Outc
 def _run_plan(plan: Plan, trace_dir: Path | None) -> raft_world.Outcome:
     """Simulate Raft under a fault plan, and write the trace to `trace_dir` if one is given."""
     if trace_dir is None:
-        return raft_world.run(plan)
+        return placement_world.run(plan)
     with (trace_dir / f"seed-{plan.seed}.jsonl").open("wb") as file:
-        return raft_world.run(plan, RaftTraceRecorder(lambda record: file.write(msgspec.json.encode(record) + b"\n")))
+        return placement_world.run(
+            plan, RaftTraceRecorder(lambda record: file.write(msgspec.json.encode(record) + b"\n"))
+        )
 
 
 def _report_outcome(outcome: raft_world.Outcome, plan: Plan, damage: str = "") -> int:
@@ -117,11 +124,11 @@ def _report_outcome(outcome: raft_world.Outcome, plan: Plan, damage: str = "") -
     if not outcome.problem:
         print(f"seed {outcome.seed}: all invariants held, {outcome.steps} steps, {outcome.commits} entries committed")
         return 0
-    minimal_plan = shrink(plan, lambda candidate: bool(raft_world.run(candidate).problem))
+    minimal_plan = shrink(plan, lambda candidate: bool(placement_world.run(candidate).problem))
     print(f"seed {outcome.seed}: {outcome.problem} (at {outcome.ended_ms:.0f} ms, step {outcome.steps})")
     option = damage and f" --{damage}"
     print(f"  to reproduce: python -m flurm.simulation raft --seeds 1 --first {outcome.seed}{option}")
-    print(f"  with fewer faults: {raft_world.run(minimal_plan).problem}")
+    print(f"  with fewer faults: {placement_world.run(minimal_plan).problem}")
     print(f"  plan: {msgspec.json.encode(minimal_plan).decode()}")
     return 1
 

@@ -71,6 +71,8 @@ class Plan(msgspec.Struct, frozen=True):
     kept_entries: int = 10
     clock_drift_bound: float | None = None
     """The maximum clock drift that members assume. None disables leader leases."""
+    places_voters: bool = False
+    """Whether the leaders choose the members (`placement_world`)."""
 
     @property
     def all_members(self) -> tuple[str, ...]:
@@ -133,6 +135,29 @@ def generate_plan(seed: int) -> Plan:
         snapshot_every=rng.choice((5, 20, 50, 1_000)),
         kept_entries=rng.choice((0, 3, 30)),
         clock_drift_bound=DRIFT_BOUND if use_leases else None,
+    )
+
+
+def generate_placement_plan(seed: int) -> Plan:
+    """Derive a plan for two to five automatic hosts, with outages that are long enough for a voter to be replaced."""
+    rng = random.Random(f"placement/{seed}")
+    first, *others = hosts = tuple(_MEMBER_NAMES[: rng.choice((2, 3, 4, 4, 4, 5))])
+    duration_ms = 5_000
+    faults = [_random_fault(rng, (first,), tuple(others), duration_ms) for _ in range(rng.randint(3, 15))]
+    for _ in range(rng.randint(1, 4)):
+        at_ms, kind = rng.randint(0, duration_ms), rng.choice((FaultKind.CRASH, FaultKind.PARTITION, FaultKind.PAUSE))
+        faults.append(Fault(kind, at_ms, at_ms + rng.randint(700, 1_800), (rng.choice(hosts),)))
+    return Plan(
+        seed=seed,
+        voters=(first,),
+        spares=tuple(others),
+        faults=tuple(sorted(faults, key=lambda fault: fault.at_ms)),
+        duration_ms=duration_ms,
+        proposal_every_ms=50.0,
+        delay_ms=(0.2, rng.choice((1.0, 20.0))),
+        snapshot_every=rng.choice((5, 50, 1_000)),
+        kept_entries=rng.choice((0, 3, 30)),
+        places_voters=True,
     )
 
 

@@ -662,12 +662,12 @@ _FAULT_INJECTORS: dict[FaultKind, Callable[[RaftWorld, Fault], None]] = {
 }
 
 
-def run(plan: Plan, recorder: StepRecorder | None = None) -> Outcome:
+def run(plan: Plan, recorder: StepRecorder | None = None, kind: type[RaftWorld] = RaftWorld) -> Outcome:
     """Simulate a Raft cluster under a fault plan and return the result.
 
     An invariant violation or an exception in the code under test is returned as a failure, not raised.
     """
-    world = RaftWorld(plan, recorder)
+    world = kind(plan, recorder)
     problem = ""
     try:
         world.run()

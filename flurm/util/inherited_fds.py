@@ -15,6 +15,8 @@ from pathlib import Path
 
 _held: list[int] = []
 _log_fds: list[int] = []
+_successor_fds: list[int] = []
+_SOCKET_VARIABLE = "FLURM_SOCKET_FD"
 
 
 def hold(fds: Iterable[int]) -> None:
@@ -25,6 +27,19 @@ def hold(fds: Iterable[int]) -> None:
 def keep_log(fd: int) -> None:
     """Include the daemon's log in later handovers, because the next release may not be allowed to open it."""
     _log_fds[:] = [fd]
+
+
+def keep_for_successor(sock: socket.socket) -> None:
+    """Keep one listening Unix socket open for another kind of daemon, which is about to replace this process."""
+    _successor_fds[:] = [os.dup(sock.fileno())]
+
+
+def successor_environment() -> dict[str, str]:
+    """Let the socket of `keep_for_successor` survive an exec, and return the variable that announces it."""
+    if not _successor_fds:
+        return {}
+    os.set_inheritable(_successor_fds[0], True)
+    return {_SOCKET_VARIABLE: str(_successor_fds[0])}
 
 
 def take_log() -> int:
@@ -62,6 +77,10 @@ def take_tcp_socket(family: socket.AddressFamily, host: str, port: int) -> socke
 
 def take_unix_socket(path: str) -> socket.socket | None:
     """Return the inherited socket that listens at `path`, or None if there is none or its file was removed."""
+    if (text := os.environ.get(_SOCKET_VARIABLE, "")).isdecimal() and _address_of(int(text)) == path:
+        del os.environ[_SOCKET_VARIABLE]
+        os.set_inheritable(int(text), False)
+        return socket.socket(fileno=int(text))
     return _take_socket([path]) if _held and Path(path).is_socket() else None
 
 

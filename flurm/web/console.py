@@ -45,9 +45,7 @@ def routes(system: ControllerSystem) -> list[Route]:
 
     Create the controller's expression evaluator if necessary.
     """
-    if system.env.console is None:
-        system.env.console = Evaluator(lambda: build_namespace(system))
-    evaluator: Evaluator = system.env.console
+    evaluator = _evaluator_of(system)
 
     def evaluate(body: ConsoleRequest) -> dict[str, Any]:
         """Run admin console input and return its "error", "printed" output and result as "text".
@@ -66,18 +64,7 @@ def routes(system: ControllerSystem) -> list[Route]:
 
     async def serve(request: Request) -> Response:
         """Serve the administrative request named in the URL. Status 404 tells a command that it is too new."""
-        if (kind := admin_requests.TABLE.get(request.path_params["name"])) is None:
-            return JSONResponse({"error": "unknown request"}, status_code=404)
-        try:
-            message = _decode_request(await request.body(), kind)
-        except (ValueError, msgspec.ValidationError, RecursionError) as error:
-            return JSONResponse({"error": f"bad request: {error}"}, status_code=400)
-        return await run_in_threadpool(respond, message)
-
-    def respond(message: admin_requests.AdminRequest[Any]) -> Response:
-        """Return the reply to an administrative request as "value", or its "error"."""
-        result = evaluator.serve(message)
-        return _json_response({"error": result.error, "value": formatting.to_jsonable(result.value)})
+        return await run_in_threadpool(serve_request, system, request.path_params["name"], await request.body())
 
     def trace(request: Request) -> Response:
         """Stream the messages of the actor named in the URL as lines, up to the query's `most`."""
@@ -94,6 +81,25 @@ def routes(system: ControllerSystem) -> list[Route]:
         Route(admin_requests.PATH + "{name}", serve, methods=["POST"]),
         Route("/control/trace/{name}", trace),
     ]
+
+
+def serve_request(system: ControllerSystem, name: str, body: bytes) -> Response:
+    """Return the reply to an administrative request as "value", or its "error"."""
+    if (kind := admin_requests.TABLE.get(name)) is None:
+        return JSONResponse({"error": "unknown request"}, status_code=404)
+    try:
+        message = _decode_request(body, kind)
+    except (ValueError, msgspec.ValidationError, RecursionError) as error:
+        return JSONResponse({"error": f"bad request: {error}"}, status_code=400)
+    result = _evaluator_of(system).serve(message)
+    return _json_response({"error": result.error, "value": formatting.to_jsonable(result.value)})
+
+
+def _evaluator_of(system: ControllerSystem) -> Evaluator:
+    if system.env.console is None:
+        system.env.console = Evaluator(lambda: build_namespace(system))
+    evaluator: Evaluator = system.env.console
+    return evaluator
 
 
 def _decode_request(body: bytes, kind: type[admin_requests.AdminRequest[Any]]) -> admin_requests.AdminRequest[Any]:

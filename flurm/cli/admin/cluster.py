@@ -71,6 +71,8 @@ def add(config_path: Path | None, name: str, address: str) -> None:
 def remove(config_path: Path | None, name: str) -> None:
     """Remove the controller NAME from the cluster.
 
+    A host that also runs jobs stays a compute node, and never becomes a controller again. A spare takes its place.
+
     \b
     Example:
       flurm cluster remove ctl4
@@ -124,4 +126,6 @@ def _format_status(status: dict[str, Any]) -> str:
         f"state machine version {status['machine_version']}",
         format_table(status["members"]),
     ]
-    return "\n".join(lines + [f"{key}: {status[key]}" for key in ("warning", "repaired", "note") if key in status])
+    return "\n".join(
+        lines + [f"{key}: {status[key]}" for key in ("spares", "warning", "repaired", "note") if key in status]
+    )

@@ -11,12 +11,14 @@ from pathlib import Path
 import click
 import structlog
 
+from flurm.app import controller_priority
 from flurm.cli.common import CONTROLLER_LOG, STARTING_FD_VARIABLE, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import install_signal_handlers, set_safe_umask
 from flurm.cli.daemons.startup_imports import importing_daemon_code
 from flurm.cli.group import config_option
 from flurm.config import ConfigError, find_config_file, load
+from flurm.config.directories import has_controller_state, is_spare
 from flurm.config.load import ConfigFile
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import startup_marker
@@ -48,6 +50,14 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     systemd.claim_environment()
     config = read_config(config_path, to_start=True)
     refuse_root_on_slurm_users_state(config)
+    if is_spare(config.state_dir):
+        from flurm.cli.daemons.role_change import become_spare
+
+        become_spare(config)
+    if config.is_automatic_host:
+        controller_priority.protect()
+    # The daemon of a spare has started this one, or the state was lost.
+    is_new_member = config.is_automatic_host and not (config.raft_bootstrap or has_controller_state(config))
     inherited_fd = os.environ.pop(STARTING_FD_VARIABLE, "")
     startup_lock = click.get_current_context().with_resource(contextlib.ExitStack())
     startup_lock.enter_context(
@@ -55,11 +65,12 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     )
     # These imports are slow. Take the startup lock first so that `flurm stop` can see the start in progress.
     with importing_daemon_code():
-        from flurm.app import client_conf
+        from flurm.app import client_conf, spare_host
         from flurm.app.application import Application
         from flurm.app.embedded_node import machine_with_previous_name
         from flurm.app.managed_host import seed_defaults
         from flurm.app.startup import StartupError, make_directories
+        from flurm.cli.daemons import role_change
         from flurm.otp import StartError
         from flurm.upgrade import handover
 
@@ -87,6 +98,10 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     try:
         serving.start_controller(application, log_file)
     except (StorageError, StartupError, ConfigError, StartError) as error:
+        if is_new_member:
+            log.error("cannot start a controller on this host; continuing as a compute node", reason=str(error))
+            spare_host.mark_spare(config.state_dir, str(error))
+            role_change.demote(config)
         raise click.ClickException(str(error)) from error
     startup_lock.close()
     name, address = config.cluster_name, serving.format_listen_address(application)
@@ -103,6 +118,8 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     log.info("controller is stopping", reason=reason)
     client_conf.unlink(config)
     application.stop()
+    if application.is_demoted:
+        role_change.demote(config)
     if application.failure is not None:
         raise click.ClickException(application.failure)
     if application.has_failed:

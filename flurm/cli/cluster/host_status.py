@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from flurm.cli import user_view
+from flurm.cli.cluster import tolerance
 from flurm.cli.cluster.doctor import cluster, role
 from flurm.cli.cluster.doctor.check_context import DoctorContext
 from flurm.cli.cluster.doctor.findings import Finding, Level, failure
@@ -65,6 +66,12 @@ def print_status(config_path: Path | None, cause: click.ClickException, as_json:
             click.echo(f"{label:11} {text}")
     if "jobs" not in result or any(finding.level is Level.FAILURE for finding in findings):
         raise click.exceptions.Exit(1)
+
+
+def fetch_tolerance(config_path: Path | None) -> dict[str, Any] | None:
+    """Return how many machines may fail according to the leader, or None if that is unknown."""
+    controller = DoctorContext(config_path).controller
+    return None if controller is None else tolerance.fetch(controller)
 
 
 def list_peer_problems(config_path: Path | None) -> Iterator[tuple[str, str]]:

@@ -16,13 +16,14 @@ from flurm.cli.cluster.hosts.service import Service, foreground_option
 from flurm.cli.control import ask
 from flurm.config import Config
 from flurm.config.addresses import is_loopback
-from flurm.config.directories import has_controller_state
+from flurm.config.directories import has_controller_state, is_spare
 from flurm.config.discovery import CONTROL_SOCKET, find_shadowed_site, find_slurmctld_config
 from flurm.config.load import SYSTEM_CONFIG_FILES
 from flurm.config.managed.cache import read_cache
 from flurm.config.munge_key import SYSTEM_KEY
 from flurm.controller.join.enrolment import listening_ports
-from flurm.controller.join.tokens import CONTROLLER, NODE
+from flurm.controller.join.tokens import AUTO, CONTROLLER, NODE
+from flurm.core.compat.capabilities import AUTOMATIC_HOSTS_VERSION
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
 from protocol import admin_requests as admin
@@ -30,7 +31,12 @@ from protocol.gateway import DEFAULT_PORT as DEFAULT_GATEWAY_PORT
 
 JOIN_PORT = 6815
 TOKEN_TTL_S = 3600
-TOKEN_USES = {NODE: 1000, CONTROLLER: 6}
+TOKEN_USES = {NODE: 1000, AUTO: 100, CONTROLLER: 6}
+_HOSTS_OF_ROLE = {
+    NODE: "compute node",
+    AUTO: "further machine. All of them run jobs, and any three survive the loss of one",
+    CONTROLLER: "further controller (three in all tolerate one failure)",
+}
 
 
 @click.command(name="init")
@@ -44,7 +50,7 @@ TOKEN_USES = {NODE: 1000, CONTROLLER: 6}
 @click.option(
     "--with-node",
     is_flag=True,
-    help="Make this host a compute node too. Root on any host that joins can then read the controller's keys.",
+    help="Run jobs on every host, and place the controllers automatically. Root on any host can then read their keys.",
 )
 @foreground_option
 @preparation.no_changes_option
@@ -55,8 +61,9 @@ def command(
     """Start a cluster that other hosts can join, with this host as its first controller.
 
     If this host has a single-machine cluster, it is converted with its jobs, history and settings. The command prints
-    one `flurm join` command for compute nodes and one for controllers, each valid for several hosts for an hour. Run it
-    again on any controller to get new ones. If that controller's address has changed, give the new one as --advertise.
+    one `flurm join` command for hosts that run jobs and one for dedicated controllers, each valid for several hosts for
+    an hour. Run it again on any controller to get new ones. If that controller's address has changed, give the new one
+    as --advertise.
 
     Run this command as root. If the host runs systemd, the controller is installed as an enabled unit. The command also
     makes and lists the changes of `flurm prepare-host`.
@@ -188,14 +195,28 @@ def _warn_about_other_clusters(config: Config) -> None:
         )
 
 
+def _first_role(config: Config) -> str:
+    """Return the role of the hosts that run jobs. Controllers of the previous release cannot place voters."""
+    is_lab = (
+        config.embedded_node and ask(config, admin.GetClusterStatus())["machine_version"] >= AUTOMATIC_HOSTS_VERSION
+    )
+    return AUTO if is_lab else NODE
+
+
 def _print_join_commands(config: Config, is_new: bool) -> None:
-    click.echo(f"{config.member_name} is a controller of cluster {config.cluster_name}, at {config.slurmctld_host}.")
+    kind = "spare controller" if is_spare(config.state_dir) else "controller"
+    click.echo(f"{config.member_name} is a {kind} of cluster {config.cluster_name}, at {config.slurmctld_host}.")
     if not config.embedded_node:
         click.echo("A controller runs no jobs, so the cluster needs at least one compute node.")
         if is_new:
             click.echo("To run jobs on this host too, start over now: `flurm leave --force; flurm init --with-node`.")
-    for role, hosts in ((NODE, "compute node"), (CONTROLLER, "further controller (three in all tolerate one failure)")):
+    for role in (_first_role(config), CONTROLLER):
         token = ask(config, admin.CreateJoinToken(TOKEN_TTL_S, TOKEN_USES[role], role))
+        hosts = (
+            "host that should only be a controller, if any"
+            if role == CONTROLLER and config.embedded_node
+            else _HOSTS_OF_ROLE[role]
+        )
         click.echo(f"\nRun this on each {hosts}:\n\n  flurm join {token}")
     ports = sorted([*listening_ports(config, CONTROLLER).values(), *listening_ports(config, NODE).values()])
     ports = sorted([*ports, config.gateway_port]) if config.gateway_port else ports
@@ -210,7 +231,7 @@ def _print_join_commands(config: Config, is_new: bool) -> None:
             click.echo(f"Warning: other hosts cannot reach node {node.name} at {node.address}; run `{fix}`.", err=True)
     if config.embedded_node:
         click.echo(
-            "Warning: this controller also runs jobs, so root on any host that joins can read its keys. To prevent "
-            "that, run `flurm leave --node-only` here.",
+            "Warning: this controller also runs jobs, so root on any host that joins controls the whole cluster. Give "
+            "the commands only to machines whose administrators you trust.",
             err=True,
         )

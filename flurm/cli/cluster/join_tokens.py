@@ -57,7 +57,9 @@ def command() -> None:
     "--uses", type=click.IntRange(1), default=1, show_default=True, help="Number of hosts that may join with the token."
 )
 @click.option(
-    "--role", type=click.Choice(("node", "controller", "login")), help="Role of the joining hosts (default: node)."
+    "--role",
+    type=click.Choice(("node", "auto", "controller", "login")),
+    help="Role of the joining hosts (default: node). An auto host runs jobs, and a controller when one is needed.",
 )
 def create(config_path: Path | None, ttl: int, uses: int, role: str | None) -> None:
     """Create a join token and print it.

@@ -10,13 +10,15 @@ import click
 import tomlkit
 from msgspec.structs import replace
 
-from flurm.cli.cluster.hosts import files, preparation, requests
+from flurm.cli.cluster.hosts import automatic, files, preparation, requests
 from flurm.cli.cluster.hosts.service import Service
 from flurm.cli.control import ask
 from flurm.client.errors import RpcError
 from flurm.config import Config, ConfigError, load
+from flurm.config.directories import is_spare
 from flurm.config.managed.editing import unset_key
 from flurm.controller.join.tokens import CONTROLLER, NODE
+from flurm.core.compat.capabilities import AUTOMATIC_HOSTS_VERSION
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
 from protocol import admin_requests as admin
@@ -31,9 +33,9 @@ POLL_S = 1.0
 def command(config_path: Path | None, node_only: bool, force: bool) -> None:
     """Drain this host and remove it from its cluster.
 
-    A compute node first waits for its jobs to end, and a controller gives up its Raft membership. The command then
-    stops the daemon, removes its systemd unit, undoes the changes of `flurm prepare-host`, and deletes the keys and the
-    configuration. Run it as root.
+    A compute node first waits for its jobs to end, and a controller gives up its Raft membership to a spare, if any.
+    The command then stops the daemon, removes its systemd unit, undoes the changes of `flurm prepare-host`, and deletes
+    the keys and the configuration. Run it as root.
 
     \b
     Example:
@@ -44,7 +46,7 @@ def command(config_path: Path | None, node_only: bool, force: bool) -> None:
             click.echo("This host was not set up with `flurm init` or `flurm join`, so there is nothing to remove.")
             return
         if node_only:
-            if force or not config.embedded_node:
+            if force or not config.embedded_node or is_spare(config.state_dir):
                 raise click.UsageError("--node-only needs a controller that also runs jobs, and excludes --force")
             _remove_embedded_node(path, config)
             return
@@ -61,12 +63,15 @@ def command(config_path: Path | None, node_only: bool, force: bool) -> None:
         click.echo(f"Its copy of the cluster state is in {archive}, which you can delete.")
     if force and config.host_role == CONTROLLER:
         click.echo(f"If other controllers remain, run `flurm cluster remove {config.member_name}` on one of them.")
-    elif force and config.host_role == NODE:
+    if force and (config.host_role == NODE or config.embedded_node):
         click.echo(f"Run `flurm scontrol delete nodename={config.slurmd.node_name}` on a host of the cluster.")
 
 
 def _leave_cluster(config: Config) -> None:
     try:
+        if _is_placed_automatically(config):
+            _leave_as_automatic_host(config)
+            return
         voters = requests.list_voters(config) if config.host_role == CONTROLLER else []
         if voters == [config.member_name]:
             raise click.ClickException("this is the only controller, so the cluster would end with it")
@@ -80,6 +85,24 @@ def _leave_cluster(config: Config) -> None:
             requests.delete_node(config)  # A reconfiguration may have made its daemon register again.
     except (RpcError, click.ClickException) as error:
         raise click.ClickException(f"{error}. To clean up only this host, use --force") from error
+
+
+def _is_placed_automatically(config: Config) -> bool:
+    if not config.is_automatic_host or is_spare(config.state_dir):
+        return config.is_automatic_host
+    requests.is_member(config)  # This fails unless the controller is running, without which no handover would end.
+    return bool(ask(config, admin.GetClusterStatus())["machine_version"] >= AUTOMATIC_HOSTS_VERSION)
+
+
+def _leave_as_automatic_host(config: Config) -> None:
+    if is_enrolled := not is_spare(config.state_dir) or automatic.is_enrolled(config):
+        ask(config, admin.RetireHost(config.member_name, dry_run=True))
+    _remove_node(config)
+    if is_enrolled:  # Otherwise `flurm cluster remove` has retired it.
+        automatic.retire(config)
+    config = load(config.source)  # The controllers have changed.
+    Service(config).remove()
+    requests.delete_node(config)  # Its daemon has registered again.
 
 
 def _remove_node(config: Config) -> None:

@@ -33,6 +33,7 @@ from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.cli.error_messages import format_internal_error
 from flurm.cli.group import config_option
 from flurm.config import Config
+from flurm.config.directories import is_spare
 from flurm.config.discovery import CLIENT_CONF, CONTROL_SOCKET
 from flurm.node.daemon_startup import LOG_FILE as NODE_LOG
 from flurm.portable import trusted_paths
@@ -69,6 +70,9 @@ def command(config_path: Path | None) -> None:
       flurm start --config flurm.toml
     """
     config = read_config(config_path, to_start=True)
+    if is_spare(config.state_dir):
+        _start_spare(config)
+        return
     try:
         running = control_request(config, "/api/status", timeout_s=2.0)
     except NotRunningError as error:
@@ -87,7 +91,9 @@ def command(config_path: Path | None) -> None:
     # This import is slow. It comes after the spawn so that `flurm stop` can see the start in progress.
     from flurm.app import client_conf
 
-    status = _wait_until_ready(config, child, log_path)
+    if (status := _wait_until_ready(config, child, log_path)) is None:
+        click.echo(f"another host has replaced this controller, so {config.member_name} continues as a compute node")
+        return
     if _is_serving(status):
         _await_local_node(config, child)
         click.echo(f"FLURM serves cluster {status['cluster']} on {status['address']} (pid {status['pid']})")
@@ -106,6 +112,19 @@ def command(config_path: Path | None) -> None:
     click.echo("next:")
     for item in _suggested_commands(config_path):
         click.echo(f"  {item}")
+
+
+def _start_spare(config: Config) -> None:
+    """Start the node daemon of a host that is not needed as a controller at present."""
+    from flurm.cli.cluster.hosts.service import Service
+
+    service = Service(config)
+    if pid := service.pid:
+        raise click.ClickException(f"the node daemon is already running (pid {pid}), and this host is a spare")
+    service.check_installation()
+    service.start()
+    service.wait_until_ready(lambda: None if service.pid else "flurmd is starting")
+    click.echo(f"{config.member_name} is up as a compute node, and becomes a controller when one is needed")
 
 
 class _ControllerProcess:
@@ -201,14 +220,16 @@ def _spawn_controller(
         ) from error
 
 
-def _wait_until_ready(config: Config, child: _ControllerProcess, log_path: Path) -> dict[str, Any]:
+def _wait_until_ready(config: Config, child: _ControllerProcess, log_path: Path) -> dict[str, Any] | None:
     """Wait until the controller is serving or waiting for other controllers, and return its status.
 
-    Raises ClickException if it exits or the wait times out.
+    Return None if it has become a spare. Raises ClickException if it exits or the wait times out.
     """
     started_s, has_warned = time.monotonic(), False
     while (elapsed_s := time.monotonic() - started_s) < READY_TIMEOUT_S:
         _check_alive(child)
+        if is_spare(config.state_dir):
+            return None
         try:
             status: dict[str, Any] = control_request(config, "/api/status", timeout_s=2.0)
         except NotRunningError:

@@ -24,7 +24,7 @@ from flurm.console.unavailable_nodes import format_counts, list_unavailable
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(config_path: Path | None, as_json: bool) -> None:
-    """Show the health of the controller, the number of nodes and jobs, and why nodes are drained or down.
+    """Show the cluster's health, how many machines may fail, its nodes and jobs, and why nodes are drained or down.
 
     On a controller host, root and the controller's user see the full status, and the exit status is 1 if the controller
     is not healthy. Other users, and all users of a compute node or a login host, see the host's role, its problems and
@@ -50,6 +50,10 @@ def command(config_path: Path | None, as_json: bool) -> None:
     status["host_role"] = "controller"
     if config.host_role:
         status["config_revision"] = read_cache(config.state_dir).revision
+    if (config.host_role or len(config.controllers) > 1) and status.get("serves"):
+        from flurm.cli.cluster.host_status import fetch_tolerance
+
+        status["tolerance"] = fetch_tolerance(config_path)
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:
@@ -70,10 +74,15 @@ def _status_lines(
     """Yield the (label, text) lines of `flurm status` for an `/api/status` response."""
     role, health = status.get("consensus", "unknown"), status["status"]
     unavailable, warnings = [*list_unavailable(status)], [*_list_warnings(status, config), *peer_problems]
-    if health == "healthy" and (unavailable or warnings or status.get("page_failure")):
+    tolerance = status.get("tolerance") or {}
+    if health == "healthy" and (unavailable or warnings or status.get("page_failure") or tolerance.get("failed")):
         health = "needs attention; see below"
     yield "cluster", f"{status['cluster']} ({health})"
     yield "controller", f"{status['controller']} on {status['address']}, pid {status['pid']}, {role}"
+    if tolerance:
+        from flurm.cli.cluster.tolerance import describe
+
+        yield "failover", describe(tolerance)
     yield "up", f"{status['uptime_s']:.0f} s, version {status['version']}"
     if native := status.get("native_core"):
         yield "native core", native

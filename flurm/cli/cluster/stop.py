@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 import socket
 import time
@@ -13,6 +14,7 @@ import click
 from flurm.cli.common import NoSocketError, NotRunningError, control_request, read_config
 from flurm.cli.group import config_option
 from flurm.config import Config
+from flurm.config.directories import is_spare
 from flurm.config.discovery import CONTROL_SOCKET, is_started
 from flurm.portable.polling import open_exit_fd
 from flurm.portable.sockets import get_peer_ids
@@ -24,7 +26,7 @@ POLL_S = 0.05
 @click.command(name="stop")
 @config_option
 def command(config_path: Path | None) -> None:
-    """Stop the controller on this host.
+    """Stop the controller on this host, or the node daemon of a spare.
 
     Running jobs continue. If the controller is still starting, the command waits for it and then stops it.
 
@@ -33,6 +35,12 @@ def command(config_path: Path | None) -> None:
       flurm stop
     """
     config = read_config(config_path)
+    if is_spare(config.state_dir) and os.access(config.state_dir, os.W_OK):
+        from flurm.cli.cluster.hosts.service import Service
+
+        Service(config).stop()
+        click.echo("stopped")
+        return
     try:
         pid = control_request(config, "/api/status")["pid"]
     except NoSocketError:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.config.directories import is_spare
 from flurm.config.errors import ConfigError
 from flurm.config.records import ControllerAddress
 from flurm.config.toml_source import TomlSource
@@ -54,7 +55,8 @@ def merge_into(file: TomlSource, cluster: ClusterConfig, hostname: str) -> None:
         entry.name: {key: value for key, value in msgspec.structs.asdict(entry).items() if value}
         for entry in cluster.controllers
     }
-    if file.table["host_role"] == "controller":  # A controller that is joining is not a Raft member yet.
+    # A controller that is joining is not a Raft member yet.
+    if file.table["host_role"] == "controller" and not is_spare(str(file.table["state_dir"])):
         name = str(file.table.get("controller_name", hostname))
         controllers.setdefault(name, {"name": name, "host": file.table.get("slurmctld_host", "localhost")})
     if controllers:

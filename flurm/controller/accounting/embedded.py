@@ -35,6 +35,7 @@ from flurm.core.effects import Done
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, Row
 from flurm.otp import SystemPort
+from flurm.storage.errors import StorageError
 from flurm.util.os_errors import describe_error
 from flurm.util.threads import background_thread, run_in_thread
 from protocol.auth import CredentialError
@@ -50,7 +51,7 @@ MARK_CREDENTIAL_USED = "opening"
 CALLS = (MARK_CREDENTIAL_USED, *recovery.CALLS, *query_failover.CALLS)
 """The peer call types that this backend serves."""
 TIMEOUT_S, POLL_INTERVAL_S = 3.0, 0.01
-MAINTENANCE_WAIT_S = 1.0
+MAINTENANCE_WAIT_S, FLUSH_WAIT_S = 1.0, 5.0
 EXPIRY_INTERVAL_S = 600.0
 
 log = structlog.get_logger(__name__)
@@ -224,6 +225,16 @@ class EmbeddedBackend(AccountingBackend):
         """
         run = self._failover.query if self._peer_names() else self.query_locally
         return run(name, argument, txn)
+
+    def flush(self) -> str | None:
+        """Write the queued records and copy missing ones from other controllers. Return why that is unfinished."""
+        try:  # The thread continues with a long copy after the caller has its answer.
+            run_in_thread("writes the accounting history", self.store.flushed_database).result(FLUSH_WAIT_S)
+        except TimeoutError:
+            return "the accounting history is being copied"
+        except (AccountingUnavailableError, StorageError) as error:
+            return str(error)
+        return None
 
     def repair_history(self) -> None:
         """Start replacing the local SQLite store with a copy of another controller's.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 import socket
 import ssl
@@ -110,20 +111,31 @@ def _exchange(address: str, claims: JoinClaims, request: JoinRequest, timeout_s:
 
     Raises OSError if another attempt may succeed, or JoinRejectedError for a permanent rejection.
     """
+    connection, answer = open_exchange(address, claims, request, timeout_s)
+    connection.close()
+    return answer
+
+
+def open_exchange(
+    address: str, claims: JoinClaims, request: JoinRequest, timeout_s: float
+) -> tuple[ssl.SSLSocket, Answer]:
+    """Do the same as `_exchange`, but also return the open connection."""
     host, _, port = address.rpartition(":")
     deadline_s = time.monotonic() + timeout_s
     sock = socket.create_connection((host.strip("[]"), int(port)), timeout=CONNECT_TIMEOUT_S)
     sock.settimeout(CALL_TIMEOUT_S)
-    with sock, _tls_context(claims).wrap_socket(sock) as connection:
+    with sock, contextlib.ExitStack() as on_failure:
+        connection = on_failure.enter_context(_tls_context(claims).wrap_socket(sock))
         _verify_controller(connection, claims.cluster)
         sent_s = time.time()
         messages.send(connection, request)
         response = msgspec.json.decode(
             messages.receive(connection, deadline_s, messages.MAX_RESPONSE_BYTES), type=JoinResponse
         )
-    if response.error and not response.retry:
-        raise JoinRejectedError(f"{address}: {response.error}")
-    return Answer(response, address, sent_s)
+        if response.error and not response.retry:
+            raise JoinRejectedError(f"{address}: {response.error}")
+        on_failure.pop_all()
+    return connection, Answer(response, address, sent_s)
 
 
 def _tls_context(claims: JoinClaims) -> ssl.SSLContext:

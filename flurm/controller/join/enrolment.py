@@ -23,11 +23,12 @@ from flurm.controller.ha.membership import Membership, MembershipChangeError
 from flurm.controller.join import relocation, srun_ports
 from flurm.controller.join.credential import check_public_key
 from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
-from flurm.controller.join.tokens import CONTROLLER, LOGIN, NODE, JoinClaims, move_id
-from flurm.core.commands import AnyCommand, AuditAdminRequest, EnrolHost, UseJoinToken
+from flurm.controller.join.tokens import AUTO, CONTROLLER, LOGIN, NODE, WITH_CA_KEY, WITH_NODE, JoinClaims, move_id
+from flurm.core.commands import AnyCommand, AuditAdminRequest, EnrolHost, ForgetHost, RetireHost, UseJoinToken
 from flurm.core.effects import Rejected
 from flurm.core.nodes import dynamic, join_tokens
-from flurm.core.records.cluster import Cluster, EnrolledHost
+from flurm.core.nodes.host_credentials import find_automatic_host
+from flurm.core.records.cluster import Cluster, EnrolledHost, format_host_id
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.nodes import Node
 from flurm.net.hosts import resolve_host
@@ -38,7 +39,7 @@ from flurm.tls.files import CA, CA_KEY
 PROBE_TIMEOUT_S = 4.0
 RESERVATION_S = 600.0
 """How long a name is reserved for a host that has enrolled but is not yet a node or a Raft member."""
-_ADDRESS = re.compile(r"[A-Za-z0-9.:_-]{1,253}")
+ADDRESS = re.compile(r"[A-Za-z0-9.:_-]{1,253}")
 
 
 class _RefusedError(Exception):
@@ -47,7 +48,7 @@ class _RefusedError(Exception):
 
 def listening_ports(config: Config, role: str) -> dict[str, int]:
     """Return the ports on which a host of this role must be reachable, by the name of their setting."""
-    keys = {CONTROLLER: ("slurmctld_port", "raft_port", "join_port"), NODE: ("slurmd_port",), LOGIN: ()}[role]
+    keys = ("slurmctld_port", "raft_port", "join_port") * (role in WITH_CA_KEY) + ("slurmd_port",) * (role in WITH_NODE)
     return {key: getattr(config, key) for key in keys}
 
 
@@ -89,7 +90,11 @@ def _may_run_node(address: str, node: Node) -> bool:
 
 def find_conflict(cluster: Cluster, members: Configuration, role: str, name: str, address: str) -> str | None:
     """Return why the cluster cannot take a host with this name and address, or None if it can."""
-    if role == CONTROLLER:
+    if role == CONTROLLER and find_automatic_host(cluster, name):
+        return (
+            f"duplicate name: the cluster already has a host {name}; run `flurm cluster remove {name}`, or use --name"
+        )
+    if role in WITH_CA_KEY:
         for member in members.members:
             known = members.addresses.get(member, "")
             if member == name or known.rpartition(":")[0].strip("[]") == address:
@@ -98,7 +103,7 @@ def find_conflict(cluster: Cluster, members: Configuration, role: str, name: str
                     f"{member} at {known}. If this host replaces it, first run `flurm cluster remove {member}` on a "
                     "controller; otherwise use --name or --advertise"
                 )
-    elif role == NODE:
+    if role in WITH_NODE:
         node = cluster.nodes.get(name)
         if node is None and not dynamic.can_add_nodes(cluster):
             return f"the cluster already has {len(cluster.nodes)} nodes; raise MaxNodeCount"
@@ -108,6 +113,10 @@ def find_conflict(cluster: Cluster, members: Configuration, role: str, name: str
                 f"first run `flurm scontrol delete nodename={name}`; otherwise choose another name with --name"
             )
     return None
+
+
+def _reservation_key(role: str, name: str) -> tuple[str, str]:
+    return NODE if role in WITH_NODE else role, name
 
 
 def redirect_to_leader(env: BaseEnvironment) -> JoinResponse:
@@ -149,9 +158,11 @@ class Enrolment:
             return redirect_to_leader(env)
         # A node registers under its source address. Its token must not make the leader connect to any other host.
         source = ipaddress.ip_address(peer)
-        address = (claims.role == CONTROLLER and request.address) or str(getattr(source, "ipv4_mapped", None) or source)
+        address = (claims.role in WITH_CA_KEY and request.address) or str(
+            getattr(source, "ipv4_mapped", None) or source
+        )
         try:
-            if not _ADDRESS.fullmatch(address):
+            if not ADDRESS.fullmatch(address):
                 raise _RefusedError(f"{address!r} is neither an IP address nor a host name")
             if request.step is Step.MOVE:
                 return self._move(claims, request, address)
@@ -160,7 +171,7 @@ class Enrolment:
             inspection = self._inspect(claims, request, address)
             if request.step is Step.INSPECT:
                 return JoinResponse(inspection=inspection)
-            if request.step is Step.RENEW:
+            if request.step is Step.RENEW and claims.role != AUTO:
                 return self._grant(claims, request, address)
             return self._enrol(claims, request, inspection)
         except (_RefusedError, ConfigError, MembershipChangeError) as error:
@@ -182,11 +193,11 @@ class Enrolment:
         if conflict := find_conflict(published.cluster, published.members, claims.role, request.node, address):
             raise _RefusedError(conflict)
         own_ports = {"slurmctld_port": config.slurmctld_port}
-        own_ports |= {"raft_port": config.raft_port} if claims.role == CONTROLLER else {}
+        own_ports |= {"raft_port": config.raft_port} if claims.role in WITH_CA_KEY else {}
         host_ports, port_range = listening_ports(config, claims.role), config.srun_port_range or ""
-        if claims.role == NODE and request.slurmd_port:
+        if claims.role in WITH_NODE and request.slurmd_port:
             host_ports["slurmd_port"] = request.slurmd_port
-        own_srun_ports = self._srun_ports.open(port_range) if port_range and claims.role == NODE else ()
+        own_srun_ports = self._srun_ports.open(port_range) if port_range and claims.role in WITH_NODE else ()
         return Inspection(
             time.time(),
             address,
@@ -206,12 +217,12 @@ class Enrolment:
             raise _RefusedError(f"the controller cannot connect to this host at {closed}; {advice}")
         ports = [port for port in request.srun_ports[:2] if port in parse_srun_ports(inspection.srun_port_range)]
         warning = srun_ports.find_problem("the controller", inspection.address, ports, inspection.srun_port_range)
-        if claims.role == CONTROLLER:
+        if claims.role in WITH_CA_KEY:
             problem = find_gateway_problem("the controller", inspection.address, inspection.gateway_port)
             warning = "; also, ".join(filter(None, (warning, problem)))
         directory = Path(config.raft_certificate).parent
-        authority = {name: (directory / name).read_bytes() for name in (CA, CA_KEY) if claims.role == CONTROLLER}
-        jwt_key = load_existing_jwt_key(config) if claims.role == CONTROLLER else None
+        authority = {name: (directory / name).read_bytes() for name in (CA, CA_KEY) if claims.role in WITH_CA_KEY}
+        jwt_key = load_existing_jwt_key(config) if claims.role in WITH_CA_KEY else None
         if claims.role != LOGIN:
             self._reserve(claims.role, request.node, inspection.address)
         response = self._grant(claims, request, inspection.address)
@@ -234,7 +245,7 @@ class Enrolment:
     def _grant(self, claims: JoinClaims, request: JoinRequest, address: str) -> JoinResponse:
         """Consume one use of the token, enrol the host's credential, and return the MUNGE key or an error."""
         # A controller enrols itself once it is a member.
-        enrols = request.public_key and claims.role != CONTROLLER
+        enrols = claims.role == AUTO or (request.public_key and claims.role != CONTROLLER)
         if enrols and (problem := check_public_key(request.public_key)):
             return JoinResponse(error=problem)
         response = self._redeem(claims.id, request)
@@ -242,6 +253,10 @@ class Enrolment:
             return response
         now_s = int(time.time())
         host = EnrolledHost(claims.role, request.node, address, now_s, request.public_key, key_id(response.munge_key))
+        if claims.role == AUTO:
+            host = host.with_(role=CONTROLLER, is_automatic=True)
+            if node := self._system.env.published.cluster.hosts.get(format_host_id(NODE, host.name)):
+                self._commit(ForgetHost(now_s=now_s, id=node.id, public_key=node.public_key))
         return self._commit(EnrolHost(now_s=now_s, host=host)) or response
 
     def _move(self, claims: JoinClaims, request: JoinRequest, address: str) -> JoinResponse:
@@ -265,13 +280,13 @@ class Enrolment:
         now_s = time.monotonic()
         with self._lock:
             self._reserved = {key: entry for key, entry in self._reserved.items() if entry[1] > now_s}
-            holder, _ = self._reserved.setdefault((role, name), (address, now_s + RESERVATION_S))
+            holder, _ = self._reserved.setdefault(_reservation_key(role, name), (address, now_s + RESERVATION_S))
         if holder != address:
             raise _RefusedError(f"duplicate name: {holder} is also joining as {name}; choose another name with --name")
 
     def _release(self, role: str, name: str) -> None:
         with self._lock:
-            self._reserved.pop((role, name), None)
+            self._reserved.pop(_reservation_key(role, name), None)
 
     def _finish(self, claims: JoinClaims, request: JoinRequest, address: str) -> JoinResponse:
         env, name = self._system.env, request.node
@@ -294,6 +309,10 @@ class Enrolment:
                     Membership(self._system).remove(name)
                 with self._lock:
                     self._awaits_admission.pop(name, None)
+        elif claims.role == AUTO and request.step is Step.WITHDRAW:
+            host = find_automatic_host(env.published.cluster, name)
+            if host is not None and host.public_key == request.public_key:
+                self._commit(RetireHost(now_s=int(time.time()), id=host.id))
         self._release(claims.role, name)
         return JoinResponse()
 

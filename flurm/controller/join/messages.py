@@ -37,6 +37,10 @@ class Step(enum.Enum):
     """Change the address of a controller, which signs the token itself."""
     FETCH = "fetch"
     """Return a host's new keys. The host's signature takes the place of the token."""
+    ASSIGN = "assign"
+    """Tell an automatic host whether it must run a controller. A spare offers itself by adding its `address`."""
+    ADMINISTER = "administer"
+    """Authenticate an automatic host, which then sends a line with the name and JSON of an administrative request."""
     UPGRADE = "upgrade"
     """Record a host's progress in an upgrade, and return its order. It is signed like FETCH."""
 
@@ -107,6 +111,16 @@ class KeyDelivery(msgspec.Struct, frozen=True):
     delay_s: float
 
 
+class Assignment(msgspec.Struct, frozen=True):
+    """Whether the leader of `term` needs a controller on an automatic host, which asks again after `interval_s`."""
+
+    is_needed: bool
+    term: int
+    interval_s: float
+    is_changing: bool
+    """Whether voters are being added or removed."""
+
+
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """A controller's answer to a joining node: the MUNGE key or an error.
 
@@ -129,6 +143,7 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     delivery: KeyDelivery | None = None
     upgrade: UpgradeOrder | None = None
     chunk: bytes = b""
+    assignment: Assignment | None = None
 
 
 class MessageTooLongError(Exception):

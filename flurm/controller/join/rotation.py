@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from flurm import tls
 from flurm.bridge.cluster_config import poll_interval_s
@@ -23,7 +23,7 @@ from flurm.controller.join.credential import ClusterKeys, is_signed_by, seal
 from flurm.controller.join.messages import JoinRequest, JoinResponse, KeyDelivery
 from flurm.controller.join.tokens import CONTROLLER, LOGIN, NODE
 from flurm.core.commands import AnyCommand, DeliverKeys, RotateKeys
-from flurm.core.nodes.host_credentials import STALE
+from flurm.core.nodes.host_credentials import STALE, is_rotating
 from flurm.core.records.cluster import Cluster, EnrolledHost, KeyRotation
 from flurm.tls.renewal import AUTHORITY_DAYS
 
@@ -34,8 +34,14 @@ FETCH_TIME_S = 8
 def find_recipients(cluster: Cluster, members: Iterable[str], munge_key: bytes) -> list[EnrolledHost]:
     """Return the hosts that are still part of the cluster and were given its present MUNGE key."""
     names, current = {CONTROLLER: set(members), NODE: cluster.nodes}, key_id(munge_key)
-    hosts = (host for host in cluster.hosts.values() if host.role == LOGIN or host.name in names[host.role])
-    return sorted((host for host in hosts if host.key_id == current), key=lambda host: host.id)
+    hosts = (
+        host
+        for host in cluster.hosts.values()
+        if host.role == LOGIN or host.is_automatic or host.name in names[host.role]
+    )
+    return sorted(
+        (host for host in hosts if host.key_id == current and not host.has_fixed_keys), key=lambda host: host.id
+    )
 
 
 def build_command(
@@ -61,6 +67,23 @@ def authenticate(cluster: Cluster, request: JoinRequest) -> EnrolledHost | None:
     """Return the host that has signed a request for new keys, or None."""
     host = cluster.hosts.get(request.host_id)
     return host if host and is_signed_by(host.public_key, request.signature, host.id, request.attempt) else None
+
+
+def authenticate_automatic_host(
+    cluster: Cluster, request: JoinRequest, munge_key: bytes, now_s: float
+) -> EnrolledHost | None:
+    """Return the automatic host that has signed a request in its own name, unless it has missed a change of keys."""
+    host = authenticate(cluster, request)
+    if host is None or not host.is_automatic or host.name != request.node:
+        return None
+    return host if host.key_id == key_id(munge_key) or is_rotating(cluster, now_s) else None
+
+
+def is_late_spare(cluster: Cluster, host: EnrolledHost, members: Collection[str], now_s: float) -> bool:
+    """Return whether a spare was offline during the latest rotation. It may be stolen, like a node that was."""
+    latest = cluster.key_rotation
+    has_missed = latest is not None and not latest.is_running(now_s) and host.key_id != latest.key_id
+    return has_missed and host.is_automatic and host.name not in members
 
 
 def deliver(

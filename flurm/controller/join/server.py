@@ -14,9 +14,10 @@ import re
 import socket
 import ssl
 import time
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import structlog
@@ -25,9 +26,10 @@ from flurm import tls
 from flurm.config import Config, TlsFiles
 from flurm.config.addresses import uses_ipv6
 from flurm.config.key_file import MungeKeyFile
+from flurm.config.records import bracket_ipv6
 from flurm.controller import messages as m
 from flurm.controller.join import messages, rotation, tokens
-from flurm.controller.join.enrolment import Enrolment, redirect_to_leader
+from flurm.controller.join.enrolment import ADDRESS, Enrolment, redirect_to_leader
 from flurm.controller.join.messages import JoinRequest, JoinResponse, MessageTooLongError, Step
 from flurm.controller.join.rollout import RolloutService
 from flurm.controller.join.slots import ConnectionSlots
@@ -43,7 +45,11 @@ from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError
 from flurm.tls.issuing import DAY_S
 from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import background_thread
+from protocol.admin_requests import MAX_REQUEST_BYTES
 from protocol.auth.tokens import TokenKey
+
+if TYPE_CHECKING:
+    from flurm.controller.ha.voter_placement import VoterPlacement
 
 MAX_CONNECTIONS = 64
 """Connections served concurrently. Further ones wait in the backlog."""
@@ -53,6 +59,11 @@ CERTIFICATE_DAYS = 3650
 RENEWAL_MARGIN_S = 30 * DAY_S
 NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 ATTEMPT_ID = re.compile(r"[A-Za-z0-9_-]{16,64}")
+_MAY_ADMINISTER = JoinResponse()
+_NOT_AUTOMATIC = (
+    "this host was removed, or missed a change of the cluster's keys; run `flurm join` here with a new token from "
+    "`flurm nodes token create --role auto`"
+)
 
 log = structlog.get_logger(__name__)
 
@@ -86,11 +97,19 @@ class JoinServer:
     It outlives all supervised processes. The constructor raises OSError or CertificateError.
     """
 
-    def __init__(self, config: Config, system: Any, files: TlsFiles, munge_key: bytes) -> None:
+    def __init__(
+        self,
+        config: Config,
+        system: Any,
+        files: TlsFiles,
+        munge_key: bytes,
+        placement: VoterPlacement,
+        administer: Callable[[str, bytes], bytes],
+    ) -> None:
         """Listen on `join_port` and start handing out `munge_key` to nodes with a valid join token.
 
-        `system` is the controller's actor system, which commits each use of a token. Raises OSError or
-        CertificateError.
+        `system` is the controller's actor system, which commits each use of a token. `administer` returns the response
+        to the name and body of an automatic host's administrative request. Raises OSError or CertificateError.
         """
         self.files = files
         self._initial_key = munge_key
@@ -100,6 +119,8 @@ class JoinServer:
         self._is_managed = config.host_role is not None
         self._enrolment = Enrolment(system, self._redeem_token, self._commit)
         self._rollouts = RolloutService(system.env, self._commit)
+        self.placement = placement
+        self._administer = administer
         self._slots = ConnectionSlots(MAX_CONNECTIONS)
         self._closed = False
         self._sockets = listen_on_families(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
@@ -122,7 +143,7 @@ class JoinServer:
         """Return the key that signs the tokens of a role. Raises InvalidJoinTokenError if there is none."""
         if role != tokens.NODE and not self._is_managed:
             raise InvalidJoinTokenError(f"{role} tokens require a cluster that was set up with `flurm init`")
-        if role != tokens.CONTROLLER:
+        if role not in tokens.WITH_CA_KEY:
             return self.key
         try:
             return tokens.derive_controller_key(tls.read_authority(Path(self.files.certificate).parent))
@@ -163,12 +184,20 @@ class JoinServer:
             with self._refresh_context().wrap_socket(sock.dup(), server_side=True) as connection:
                 line = messages.receive(connection, deadline_s)
                 if line:
-                    messages.send(connection, self._handle_request(line, sock, peer))
+                    messages.send(connection, response := self._handle_request(line, sock, peer))
+                    if response is _MAY_ADMINISTER:
+                        self._serve_administrator(connection)
         except (OSError, MessageTooLongError) as error:
             log.warning("node join request failed", peer=peer, reason=str(error))
         finally:
             self._slots.release(sock)
             sock.close()
+
+    def _serve_administrator(self, connection: ssl.SSLSocket) -> None:
+        """Serve the one administrative request of an authenticated automatic host."""
+        name, _, body = messages.receive(connection, time.monotonic() + TIMEOUT_S, MAX_REQUEST_BYTES).partition(b" ")
+        if name:
+            connection.sendall(self._administer(name.decode(errors="replace"), body) + b"\n")
 
     def _refresh_context(self) -> ssl.SSLContext:
         """Reload the TLS context so that a renewed certificate applies at once, keeping the old one on error."""
@@ -198,6 +227,8 @@ class JoinServer:
                 )
             if request.step in (Step.FETCH, Step.UPGRADE):
                 return self._deliver_keys(request, sock, peer)
+            if request.step in (Step.ASSIGN, Step.ADMINISTER):
+                return self._answer_automatic_host(request, sock, peer)
             role = tokens.decode_unverified(request.token).role
             if role != tokens.NODE and request.step is None:
                 raise InvalidJoinTokenError(f"this is a {role} token; use it with `flurm join`")
@@ -249,7 +280,29 @@ class JoinServer:
             if host not in hosts:
                 return JoinResponse(error=STALE)
             return self._rollouts.handle(host, request.upgrade, hosts, self._system.env.release)
+        if rotation.is_late_spare(published.cluster, host, published.members.members, time.time()):
+            return JoinResponse(error=STALE)
         return rotation.deliver(published.cluster, host, self.munge_key, self._commit)
+
+    def _answer_automatic_host(self, request: JoinRequest, sock: socket.socket, peer: str) -> JoinResponse:
+        """Tell a host whether it must run a controller, or let it administer the cluster."""
+        env = self._system.env
+        if not (env.published.is_active_leader and env.published.known_cluster):
+            return redirect_to_leader(env)
+        host = rotation.authenticate_automatic_host(env.published.cluster, request, self.munge_key, time.time())
+        if host is not None:
+            self._slots.mark_authenticated(sock)
+        if request.step is Step.ADMINISTER:
+            if host is None:
+                log.warning("administrative request refused: not an automatic host", node=request.node, peer=peer)
+            return _MAY_ADMINISTER if host else JoinResponse(error=_NOT_AUTOMATIC)
+        # A host that has been removed must still learn that it can stop its controller.
+        is_offer = host is not None and ADDRESS.fullmatch(request.address)
+        address = f"{bracket_ipv6(request.address)}:{env.config.raft_port}" if is_offer else ""
+        try:
+            return JoinResponse(assignment=self.placement.answer(request.node, address))
+        except OtpError as error:
+            return JoinResponse(error=str(error), retry=True)
 
     def _commit(self, command: AnyCommand) -> JoinResponse | None:
         """Commit a command, and return the response for the host if that fails."""

@@ -4,8 +4,8 @@ A token is a JWT (RFC 7519, HS256) signed with a key derived from the MUNGE key,
 no outsider can forge it. The node cannot verify it. It trusts the token's source and takes the controllers' CA from it,
 so the token must reach the node over a confidential, tamper-proof channel.
 
-Every host holds the MUNGE key, so a controller token is signed with a key derived from the CA key instead. The role is
-a prefix of the token's ID, which binds it to the token's record in the cluster state as well as to the signature.
+Every host holds the MUNGE key, so a token for the CA key is signed with a key derived from that one instead. The role
+is a prefix of the token's ID, which binds it to the token's record in the cluster state as well as to the signature.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from protocol.auth import CredentialError
 from protocol.auth.tokens import MAX_TOKEN_LENGTH, TokenKey, sign_jwt, verify_jwt
 
 PURPOSE = "flurm join token"
-ROLES = NODE, CONTROLLER, LOGIN = "node", "controller", "login"
+ROLES = NODE, CONTROLLER, LOGIN, AUTO = "node", "controller", "login", "auto"
+WITH_CA_KEY, WITH_NODE = (CONTROLLER, AUTO), (NODE, AUTO)
+"""The roles whose hosts get the CA key, and those whose hosts run jobs. An AUTO host is a controller when needed."""
 STANDALONE_TLS_DIRECTORY = "join"
 """The subdirectory of the state directory with the CA that tokens pin if the controller has no Raft certificate."""
 

@@ -599,6 +599,7 @@ class RpcService:
             config=self.env.config,
             config_files=self.env.config_files,
             members=self.published.members,
+            consensus=self.published.consensus,
             sackds=self.env.sackds,
             gpu_samples=self.env.gpu_samples,
             loads=self.published.loads.get,

@@ -7,6 +7,8 @@ are replaced as a whole (`flurm.core.compat.dispatch`). What `versions.OLDEST_LI
 
 from flurm.core.records.cluster import Cluster
 
+AUTOMATIC_HOSTS_VERSION = 8
+
 
 def supports_user_names(cluster: Cluster) -> bool:
     """Return whether crontabs and notification destinations can record their owner's name."""
@@ -36,3 +38,8 @@ def supports_output_start(cluster: Cluster) -> bool:
 def supports_lost_runs(cluster: Cluster) -> bool:
     """Return whether a job can wait for the nodes that it has lost, and its owner can end that wait."""
     return cluster.machine_version >= 8
+
+
+def supports_automatic_hosts(cluster: Cluster) -> bool:
+    """Return whether a host can be recorded as one that becomes a controller when it is needed."""
+    return cluster.machine_version >= AUTOMATIC_HOSTS_VERSION

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from immutables import Map
 
-from flurm.core.commands import DeliverKeys, EnrolHost, RotateKeys
+from flurm.core.commands import DeliverKeys, EnrolHost, ForgetHost, RetireHost, RotateKeys
 from flurm.core.outcome import Outcome, is_super_user, rejected
-from flurm.core.records.cluster import Cluster
+from flurm.core.records.cluster import Cluster, EnrolledHost, format_host_id
 from flurm.core.records.enums import Refusal
 
 MAX_HOSTS = 20_000
@@ -34,6 +34,33 @@ def enrol(cluster: Cluster, command: EnrolHost) -> Outcome:
     if host.id not in cluster.hosts and len(cluster.hosts) >= MAX_HOSTS:
         return rejected(cluster, Refusal.UNSPECIFIED, f"{MAX_HOSTS} hosts are enrolled; replacing the keys prunes them")
     return Outcome(cluster.with_(hosts=cluster.hosts.set(host.id, host)))
+
+
+def automatic_hosts(cluster: Cluster) -> list[EnrolledHost]:
+    """Return the hosts that run a controller only while they are needed as voters."""
+    return [host for host in cluster.hosts.values() if host.is_automatic]
+
+
+def find_automatic_host(cluster: Cluster, name: str) -> EnrolledHost | None:
+    """Return the automatic host with this name, if there is one."""
+    host = cluster.hosts.get(format_host_id("controller", name))
+    return host if host is not None and host.is_automatic else None
+
+
+def retire(cluster: Cluster, command: RetireHost) -> Outcome:
+    """Mark an automatic host as leaving."""
+    host = cluster.hosts.get(command.id)
+    if host is None or not host.is_automatic:
+        return rejected(cluster, Refusal.UNSPECIFIED, f"{command.id} is not an automatic host")
+    return Outcome(cluster.with_(hosts=cluster.hosts.set(host.id, host.with_(is_leaving=True))))
+
+
+def forget(cluster: Cluster, command: ForgetHost) -> Outcome:
+    """Delete a host's credential."""
+    host = cluster.hosts.get(command.id)
+    if host is None or host.public_key != command.public_key:
+        return Outcome(cluster)
+    return Outcome(cluster.with_(hosts=cluster.hosts.delete(host.id)))
 
 
 def rotate(cluster: Cluster, command: RotateKeys) -> Outcome:

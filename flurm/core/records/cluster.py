@@ -205,6 +205,12 @@ class EnrolledHost(Record, frozen=True):
     """Identifies the MUNGE key that the host was last given."""
     sealed_keys: bytes = b""
     """The keys of the latest rotation, encrypted to this host."""
+    is_automatic: bool = False
+    """Whether this host runs jobs, and a controller only while it is needed as a voter (`flurm.raft.placement`)."""
+    is_leaving: bool = False
+    """Whether this automatic host is to be forgotten once it is no longer a member."""
+    has_fixed_keys: bool = False
+    """Whether this host cannot replace its key files, and is enrolled only because it is automatic."""
 
     @property
     def id(self) -> str:

@@ -177,14 +177,17 @@ class CredentialSocket(ABC):
         """Return the number of connections that have not been answered yet."""
         return len(self._sessions)
 
-    def close(self) -> None:
+    def close(self, *, keeps_socket: bool = False) -> None:
         """Stop serving and remove the socket file, unless another process has replaced it.
 
-        In a restart in place, the current clients are answered, and new ones wait for the next release.
+        In a restart in place or with `keeps_socket`, the current clients are answered, and new ones wait for the daemon
+        that replaces this process.
         """
         if self._closed:
             return
-        self._draining = inherited_fds.is_handing_over()
+        if keeps_socket:
+            inherited_fds.keep_for_successor(self._socket)
+        self._draining = keeps_socket or inherited_fds.is_handing_over()
         deadline_s = time.monotonic() + _TICK_S
         while self._draining and self._sessions and time.monotonic() < deadline_s:
             time.sleep(0.01)

@@ -70,13 +70,13 @@ class MungeService:
             )
             log.warning("cannot create the MUNGE socket", path=self.path, reason=str(error), advice=advice)
 
-    def close(self) -> None:
-        """Stop serving or standing by."""
+    def close(self, *, keeps_socket: bool = False) -> None:
+        """Stop serving or standing by. With `keeps_socket`, clients wait for the daemon that replaces this process."""
         self._stop.set()
         if self._thread is not None:
             self._thread.join(self._standby_s)
         if self.socket is not None:
-            self.socket.close()
+            self.socket.close(keeps_socket=keeps_socket)
 
     def _serve(self) -> None:
         """Bind the MUNGE socket and serve it in the background. Raises SocketInUseError if it is taken."""

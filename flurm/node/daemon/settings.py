@@ -15,6 +15,7 @@ from flurm.config import Config, SlurmdConfig
 from flurm.config.accounting import has_extern_steps
 from flurm.config.addresses import flurmd_port, wildcard_address
 from flurm.config.dynamic_node import DynamicNode, parse_dynamic_node
+from flurm.config.nodes import controller_memory_mib
 from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import CGROUP_CONF, MPI_CONF
 from flurm.config.topology import node_topology_env
@@ -29,6 +30,7 @@ from flurm.node.gres.detect import GpuHost
 from flurm.node.gres.host import GpuDriverError
 from flurm.node.images.detection import RuntimeSettings, includes_pyxis
 from flurm.node.prolog_epilog import ProgramSettings, program_settings
+from flurm.portable.machine import total_memory
 from protocol import versions
 from protocol.hostlist import expand
 from protocol.versions import Version
@@ -137,7 +139,8 @@ def build_flurmd_settings(
     hostname = socket.gethostname().partition(".")[0]
     name = config.slurmd.node_name or hostname
     if joins_with is None and config.host_role and config.node(name) is None:
-        joins_with = ""
+        reserves_memory = config.host_role == "controller" and config.slurmd.memory is None
+        joins_with = f"MemSpecLimit={controller_memory_mib(total_memory() >> 20)}" if reserves_memory else ""
     dynamic = parse_dynamic_node(joins_with or node_conf)
     slurmd = _with_dynamic_definition(_with_node_definition(config, name), dynamic, config.config_overrides)
     default_gres = config.node_defaults.get("Gres") if joins_with is not None and config.node(name) is None else None

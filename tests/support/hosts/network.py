@@ -121,9 +121,9 @@ class Host:
         """Start a command, with its output in the host's file `log`."""
         return self._sandbox.spawn(self._argv(f"exec >{log} 2>&1; {command}", user), f"{self._disk}.log")
 
-    def init(self, options: str = "") -> JoinCommands:
+    def init(self, options: str = "", prefix: str = "") -> JoinCommands:
         """Run `flurm init` and return the commands that it prints."""
-        return JoinCommands.parse(self.check(f"flurm init {options}"))
+        return JoinCommands.parse(self.check(f"{prefix} flurm init {options}"))
 
     def path(self, path: str) -> Path:
         """Return the path through which the test reaches a file of the running host."""

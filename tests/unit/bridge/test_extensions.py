@@ -53,6 +53,7 @@ ON_THE_WIRE = [
     (table.LoginAudit(1, "i", "s"), "login", b'{"uid":1,"issuer":"i","subject":"s"}'),
     (ProbeRequest("a"), "notify", b'{"type":"test","name":"a"}'),
     (table.LocateGateways(), "gateway", b""),
+    (table.GetFaultTolerance(), "tolerance", b""),
     (IssueRequest(DIGEST), "code", f'{{"digest":"{DIGEST}","user":null}}'.encode()),
     (RedeemRequest(DIGEST, DIGEST, ""), "redeem",
         f'{{"code_digest":"{DIGEST}","digest":"{DIGEST}","label":""}}'.encode()),

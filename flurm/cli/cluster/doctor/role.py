@@ -63,7 +63,7 @@ def _is_daemon_running(host: LocalHost) -> bool:
 
 
 def _start_advice(host: LocalHost) -> str:
-    if host.role is HostRole.CONTROLLER:
+    if host.role is HostRole.CONTROLLER or host.config.is_automatic_host:
         command = controller_start_command(host.config)
     elif Path(UNIT_DIRECTORY, "flurmd.service").exists():
         command = "systemctl start flurmd"

@@ -14,11 +14,12 @@ from pathlib import Path
 import click
 
 from flurm.app.host_changes import LOCK_FILE, RECORD_FILE
+from flurm.app.spare_host import FORMER_STATE
 from flurm.cli.daemons.daemon import set_safe_umask
 from flurm.client.errors import RpcError
 from flurm.config import Config, ConfigError, load
 from flurm.config.auth import JWT_KEY_FILE
-from flurm.config.directories import has_controller_state
+from flurm.config.directories import SPARE_FILE, has_controller_state
 from flurm.config.discovery import CLIENT_CONF
 from flurm.config.drop_in import SYSTEM_SLURM_CONF
 from flurm.config.jwt_key import ORIGIN_SUFFIX
@@ -118,7 +119,7 @@ def _membership_files(path: Path, config: Config) -> list[Path]:
     credential = CREDENTIAL_FILE, AUTHORITIES_FILE, KEY_FILE_NAME + NEXT_SUFFIX, JWT_KEY_FILE + ORIGIN_SUFFIX
     return [
         path,
-        *(Path(config.state_dir, name) for name in (*names, *credential, RECORD_FILE, LOCK_FILE)),
+        *(Path(config.state_dir, name) for name in (*names, *credential, RECORD_FILE, LOCK_FILE, SPARE_FILE)),
         *certificates,
     ]
 
@@ -177,7 +178,7 @@ def remove_membership(path: Path, config: Config) -> Path | None:
         link.unlink()
     for file in reversed(_membership_files(path, config)):
         file.unlink(missing_ok=True)
-    if has_controller_state(config):
+    if has_controller_state(config) or (state_dir / FORMER_STATE).exists():
         entries = [entry for entry in state_dir.iterdir() if not (entry.name.startswith("left-") or entry.is_mount())]
         archive = Path(tempfile.mkdtemp(prefix="left-", dir=state_dir))
         for entry in entries:

@@ -21,12 +21,13 @@ from flurm import tls
 from flurm.app import client_conf
 from flurm.app.host_sync import fetch_update
 from flurm.app.managed_host import install_host
-from flurm.cli.cluster.hosts import credential, files, network, preparation, requests
+from flurm.app.spare_host import mark_spare
+from flurm.cli.cluster.hosts import automatic, credential, files, network, preparation, requests
 from flurm.cli.cluster.hosts.service import Service
 from flurm.client.errors import RpcError
 from flurm.config import Config, builtin_munge_socket_path, load
 from flurm.config.auth import JWT_KEY_FILE
-from flurm.config.directories import has_controller_state
+from flurm.config.directories import has_controller_state, is_spare
 from flurm.config.jwt_key import ORIGIN_SUFFIX, SUPPLIED
 from flurm.config.managed.rules import HOST_KEYS, find_secrets
 from flurm.config.munge_key import KEY_FILE_NAME, load_or_create_munge_key, munge_key_path
@@ -37,7 +38,7 @@ from flurm.controller.join.client import Answer, JoinError
 from flurm.controller.join.credential import HostCredential
 from flurm.controller.join.enrolment import describe_firewall, find_closed_port, find_gateway_problem
 from flurm.controller.join.messages import Inspection, JoinRequest, JoinResponse, Step
-from flurm.controller.join.tokens import CONTROLLER, NODE, JoinClaims
+from flurm.controller.join.tokens import AUTO, CONTROLLER, NODE, WITH_CA_KEY, WITH_NODE, JoinClaims
 from flurm.net.ports import listen_on
 from flurm.net.rpc import UnreachableError
 from flurm.net.server.credential_socket import find_bind_problem
@@ -91,36 +92,14 @@ class Join:
         self._claims, self._timeout_s = claims, timeout_s
         self._request = JoinRequest(token.strip(), name, secrets.token_urlsafe(24), address=address)
         self._credential = HostCredential()
+        self._host_role = CONTROLLER if claims.role == AUTO else claims.role
 
     def run(self, path: Path, current: Config, foreground: bool, *, changes_host: bool = False) -> Service:
         """Join a host whose configuration so far is `current`, and return its daemon once it is ready."""
         self._check_host(current)
-        planned = Service(msgspec.structs.replace(current, host_role=self._claims.role), foreground)
-        planned.check_unit()
-        planned.check_installation()
-        inspection = self._inspect()
-        has_own_port = "slurmd_port" in TomlSource.read(current.source).table.get("slurmd", {})
-        if has_own_port and self._claims.role == NODE:
-            self._request = msgspec.structs.replace(self._request, slurmd_port=current.slurmd.slurmd_port)
-            inspection = self._inspect()
+        inspection = self._prepare(current, foreground)
         saved = files.SavedFiles(path, current)
-        check_munge_socket(current, self._claims.role)
-        any_address = "::" if ":" in inspection.address else ""
-        with (
-            network.listening(self._request.address or any_address, inspection.host_ports),
-            srun_ports.listening(current.srun_port_range or inspection.srun_port_range) as ports,
-            contextlib.ExitStack() as gateway,
-        ):
-            if self._claims.role == CONTROLLER and inspection.gateway_port:
-                with contextlib.suppress(OSError):  # The controller works without its gateway, and logs the cause.
-                    gateway.enter_context(listen_on(self._request.address, inspection.gateway_port))
-            self._request = msgspec.structs.replace(self._request, srun_ports=ports)
-            response = self._call(Step.ENROL).response
-        self._request = msgspec.structs.replace(self._request, srun_ports=())
-        leader = inspection.leader_host, inspection.leader_srun_ports, inspection.srun_port_range
-        no_gateway = find_gateway_problem("this host", inspection.leader_host, inspection.gateway_port)
-        for warning in filter(None, (response.warning, srun_ports.find_problem("this host", *leader), no_gateway)):
-            click.echo(f"Warning: {warning}.", err=True)
+        response = self._enrol(current, inspection)
         service, may_be_member = None, False
         try:
             preparation.choose(current, is_enabled=changes_host)
@@ -139,10 +118,45 @@ class Join:
                     preparation.undo(service.config)
                 saved.restore()
             raise
-        if self._claims.role == NODE:
+        if self._claims.role in WITH_NODE:
             with contextlib.suppress(JoinError):  # This only ends the reservation of the name, which also expires.
                 self._call(Step.ADMIT)
         return service
+
+    def _prepare(self, current: Config, foreground: bool) -> Inspection:
+        """Check what can be checked without using the token."""
+        planned = Service(msgspec.structs.replace(current, host_role=self._host_role), foreground)
+        planned.check_unit()
+        planned.check_installation()
+        inspection = self._inspect()
+        has_own_port = "slurmd_port" in TomlSource.read(current.source).table.get("slurmd", {})
+        if has_own_port and self._claims.role in WITH_NODE:
+            self._request = msgspec.structs.replace(self._request, slurmd_port=current.slurmd.slurmd_port)
+            inspection = self._inspect()
+        return inspection
+
+    def _enrol(self, current: Config, inspection: Inspection) -> JoinResponse:
+        """Let the leader check this host's ports, use the token, and return the response with the keys."""
+        check_munge_socket(current, self._claims.role)
+        any_address = "::" if ":" in inspection.address else ""
+        in_use = ("slurmd_port",) if is_flurmd_running(current) else ()
+        unused_ports = {key: port for key, port in inspection.host_ports.items() if key not in in_use}
+        with (
+            network.listening(self._request.address or any_address, unused_ports),
+            srun_ports.listening(current.srun_port_range or inspection.srun_port_range) as ports,
+            contextlib.ExitStack() as gateway,
+        ):
+            if self._claims.role in WITH_CA_KEY and inspection.gateway_port:
+                with contextlib.suppress(OSError):  # The controller works without its gateway, and logs the cause.
+                    gateway.enter_context(listen_on(self._request.address, inspection.gateway_port))
+            self._request = msgspec.structs.replace(self._request, srun_ports=ports)
+            response = self._call(Step.ENROL).response
+        self._request = msgspec.structs.replace(self._request, srun_ports=())
+        leader = inspection.leader_host, inspection.leader_srun_ports, inspection.srun_port_range
+        no_gateway = find_gateway_problem("this host", inspection.leader_host, inspection.gateway_port)
+        for warning in filter(None, (response.warning, srun_ports.find_problem("this host", *leader), no_gateway)):
+            click.echo(f"Warning: {warning}.", err=True)
+        return response
 
     def resume(self, config: Config, foreground: bool) -> Service:
         """Start the daemon of a host that has already joined, and complete an interrupted join."""
@@ -150,11 +164,8 @@ class Join:
         # After the keys were replaced, either the token or this host has an old key.
         is_own = config.host_role == role and self._is_own_token(config)
         is_known = is_own or credential.is_same_cluster(config, self._claims)
-        if (config.host_role, name) != (role, self._request.node) or not is_known:
-            raise JoinError(
-                f"this host has already joined cluster {config.cluster_name} as {config.host_role} {name}; run "
-                "`flurm leave` before you join another cluster, or with another role or name"
-            )
+        if (config.host_role, name) != (role, self._request.node) or not is_known or is_spare(config.state_dir):
+            raise self._already_joined(config)
         if self._request.address not in ("", config.slurmctld_host):
             raise JoinError(
                 f"this controller advertises {config.slurmctld_host}; to change that, run `flurm init --advertise "
@@ -185,6 +196,43 @@ class Join:
         if not foreground:  # A restarted container must keep running while it waits for the others.
             service.wait_until_ready(lambda: requests.find_obstacle(config))
         return service
+
+    def resume_as_automatic(self, path: Path, config: Config, foreground: bool) -> Service:
+        """Start the daemon of a host that has joined. A plain node, or a spare that lacks them, first gets the keys."""
+        is_own = config.is_automatic_host and self._is_own_token(config)
+        is_known = is_own or credential.is_same_cluster(config, self._claims)
+        runs_jobs = config.host_role == NODE or config.is_automatic_host
+        if not (is_known and runs_jobs and config.slurmd.node_name == self._request.node):
+            raise self._already_joined(config)
+        is_valid = self._claims.expires_s > time.time()
+        if is_own and is_valid and is_spare(config.state_dir):
+            config = self._learn_controllers(config)
+        if config.host_role == NODE or (
+            is_valid and is_spare(config.state_dir) and not (is_own and automatic.is_enrolled(config))
+        ):
+            if os.geteuid() != (uid := self._claims.controller_uid):
+                raise JoinError(f"the cluster's controllers run as uid {uid}; run this command as that user")
+            response = self._enrol(config, self._prepare(config, foreground))
+            with defer_signals():
+                Service(config).remove()  # Its jobs continue.
+                config = self._install(path, config, response)
+            click.echo("This host has the cluster's present keys, and becomes a controller when one is needed.")
+        service = Service(config, foreground)
+        service.check_installation()
+        service.start()
+        if not foreground:
+            service.wait_until_ready(lambda: requests.find_controller_obstacle(load(path)))
+        return service
+
+    def _already_joined(self, config: Config) -> JoinError:
+        role, name = (
+            AUTO if config.is_automatic_host else config.host_role,
+            configured_name(config, config.host_role or ""),
+        )
+        return JoinError(
+            f"this host has already joined cluster {config.cluster_name} as {role} {name}; run "
+            "`flurm leave` before you join another cluster, or with another role or name"
+        )
 
     def _enrol_again(self, config: Config, *, must_succeed: bool) -> Config:
         """Give a node or login host a credential and the present MUNGE key, and return its configuration."""
@@ -226,7 +274,7 @@ class Join:
         return config
 
     def _is_own_token(self, config: Config) -> bool:
-        if self._claims.role == CONTROLLER:
+        if self._claims.role in WITH_CA_KEY:
             key = tokens.derive_controller_key(tls.read_authority(files.tls_directory(config)))
         else:
             key = tokens.derive_signing_key(load_or_create_munge_key(config))
@@ -251,7 +299,7 @@ class Join:
         if is_flurmd_running(current):
             raise JoinError("a flurmd is already running on this host; stop it first")
         uid = self._claims.controller_uid
-        if os.geteuid() != uid and (self._claims.role == CONTROLLER or os.geteuid() != 0):
+        if os.geteuid() != uid and (self._claims.role in WITH_CA_KEY or os.geteuid() != 0):
             raise JoinError(f"the cluster's controllers run as uid {uid}; run this command as that user")
 
     def _inspect(self) -> Inspection:
@@ -262,7 +310,7 @@ class Join:
         if closed := find_closed_port(inspection.leader_host, inspection.leader_ports):
             advice = describe_firewall(inspection.leader_ports, inspection.srun_port_range)
             raise JoinError(f"this host cannot connect to the controller at {closed}; {advice}")
-        if self._claims.role == CONTROLLER:
+        if self._claims.role in WITH_CA_KEY:
             network.check_advertised(inspection.address)
             self._request = msgspec.structs.replace(self._request, address=inspection.address)
         self._offer_credential(inspection)
@@ -272,10 +320,10 @@ class Join:
         assert response.configuration is not None
         name, key_path = self._request.node, Path(current.state_dir, KEY_FILE_NAME)
         host: dict[str, Any] = TomlSource.read(current.source).table
-        host |= {"host_role": self._claims.role, "munge_key": str(key_path)}
+        host |= {"host_role": self._host_role, "munge_key": str(key_path)}
         host |= {key: getattr(current, key) for key in ("state_dir", "log_dir", "spool_dir")}
         write_atomically(key_path, [response.munge_key], 0o600)
-        if self._claims.role == CONTROLLER:
+        if self._claims.role in WITH_CA_KEY:
             host |= {"controller_name": name, "slurmctld_host": self._request.address, "raft_bootstrap": False}
             authority = tls.CertificateBundle({file: response.authority[file] for file in (CA, CA_KEY)})
             tls.write_bundle(files.tls_directory(current), authority, force=True)
@@ -288,10 +336,13 @@ class Join:
                 write_atomically(Path(current.state_dir, JWT_KEY_FILE), [response.jwt_key], 0o600)
             Path(current.raft_certificate).unlink(missing_ok=True)
             renew_if_due(files.tls_directory(current), name, time.time())
-        else:
+        if self._claims.role != CONTROLLER:
             host["slurmd"] = host.get("slurmd", {}) | {"node_name": name}
             if self._request.public_key:
                 credential.store(current.state_dir, self._credential, self._claims)
+        if self._claims.role == AUTO:
+            host["embedded_node"] = True
+            mark_spare(current.state_dir, "the host is joining")
         return install_host(path, host, response.configuration)
 
     def _withdraw(self, service: Service | None, may_be_member: bool, cause: BaseException) -> None:
@@ -306,7 +357,7 @@ class Join:
         if service is None:
             return
         service.remove()
-        if self._claims.role == NODE and service.config.node(self._request.node) is None:
+        if self._claims.role in WITH_NODE and service.config.node(self._request.node) is None:
             try:
                 if not requests.delete_node(service.config):
                     click.echo(f"Warning: node {self._request.node} has jobs, so it was not deleted", err=True)

@@ -55,7 +55,7 @@ def announce(config: Config, previous: str) -> None:
     _move_own_node(config, previous)
     if previous != config.slurmctld_host:
         click.echo(f"{config.member_name} has moved from {previous} to {config.slurmctld_host}.")
-        if len(members) == 1:
+        if list(members) == [config.member_name]:
             click.echo("The other hosts know only the old address. On each, run `flurm join` with a token of its role.")
 
 

@@ -13,6 +13,7 @@ from flurm.client.errors import RpcError
 from flurm.client.nodes import fetch_node
 from flurm.config import Config, builtin_munge_socket_path
 from flurm.config.auth import create_signer
+from flurm.config.directories import is_spare
 from flurm.node.daemon_startup import is_flurmd_running
 from protocol import admin_requests as admin
 from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, NodeStateFlag
@@ -74,7 +75,12 @@ def delete_node(config: Config) -> bool:
 
 
 def find_controller_obstacle(config: Config, *, must_serve: bool = True) -> str | None:
-    """Return why the local controller is not running or not serving clients, or None if it is."""
+    """Return why the local controller is not running or not serving clients, or None if it is.
+
+    On a spare, the node daemon takes its place.
+    """
+    if is_spare(config.state_dir):
+        return _find_node_obstacle(config, must_register=must_serve)
     try:
         status = control_request(config, "/api/status")
     except NotRunningError:
@@ -86,13 +92,19 @@ def find_controller_obstacle(config: Config, *, must_serve: bool = True) -> str 
 
 def find_obstacle(config: Config) -> str | None:
     """Return why this host cannot fulfil its role yet, or None if it is ready."""
-    if config.host_role == "controller":
+    if config.host_role == "controller" and not is_spare(config.state_dir):
         # Until a new controller has copied the history, losing the older controllers would lose it.
         return find_controller_obstacle(config) or ask(config, admin.FlushAccounting())
+    return _find_node_obstacle(config)
+
+
+def _find_node_obstacle(config: Config, *, must_register: bool = True) -> str | None:
     if not is_flurmd_running(config):
         return "flurmd is starting"
     if not (munge_socket := Path(builtin_munge_socket_path(config))).is_socket():
         return f"flurmd has not created the MUNGE socket {munge_socket}; if this persists, read its log and restart it"
+    if not must_register:
+        return None
     try:
         node = find_node(config)
     except RpcError as error:

@@ -20,6 +20,7 @@ import click
 from flurm.cli.cluster.hosts import installation
 from flurm.cli.common import CONTROLLER_LOG, write_public_file
 from flurm.config import Config
+from flurm.config.directories import is_spare
 from flurm.node.daemon_startup import LOG_FILE, SpoolLock, local_spool_dir
 from flurm.portable import trusted_paths
 from flurm.storage.lock import local_holder_pid
@@ -55,7 +56,9 @@ class Service:
         self.config, self.foreground = config, foreground
         self._is_controller = config.host_role in (None, "controller")
         self._unit = UNIT_DIRECTORY / ("flurm.service" if self._is_controller else "flurmd.service")
-        self._log = Path(config.log_dir, CONTROLLER_LOG if self._is_controller else LOG_FILE)
+        self._log = Path(
+            config.log_dir, CONTROLLER_LOG if self._is_controller and not is_spare(config.state_dir) else LOG_FILE
+        )
         self._child: subprocess.Popen[bytes] | None = None
         has_systemd = os.geteuid() == 0 and Path("/run/systemd/system").is_dir()
         self._uses_systemd = has_systemd and not foreground and config.host_role is not None
@@ -63,7 +66,7 @@ class Service:
     @property
     def pid(self) -> int | None:
         """The process ID of the running daemon, or None."""
-        if self._is_controller:
+        if self._is_controller and not is_spare(self.config.state_dir):
             return local_holder_pid(Path(self.config.state_dir))
         lock = SpoolLock(local_spool_dir(self.config))
         return lock.holder_pid() if lock.is_held() else None

@@ -1,0 +1,32 @@
+"""The line of `flurm status` and `flurm join` that says how many machines may fail."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.extensions import ask
+from protocol.extensions import GetFaultTolerance
+
+
+def fetch(controller: ControllerClient) -> dict[str, Any] | None:
+    """Return the leader's `FaultTolerance` as a JSON object, or None if no leader answers or it is too old."""
+    try:
+        return msgspec.structs.asdict(ask(controller.request, GetFaultTolerance()))
+    except (RpcError, CommandError, NotConfiguredError):
+        return None
+
+
+def describe(tolerance: dict[str, Any]) -> str:
+    """Return the result of `fetch` in words."""
+    failures, voters, failed = tolerance["failures"], tolerance["voters"], tolerance["failed"]
+    if len(voters) == 1:
+        return f"no machine may fail: {voters[0]} is the only controller, and it takes three to survive a failure"
+    verdict = f"{failures or 'no'} machine{'s' * (failures > 1)} may fail"
+    text = f"{verdict}: {len(voters) - len(failed)} of {len(voters)} controllers are working"
+    if not failed:
+        return text
+    return f"{text}; {', '.join(failed)} {'are' if len(failed) > 1 else 'is'} down or cannot store changes"
