@@ -129,6 +129,7 @@ sim-raft: $(READY) ## test Raft on simulated disks and networks and print failin
 	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc)
 	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc) --wipes
 	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc) --tails
+	$(PY) -m flurm.simulation raft --seeds $(SEEDS) --first $(FIRST) --processes $$(nproc) --placement
 
 otp: $(READY) ## benchmark the actor runtime against pykka, and test 10,000 random supervision trees against a model
 	$(PY) -m bench.otp

@@ -161,5 +161,6 @@ nav:
           - decisions/049-container-images.md
           - decisions/050-forwarded-workers.md
           - decisions/051-user-names.md
+          - decisions/052-voter-placement.md
           - decisions/055-cluster-upgrades.md
   - Changelog: changelog.md

@@ -206,8 +206,10 @@ class ControllerClient:
         self, addresses: Sequence[tuple[str, int]], version: int, can_repeat: bool
     ) -> contextlib.closing[Failover]:
         """Prepare the attempts of one request. Controllers that failed before come last, since they may hang."""
+        # In a lab, another machine may be off for days, and each command would first wait for it.
+        own_host = self.config.slurmctld_host if self.config.is_automatic_host else None
         failover = Failover(
-            sorted(addresses, key=self.failed_addresses.__contains__),
+            sorted(addresses, key=lambda address: (address in self.failed_addresses, address[0] != own_host)),
             lambda: self._make_ping(version),
             self.check_server,
             timeout_s=self.timeout_s,

@@ -21,6 +21,7 @@ from flurm.cli.control import ask
 from flurm.cli.daemons.daemon import DaemonError, DaemonUser, set_safe_umask
 from flurm.cli.group import config_option
 from flurm.config import Config
+from flurm.config.directories import is_spare
 from flurm.config.discovery import find_uninitialized_site
 from flurm.config.managed.cache import ClusterConfig
 from flurm.portable import trusted_paths
@@ -69,6 +70,9 @@ def create(config_path: Path | None, as_json: bool, file: str) -> None:
     if file.endswith("/"):
         raise click.UsageError(f"{file} is a directory; specify a file, such as {file}flurm.tar.gz")
     config, target = read_config(config_path), Path(file).absolute()
+    if is_spare(config.state_dir):
+        names = ", ".join(controller.name for controller in config.controllers)
+        raise click.ClickException(f"this host is a spare, which has no cluster state; run this on one of: {names}")
     try:
         backup.check_replaceable(target)
     except StorageError as error:

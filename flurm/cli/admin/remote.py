@@ -16,6 +16,7 @@ from flurm.client.errors import NotConfiguredError
 from flurm.client.extensions import ask
 from flurm.client.login_selection import LOCAL, logins_directory, selected_login
 from flurm.client.remote import store
+from flurm.config.directories import is_spare
 from flurm.config.records import Config, bracket_ipv6
 from flurm.net.gateway_client import GatewayClient, GatewayError, trust_only
 from protocol.gateway import DEFAULT_PORT
@@ -53,7 +54,8 @@ def enable(config_path: Path | None, port: int | None) -> None:
     config = _read_joined_config(config_path)
     port = port or config.gateway_port or DEFAULT_PORT
     _set_keys(config_path, f"gateway_port={port}", "remote_access=true")
-    endpoint = f"{bracket_ipv6(config.slurmctld_host)}:{port}"
+    host = config.all_controllers[0].host if is_spare(config.state_dir) else config.slurmctld_host
+    endpoint = f"{bracket_ipv6(host)}:{port}"
     _await_gateway(endpoint, config)
     click.echo(f"Remote access is on at https://{endpoint}. Open TCP port {port} of each controller to your users.")
     click.echo("Users get a login code with `flurm login` on any host; `flurm login --user NAME` issues one for them.")

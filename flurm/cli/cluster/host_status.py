@@ -23,6 +23,9 @@ from flurm.config import ConfigError
 from flurm.config.local_host import HostRole, Setup
 from flurm.config.managed.cache import read_cache
 
+TIMEOUT_S = 2.5
+"""How long the status waits for a controller. It is most wanted while one is down."""
+
 
 def print_status(config_path: Path | None, cause: click.ClickException, as_json: bool) -> None:
     """Print this host's role, the cluster as Slurm's RPCs show it, and any problems. Exit with 1 after a failure.
@@ -30,7 +33,7 @@ def print_status(config_path: Path | None, cause: click.ClickException, as_json:
     `cause` says why the control socket is unavailable. It is raised if this user should have a controller here.
     """
     try:
-        context = DoctorContext(config_path)
+        context = DoctorContext(config_path, TIMEOUT_S)
     except ConfigError as error:
         raise (click.ClickException(str(error)) if isinstance(cause, NoControlAccessError) else cause) from error
     host = context.host
@@ -76,7 +79,7 @@ def fetch_tolerance(config_path: Path | None) -> dict[str, Any] | None:
 
 def list_peer_problems(config_path: Path | None) -> Iterator[tuple[str, str]]:
     """Yield (label, text) for each problem between the running local controller and the others."""
-    context = DoctorContext(config_path)
+    context = DoctorContext(config_path, TIMEOUT_S)
     return _problem_lines([*role.check(context), *cluster.check_controllers(context)])
 
 

@@ -51,6 +51,7 @@ def test_installed_controller_unit_is_the_shipped_one_with_job_settings_instead_
     sandbox = keys[keys.index("User") : keys.index("WantedBy")]
     expected = {key: value for key, value in controller.items() if key not in sandbox}
     expected |= {key: node[key] for key in ("KillMode", "OOMPolicy", "TasksMax", "LimitMEMLOCK", "Delegate")}
+    expected |= {"CPUWeight": "10000", "IOWeight": "1000", "MemoryMin": "512M"}
     ignored = {"After": "", "ExecStart": ""}
     assert unit_settings(TEMPLATES / "flurm.service") | ignored == expected | ignored
 

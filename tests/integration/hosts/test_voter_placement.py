@@ -16,6 +16,7 @@ from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(900)]
 WAITS = "touch runs; until [ -e go ]; do sleep 0.1; done"
+FAILOVER_S = 5
 PROJECT = "mkdir -p project; cd project; echo 'echo from the snapshot' > job.sh"
 
 
@@ -42,6 +43,7 @@ def test_voters_follow_the_number_of_machines_and_keep_jobs_history_and_code(net
     assert "no machine may fail: one is the only controller" in lab.add("two")
     assert not lab.runs_controller("two")
     running = start_waiting_job(lab["two"])
+    commands = lab["two"].spawn("until [ -e go ]; do flurm squeue; sleep 0.3; done", "commands.log", "alice")
 
     assert "1 machine may fail: 3 of 3" in lab.add("three")
     for host in lab:
@@ -54,6 +56,7 @@ def test_voters_follow_the_number_of_machines_and_keep_jobs_history_and_code(net
     (spare,) = {"two", "three"} - {voter}
     wait_until(lambda: not lab.runs_controller(spare), TIMEOUT_S)
     lab["two"].check(f"touch go; flurm wait {running}", "alice")
+    assert commands.wait(TIMEOUT_S) == 0, lab["two"].check("tail commands.log", "alice")
 
     lab[voter].check("flurm leave")
     lab.wait_for_voters(spare, spare)
@@ -95,7 +98,8 @@ def test_spare_is_administered_and_restarted_like_any_host(network):
     assert "Saved revision" in spare.check("flurm config set kill_wait=7")
     assert "requires root" in spare.run("flurm config set kill_wait=8", "alice").stderr
     assert "run it on one of: one" in spare.run("flurm cluster force-election").stderr
-    assert spare.run("flurm doctor").stdout.count("FAIL") == 0
+    assert "run this on one of: one" in spare.run("flurm backup create backup.tar.gz").stderr
+    assert "https://10.0.0.1:" in spare.check("flurm doctor; flurm remote enable")
     assert all(
         re.search(r"MemSpecLimit=[1-9]", spare.check(f"flurm scontrol show node {name}")) for name in ("one", "two")
     )
@@ -144,6 +148,20 @@ def test_host_whose_controller_cannot_start_stays_a_node(network):
     assert lab.tolerance("one")["voters"] == ["one"]
 
 
+def test_restored_backup_gets_its_voters_back(network):
+    lab = Machines(network, "one", "two", "three")
+    job_id = lab["one"].check("flurm sbatch --parsable --hold --wrap true", "alice").strip()
+    lab["two"].check("flurm backup create /run/backup.tar.gz")
+    for host in lab:
+        host.check("flurm stop")
+    lab["two"].check("flurm backup restore --force /run/backup.tar.gz; flurm start")
+    for name in ("one", "three"):
+        lab[name].check("cd /var/lib/flurm; rm -r raft snapshots blobs; flurm start")
+    lab.wait_for_voters("one", "one", "two", "three")
+    lab["two"].power_off()
+    assert lab["one"].check("flurm squeue -ho %i") == f"{job_id}\n"
+
+
 def test_cluster_of_the_previous_release_grows_after_its_upgrade(tmp_path):
     old = f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path / 'old', RELEASE_0_3_0)))} python -m flurm.cli.main"
     with Network(tmp_path, has_slurm=False) as network:
@@ -172,10 +190,10 @@ def test_each_machine_loses_power_while_every_core_is_busy(network):
         acknowledged.append(victim.check("flurm sbatch --parsable -J kept --wrap true", "alice").strip())
 
         victim.power_off()
+        started_s = time.monotonic()
         for host in survivors:
-            started_s = time.monotonic()
             acknowledged.append(host.check("flurm sbatch --parsable -J kept --wrap true", "alice").strip())
-            print(f"without {victim.name}, sbatch took {time.monotonic() - started_s:.1f} s on {host.name}")
+            assert time.monotonic() - started_s < FAILOVER_S
 
         survivors[0].check("flurm scancel --name busy", "bob")
         lab.boot(victim.name)

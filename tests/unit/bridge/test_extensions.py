@@ -114,7 +114,7 @@ def test_every_request_has_one_handler():
 
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
-    names = "gpus runs retained quotas notify credentials output files clean"
+    names = "gpus runs retained tolerance quotas notify credentials output files clean"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -122,6 +122,7 @@ def test_only_the_expected_extensions_are_open_to_users():
     open_to_users = {name for name, row in table.TO_CONTROLLER.items() if is_open_to_users(row)}
     assert open_to_users == {
         "/dev/null/flurm-gateway",
+        "/dev/null/flurm-tolerance",
         "/dev/null/flurm-code",
         "/dev/null/flurm-credentials",
         "/dev/null/flurm-logout/",

@@ -15,7 +15,9 @@ from tests.support.transcripts import ROOT
 from tests.thorough import thorough_only
 
 
-@pytest.mark.parametrize(("role", "encoding"), list(zip(tokens.ROLES, ["ascii", "utf-8-sig", "utf-8"], strict=True)))
+@pytest.mark.parametrize(
+    ("role", "encoding"), list(zip(tokens.ROLES, ["ascii", "utf-8-sig", "utf-8", "ascii"], strict=True))
+)
 def test_token_file_may_have_line_breaks_and_a_byte_order_mark(tmp_path, role, encoding):
     claims = tokens.JoinClaims("lab", tokens.new_id(role), 9, (), (), ())
     token = tokens.sign_token(tokens.derive_signing_key(b"key"), claims, 0)

@@ -41,8 +41,9 @@ class DoctorContext:
     `config` is used by this host's daemons, and `client_config` by commands such as `flurm squeue`. Raises ConfigError.
     """
 
-    def __init__(self, config_path: Path | None) -> None:
-        """Load the configurations of this host's daemons and client commands. Raises ConfigError."""
+    def __init__(self, config_path: Path | None, timeout_s: float = TIMEOUT_S) -> None:
+        """Load the configurations of this host's daemons and commands. Controllers get `timeout_s` to answer."""
+        self._timeout_s = timeout_s
         try:
             self.config: Config = load_host_config(config_path)
         except ConfigError:
@@ -114,7 +115,7 @@ class DoctorContext:
             )
         except NotConfiguredError:
             return None
-        return client and ControllerClient(self.addresses, client.signer, TIMEOUT_S, config=self.client_config)
+        return client and ControllerClient(self.addresses, client.signer, self._timeout_s, config=self.client_config)
 
     def _has_slurm_key(self) -> bool:
         """Return whether slurm.key is readable. Creating a signer without it would generate a key."""
