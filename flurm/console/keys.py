@@ -128,7 +128,8 @@ class Keys(ConsoleObject):
             raise CallRefusedError(
                 f"{controllers[0]} is a controller; run `flurm cluster remove {controllers[0]}`, and then use --ca"
             )
-        recipients = [host for host in rotation.find_recipients(cluster, members, key) if host.name not in exclude]
+        hosts = rotation.find_recipients(cluster, members, key)
+        recipients = [host for host in hosts if host.name not in exclude and not host.has_fixed_keys]
         self._check_controllers(recipients)
         return recipients
 

@@ -100,7 +100,8 @@ class VoterPlacement:
 
     def _plan(self, status: Status) -> ChangeMembership | None:
         cluster = self._published.cluster
-        if is_rotating(cluster, time.time()):  # A host that restarts now could miss its keys.
+        # A host that changes its daemon now could miss its keys, or fail the upgrade.
+        if is_rotating(cluster, time.time()) or (cluster.rollout is not None and not cluster.rollout.is_done):
             return None
         hosts = {
             host.name: placement.Host(self._offered_address(host.name), host.is_leaving)

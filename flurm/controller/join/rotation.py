@@ -39,9 +39,7 @@ def find_recipients(cluster: Cluster, members: Iterable[str], munge_key: bytes) 
         for host in cluster.hosts.values()
         if host.role == LOGIN or host.is_automatic or host.name in names[host.role]
     )
-    return sorted(
-        (host for host in hosts if host.key_id == current and not host.has_fixed_keys), key=lambda host: host.id
-    )
+    return sorted((host for host in hosts if host.key_id == current), key=lambda host: host.id)
 
 
 def build_command(

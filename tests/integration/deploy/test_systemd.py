@@ -228,6 +228,30 @@ def test_joined_hosts_come_back_after_a_reboot_until_they_leave():
         assert machine.exec_in("ctl1", "sinfo -hN") == ""
 
 
+@needs_systemd_host
+def test_lab_hosts_change_their_role_within_one_unit_and_keep_it_through_a_reboot():
+    def main_process(host: str) -> str:
+        return machine.exec_in(host, "tr '\\0' ' ' < /proc/$(systemctl show --value -p MainPID flurm)/cmdline")
+
+    with booted_hosts("one", "two", "three") as machine:
+        join = re.findall(r"flurm join \S+", machine.exec_in("one", "flurm init --with-node"))[0]
+        machine.exec_in("two", join)
+        assert "flurm.cli.flurmd" in main_process("two")
+        job = machine.exec_in("two", "cd; sbatch --parsable -w two --wrap 'until [ -e go ]; do sleep 1; done'", "user")
+        assert "1 machine may fail" in machine.exec_in("three", join)
+        assert "flurm.cli.main foreground" in main_process("two")
+        properties = machine.exec_in("two", "systemctl show -p NRestarts,CPUWeight flurm").split()
+        assert sorted(properties) == ["CPUWeight=10000", "NRestarts=0"]
+        machine.exec_in("two", f"cd; touch go; flurm wait {job}", "user")
+
+        machine.exec_in("three", "flurm leave")
+        power_cycle(machine)
+        run = "docker compose exec two srun --immediate=5 -N2 --chdir=/ true"
+        wait_until(lambda: machine.try_shell(run).exit == 0, TIMEOUT_S)
+        wait_until(lambda: sum("flurm.cli.flurmd" in main_process(host) for host in ("one", "two")) == 1, TIMEOUT_S)
+        assert machine.exec_in("three", "find /etc/systemd -name 'flurm*'") == ""
+
+
 def log_in_and_out(machine: DockerHost, host: str) -> None:
     """Open a logind session for `user`, close it, and wait until logind has cleaned up after the user."""
     assert "/user.slice/" in machine.exec_in(host, "su - user -c 'cat /proc/self/cgroup'")
