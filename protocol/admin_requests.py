@@ -171,7 +171,7 @@ class RemoveMember(AdminRequest[str], tag="consensus.remove_member"):
 
 
 class RetireHost(AdminRequest[None], tag="consensus.retire_host"):
-    """Start to move the vote of an automatic host elsewhere, and to forget the host. A dry run only checks."""
+    """Start to move the vote of an automatic host elsewhere for good. A dry run only checks."""
 
     name: str
     dry_run: bool = False

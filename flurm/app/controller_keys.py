@@ -40,6 +40,8 @@ class ControllerKeys(KeySync):
         current, rotation = key_id(key), cluster.key_rotation
         host = cluster.hosts.get(format_host_id(CONTROLLER, config.member_name))
         is_automatic = config.is_automatic_host and capabilities.supports_automatic_hosts(cluster)
+        if host and host.is_leaving and is_automatic:
+            return
         if host and host.sealed_keys and rotation and rotation.old_key_id == current:
             self.check(config, is_urgent=rotation.is_running(now_s) and not self._problem)
         elif not is_rotating(cluster, now_s) and (host, current, is_automatic) != self._enrolled:
@@ -63,8 +65,7 @@ class ControllerKeys(KeySync):
         if host == known:
             self._enrolled, self._delay_s = (known, current, is_automatic), RETRY_DELAY_S
             return
-        is_leaving = host.is_leaving and is_automatic
-        host = host.with_(address=config.slurmctld_host, enrolled_s=now_s, sealed_keys=b"", is_leaving=is_leaving)
+        host = host.with_(address=config.slurmctld_host, enrolled_s=now_s, sealed_keys=b"", is_leaving=False)
         try:
             proposals.propose(system, EnrolHost(now_s=now_s, host=host), self._stopped.is_set)
         except proposals.UnconfirmedCommandError as error:

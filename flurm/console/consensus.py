@@ -88,12 +88,15 @@ class Consensus(ConsoleObject):
     def remove_member(self, name: str) -> str:
         """Remove a controller from the cluster, or a host that becomes one when it is needed."""
         if (cluster := self._system.env.published.known_cluster) and find_automatic_host(cluster, name):
-            self.retire_host(name)
+            self._retire(name, revokes=True)
             return self._await_removal(name)
         return self._run_change(lambda: f"{self._members.remove(name)} was removed from the cluster")
 
     def retire_host(self, name: str, dry_run: bool = False) -> None:
-        """Have the leader move an automatic host's vote elsewhere and then forget it. Do nothing for another name."""
+        """Have the leader move an automatic host's vote elsewhere for good. Do nothing for another name."""
+        self._retire(name, dry_run=dry_run)
+
+    def _retire(self, name: str, *, revokes: bool = False, dry_run: bool = False) -> None:
         env = self._system.env
         if (host := find_automatic_host(self._cluster, name)) is None:
             return
@@ -103,7 +106,7 @@ class Consensus(ConsoleObject):
                 f"{name} is the only controller and no spare is up, so the cluster would end with it"
             )
         if not dry_run:
-            self._commit(RetireHost(now_s=self._now_s(), id=host.id))
+            self._commit(RetireHost(now_s=self._now_s(), id=host.id, revokes=revokes))
 
     def _await_removal(self, name: str) -> str:
         published, deadline_s = self._system.env.published, time.monotonic() + REMOVAL_WAIT_S

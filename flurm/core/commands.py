@@ -713,6 +713,8 @@ class RetireHost(Command, frozen=True):
     """Mark an automatic host as leaving, so that the leader moves its vote elsewhere. Reply: Done or Rejected."""
 
     id: str
+    revokes: bool = False
+    """Whether its credential ends now. The host is then forgotten once it is no longer a member."""
 
 
 class ForgetHost(Command, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import click
@@ -97,22 +98,30 @@ def _is_placed_automatically(config: Config) -> bool:
 def _leave_as_automatic_host(config: Config) -> None:
     if is_enrolled := not is_spare(config.state_dir) or automatic.is_enrolled(config):
         ask(config, admin.RetireHost(config.member_name, dry_run=True))
-    _remove_node(config)
-    if is_enrolled:  # Otherwise `flurm cluster remove` has retired it.
+        # The node is deleted only after the handover, because it would register again and take new jobs.
+        _drain_node(config, lambda: requests.is_node_idle(config))
         automatic.retire(config)
-    config = load(config.source)  # The controllers have changed.
+        config = load(config.source)  # The controllers have changed.
+    _remove_node(config)
+    if is_enrolled:  # Otherwise `flurm cluster remove` has done this.
+        ask(config, admin.RemoveMember(config.member_name))
     Service(config).remove()
-    requests.delete_node(config)  # Its daemon has registered again.
+    requests.delete_node(config)  # A reconfiguration may have made its daemon register again.
+
+
+def _drain_node(config: Config, is_done: Callable[[], bool]) -> None:
+    name = config.slurmd.node_name
+    if requests.find_node(config) is not None:
+        requests.drain_node(config)
+    if not is_done():
+        click.echo(f"{name} is draining; waiting for its jobs to end. `flurm scancel --nodelist={name}` cancels them.")
+        while not is_done():
+            time.sleep(POLL_S)
 
 
 def _remove_node(config: Config) -> None:
     name = config.slurmd.node_name
-    if requests.find_node(config) is not None:
-        requests.drain_node(config)
-    if not requests.delete_node(config):
-        click.echo(f"{name} is draining; waiting for its jobs to end. `flurm scancel --nodelist={name}` cancels them.")
-        while not requests.delete_node(config):
-            time.sleep(POLL_S)
+    _drain_node(config, lambda: requests.delete_node(config))
     if config.node(name) is None:
         return
     if config.host_role == CONTROLLER:

@@ -62,8 +62,8 @@ class VoterPlacement:
         """Tell a host whether it must run a controller. Pass its Raft address only if it is an authenticated spare."""
         if offered_address:
             self._offers[name] = _Offer(offered_address, time.monotonic() + OFFER_POLLS * self._poll_interval_s)
-        status = Membership(self._system).status()
-        members = status.configuration
+        status, members = self._published.consensus, self._published.members
+        assert status is not None
         is_needed = placement.needs_controller(name, (members, self._published.applied.configuration or members))
         is_changing = bool(members.outgoing or members.learners or self._plan(status))
         return Assignment(is_needed, status.term, self._poll_interval_s, is_changing)
@@ -153,7 +153,7 @@ class VoterPlacement:
     def _forget_departed_hosts(self, status: Status) -> None:
         configurations = status.configuration, self._published.applied.configuration or status.configuration
         for host in automatic_hosts(self._published.cluster):
-            if host.is_leaving and not placement.needs_controller(host.name, configurations):
+            if not host.public_key and not placement.needs_controller(host.name, configurations):
                 command = ForgetHost(now_s=int(time.time()), id=host.id, public_key=host.public_key)
                 proposals.propose(self._system, command, lambda: not self._published.is_active_leader)
                 self._offers.pop(host.name, None)

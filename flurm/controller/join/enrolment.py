@@ -164,6 +164,11 @@ class Enrolment:
         try:
             if not ADDRESS.fullmatch(address):
                 raise _RefusedError(f"{address!r} is neither an IP address nor a host name")
+            if claims.role == AUTO and not request.is_automatic:
+                raise _RefusedError(
+                    "this token needs the cluster's release of FLURM; install that, or join as a plain compute node "
+                    "with a token from `flurm nodes token create`"
+                )
             if request.step is Step.MOVE:
                 return self._move(claims, request, address)
             if request.step in (Step.ADMIT, Step.WITHDRAW):
@@ -312,7 +317,7 @@ class Enrolment:
         elif claims.role == AUTO and request.step is Step.WITHDRAW:
             host = find_automatic_host(env.published.cluster, name)
             if host is not None and host.public_key == request.public_key:
-                self._commit(RetireHost(now_s=int(time.time()), id=host.id))
+                self._commit(RetireHost(now_s=int(time.time()), id=host.id, revokes=True))
         self._release(claims.role, name)
         return JoinResponse()
 

@@ -80,6 +80,8 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """A node's port, if its own file sets one."""
     public_key: bytes = b""
     """The credential of a node or login host."""
+    is_automatic: bool = False
+    """Whether the host has recognized a token of the role auto. One that runs 0.3.0 takes it for a node's."""
     host_id: str = ""
     signature: bytes = b""
     upgrade: UpgradeReport = UpgradeReport()

@@ -13,11 +13,12 @@ from __future__ import annotations
 import re
 import socket
 import ssl
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import msgspec
 import structlog
@@ -30,7 +31,7 @@ from flurm.config.records import bracket_ipv6
 from flurm.controller import messages as m
 from flurm.controller.join import messages, rotation, tokens
 from flurm.controller.join.enrolment import ADDRESS, Enrolment, redirect_to_leader
-from flurm.controller.join.messages import JoinRequest, JoinResponse, MessageTooLongError, Step
+from flurm.controller.join.messages import Assignment, JoinRequest, JoinResponse, MessageTooLongError, Step
 from flurm.controller.join.rollout import RolloutService
 from flurm.controller.join.slots import ConnectionSlots
 from flurm.controller.join.tokens import InvalidJoinTokenError
@@ -48,9 +49,6 @@ from flurm.util.threads import background_thread
 from protocol.admin_requests import MAX_REQUEST_BYTES
 from protocol.auth.tokens import TokenKey
 
-if TYPE_CHECKING:
-    from flurm.controller.ha.voter_placement import VoterPlacement
-
 MAX_CONNECTIONS = 64
 """Connections served concurrently. Further ones wait in the backlog."""
 TIMEOUT_S = 10.0
@@ -66,6 +64,19 @@ _NOT_AUTOMATIC = (
 )
 
 log = structlog.get_logger(__name__)
+
+
+class Placement(Protocol):
+    """The placement of voters, as `flurm.controller.ha.voter_placement` implements it."""
+
+    def answer(self, name: str, offered_address: str) -> Assignment:
+        """Tell a host whether it must run a controller."""
+
+    def has_spares(self) -> bool:
+        """Return whether any spare has offered itself recently."""
+
+    def run(self, stopped: threading.Event) -> None:
+        """Make the changes that are due, until `stopped` is set."""
 
 
 def ensure_join_certificate(config: Config) -> TlsFiles:
@@ -103,7 +114,7 @@ class JoinServer:
         system: Any,
         files: TlsFiles,
         munge_key: bytes,
-        placement: VoterPlacement,
+        placement: Placement,
         administer: Callable[[str, bytes], bytes],
     ) -> None:
         """Listen on `join_port` and start handing out `munge_key` to nodes with a valid join token.
@@ -230,7 +241,7 @@ class JoinServer:
             if request.step in (Step.ASSIGN, Step.ADMINISTER):
                 return self._answer_automatic_host(request, sock, peer)
             role = tokens.decode_unverified(request.token).role
-            if role != tokens.NODE and request.step is None:
+            if role not in tokens.WITH_NODE and request.step is None:
                 raise InvalidJoinTokenError(f"this is a {role} token; use it with `flurm join`")
             claims = tokens.verify_token(self.signing_key(role), request.token, self._cluster, time.time())
             if claims.role != role:  # The key was chosen before the claims were verified.

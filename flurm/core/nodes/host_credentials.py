@@ -48,10 +48,12 @@ def find_automatic_host(cluster: Cluster, name: str) -> EnrolledHost | None:
 
 
 def retire(cluster: Cluster, command: RetireHost) -> Outcome:
-    """Mark an automatic host as leaving."""
+    """Mark an automatic host as leaving, and revoke its credential if asked to."""
     host = cluster.hosts.get(command.id)
     if host is None or not host.is_automatic:
         return rejected(cluster, Refusal.UNSPECIFIED, f"{command.id} is not an automatic host")
+    if command.revokes:
+        host = host.with_(public_key=b"", key_id="", sealed_keys=b"")
     return Outcome(cluster.with_(hosts=cluster.hosts.set(host.id, host.with_(is_leaving=True))))
 
 

@@ -208,7 +208,7 @@ class EnrolledHost(Record, frozen=True):
     is_automatic: bool = False
     """Whether this host runs jobs, and a controller only while it is needed as a voter (`flurm.raft.placement`)."""
     is_leaving: bool = False
-    """Whether this automatic host is to be forgotten once it is no longer a member."""
+    """Whether this automatic host must give up its vote. Its `public_key` is empty once it has been removed."""
     has_fixed_keys: bool = False
     """Whether this host cannot replace its key files, and is enrolled only because it is automatic."""
 

@@ -147,7 +147,7 @@ def test_start_waits_for_slow_controller_and_reports_progress(tmp_path, monkeypa
     status = {"pid": 7, "status": "healthy", "waits_for": ""}
     monkeypatch.setattr(start, "time", clock)
     monkeypatch.setattr(start, "control_request", lambda *_, **__: status | {"serves": clock.now_s > 150})
-    assert start._wait_until_ready(None, child, tmp_path)["serves"]
+    assert start._wait_until_ready(SimpleNamespace(state_dir=str(tmp_path)), child, tmp_path)["serves"]
     assert capsys.readouterr().err.count("still starting (pid 7)") == 1
 
 

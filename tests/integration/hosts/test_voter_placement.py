@@ -58,8 +58,13 @@ def test_voters_follow_the_number_of_machines_and_keep_jobs_history_and_code(net
     lab["two"].check(f"touch go; flurm wait {running}", "alice")
     assert commands.wait(TIMEOUT_S) == 0, lab["two"].check("tail commands.log", "alice")
 
+    queue = "flurm sbatch -J queued --exclusive --no-requeue --array 1-100 --wrap 'sleep 2'"
+    lab[voter].check(queue, "alice")
     lab[voter].check("flurm leave")
     lab.wait_for_voters(spare, spare)
+    assert "spares" not in lab[spare].check("flurm cluster status")
+    states = lab[spare].check("flurm sacct -nXP --name queued -o state; flurm scancel --name queued", "alice")
+    assert set(states.split()) <= {"COMPLETED", "RUNNING", "PENDING"}
     assert lab[spare].check("flurm sinfo -ho %N") == f"{spare}\n"
     assert lab[spare].check("flurm sacct -nXP -j 1 -o jobname,state", "alice") == "first|COMPLETED\n"
     output = lab[spare].check(f"flurm scontrol release {held}; flurm wait {held}; flurm logs {held}", "alice")
@@ -89,6 +94,11 @@ def test_destroyed_voter_is_replaced_and_returns_as_a_node(network):
 
     assert "two was removed" in lab["one"].check("flurm cluster remove two")
     lab.wait_for_voters("one", "one", "three", "four")
+
+    lab["one"].check("flurm cluster rotate-keys --ca --yes")
+    lab.boot("two")
+    assert "present keys" in lab["two"].check(lab["one"].init().node)
+    assert "spares: two" in lab["two"].check("flurm cluster status")
 
 
 def test_spare_is_administered_and_restarted_like_any_host(network):
@@ -170,6 +180,7 @@ def test_cluster_of_the_previous_release_grows_after_its_upgrade(tmp_path):
         two.check(f"{old} {old_join.removeprefix('flurm ')}")
         one.check(f"{old} stop; flurm start")
         join = one.init().node
+        assert "needs the cluster's release" in three.run(f"{old} {join.removeprefix('flurm ')}").stderr
         assert "no machine may fail" in three.check(join)
         assert "1 machine may fail" in two.check(join)
         assert hosts_of_a_job(three, 3) == ["one", "three", "two"]

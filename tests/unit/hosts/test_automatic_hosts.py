@@ -55,6 +55,14 @@ def test_forgotten_host_is_refused_unless_it_has_enrolled_again(cluster):
     assert authenticate(cluster, host.id) is None
 
 
+def test_leaving_host_may_administer_until_it_is_removed(cluster):
+    cluster = commit(cluster, c.RetireHost(now_s=NOW_S, id="controller/spare"))
+    assert authenticate(cluster, "controller/spare").is_leaving
+    cluster = commit(cluster, c.RetireHost(now_s=NOW_S, id="controller/spare", revokes=True))
+    assert authenticate(cluster, "controller/spare") is None
+    assert [host.name for host in rotation.find_recipients(cluster, [], KEY) if host.is_automatic] == []
+
+
 def test_only_an_automatic_host_can_be_retired(cluster):
     assert commit(cluster, c.RetireHost(now_s=NOW_S, id="controller/spare")).hosts["controller/spare"].is_leaving
     assert isinstance(apply(cluster, c.RetireHost(now_s=NOW_S, id="node/plain")).reply, Rejected)

@@ -60,7 +60,7 @@ def print_placement(config: Config) -> None:
 
 
 def retire(config: Config) -> None:
-    """Give up this host's vote and credential, and wait until it runs only its node daemon. Raises ClickException."""
+    """Give up this host's vote, and wait until it runs only its node daemon. Raises ClickException."""
     ask(config, admin.RetireHost(config.member_name))
     if not is_spare(config.state_dir):
         click.echo(f"Waiting for the other hosts to take over from the controller on {config.member_name}.")

@@ -18,10 +18,9 @@ import click
 import msgspec
 
 from flurm import tls
-from flurm.app import client_conf
+from flurm.app import client_conf, spare_host
 from flurm.app.host_sync import fetch_update
 from flurm.app.managed_host import install_host
-from flurm.app.spare_host import mark_spare
 from flurm.cli.cluster.hosts import automatic, credential, files, network, preparation, requests
 from flurm.cli.cluster.hosts.service import Service
 from flurm.client.errors import RpcError
@@ -50,6 +49,7 @@ from flurm.util.deferred_signals import defer_signals
 
 MAX_CLOCK_SKEW_S = 30.0
 REPLY_TIMEOUT_S = 40.0
+_BEHIND_NAT = ". A host behind NAT cannot be a controller, so give it a token from `flurm nodes token create`"
 
 
 def configured_name(config: Config, role: str) -> str:
@@ -90,7 +90,9 @@ class Join:
     def __init__(self, claims: JoinClaims, token: str, name: str, address: str, timeout_s: float) -> None:
         """Prepare to join as `name`. `address` may be empty, and `timeout_s` limits each search for the leader."""
         self._claims, self._timeout_s = claims, timeout_s
-        self._request = JoinRequest(token.strip(), name, secrets.token_urlsafe(24), address=address)
+        self._request = JoinRequest(
+            token.strip(), name, secrets.token_urlsafe(24), address=address, is_automatic=claims.role == AUTO
+        )
         self._credential = HostCredential()
         self._host_role = CONTROLLER if claims.role == AUTO else claims.role
 
@@ -204,25 +206,43 @@ class Join:
         runs_jobs = config.host_role == NODE or config.is_automatic_host
         if not (is_known and runs_jobs and config.slurmd.node_name == self._request.node):
             raise self._already_joined(config)
-        is_valid = self._claims.expires_s > time.time()
-        if is_own and is_valid and is_spare(config.state_dir):
-            config = self._learn_controllers(config)
-        if config.host_role == NODE or (
-            is_valid and is_spare(config.state_dir) and not (is_own and automatic.is_enrolled(config))
-        ):
-            if os.geteuid() != (uid := self._claims.controller_uid):
-                raise JoinError(f"the cluster's controllers run as uid {uid}; run this command as that user")
-            response = self._enrol(config, self._prepare(config, foreground))
-            with defer_signals():
-                Service(config).remove()  # Its jobs continue.
-                config = self._install(path, config, response)
-            click.echo("This host has the cluster's present keys, and becomes a controller when one is needed.")
+        if config.host_role == NODE or (self._claims.expires_s > time.time() and self._lacks_keys(config, is_own)):
+            config = self._enrol_as_automatic(path, config, foreground)
         service = Service(config, foreground)
         service.check_installation()
         service.start()
         if not foreground:
             service.wait_until_ready(lambda: requests.find_controller_obstacle(load(path)))
         return service
+
+    def _lacks_keys(self, config: Config, is_own_token: bool) -> bool:
+        """Return whether an automatic host has been removed, or has missed a change of the keys."""
+        if is_spare(config.state_dir):
+            return not (is_own_token and automatic.is_enrolled(self._learn_controllers(config)))
+        if is_own_token:
+            return False
+        try:  # A controller that was replaced and then missed a new CA cannot learn of either. A member is refused.
+            self._call(Step.INSPECT)
+        except JoinError:
+            return False
+        return True
+
+    def _enrol_as_automatic(self, path: Path, config: Config, foreground: bool) -> Config:
+        """Give a host that has joined before the keys of an automatic host, and make it a spare. Its jobs continue."""
+        if os.geteuid() != (uid := self._claims.controller_uid):
+            raise JoinError(f"the cluster's controllers run as uid {uid}; run this command as that user")
+        inspection = self._prepare(config, foreground)
+        if config.is_automatic_host and not is_spare(config.state_dir):
+            with defer_signals():
+                Service(config).stop()
+                spare_host.prepare_demotion(config)
+                spare_host.set_state_aside(config.state_dir)
+        response = self._enrol(config, inspection)
+        with defer_signals():
+            Service(config).remove()
+            config = self._install(path, config, response)
+        click.echo("This host has the cluster's present keys, and becomes a controller when one is needed.")
+        return config
 
     def _already_joined(self, config: Config) -> JoinError:
         role, name = (
@@ -311,7 +331,11 @@ class Join:
             advice = describe_firewall(inspection.leader_ports, inspection.srun_port_range)
             raise JoinError(f"this host cannot connect to the controller at {closed}; {advice}")
         if self._claims.role in WITH_CA_KEY:
-            network.check_advertised(inspection.address)
+            try:
+                network.check_advertised(inspection.address)
+            except click.ClickException as error:
+                error.message += _BEHIND_NAT if self._claims.role == AUTO and not self._request.address else ""
+                raise
             self._request = msgspec.structs.replace(self._request, address=inspection.address)
         self._offer_credential(inspection)
         return inspection
@@ -342,7 +366,7 @@ class Join:
                 credential.store(current.state_dir, self._credential, self._claims)
         if self._claims.role == AUTO:
             host["embedded_node"] = True
-            mark_spare(current.state_dir, "the host is joining")
+            spare_host.mark_spare(current.state_dir, "the host is joining")
         return install_host(path, host, response.configuration)
 
     def _withdraw(self, service: Service | None, may_be_member: bool, cause: BaseException) -> None:

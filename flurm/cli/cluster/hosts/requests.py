@@ -55,6 +55,11 @@ def find_node(config: Config) -> NodeInfo | None:
         return None
 
 
+def is_node_idle(config: Config) -> bool:
+    """Return whether this host's node has no allocated CPU, or does not exist. Raises RpcError."""
+    return (node := find_node(config)) is None or not node.select_nodeinfo.alloc_cpus
+
+
 def drain_node(config: Config) -> None:
     """Stop new jobs from starting on this host's node. Raises RpcError."""
     update = NodeUpdate(
