@@ -379,8 +379,9 @@ class Consensus(GenServer[ControllerEnvironment]):
         if discovered is not None and not discovered.is_newer_than(raft_log.last_term, raft_log.last_index):
             discovered = state.discovered = None
         members = self.system.env.published.members.addresses | (discovered.addresses if discovered is not None else {})
-        if state.server.member not in members and self.system.env.config.host_role is not None:
-            # A joining controller's first snapshot may list only members that have since been replaced.
+        is_joining = state.server.member not in members or state.server.joining is not None
+        if is_joining and self.system.env.config.host_role is not None:
+            # A joining controller's first snapshot may list members that have since been replaced, even itself.
             members = state.initial_configuration.addresses | members
         leaving = {name: address for name, address in state.peer_addresses.items() if name in state.server.progress}
         addresses = {name: address for name, address in (leaving | members).items() if name != state.server.member}

@@ -15,10 +15,9 @@ from flurm.config import Config, load
 from flurm.config.directories import is_spare
 from flurm.controller.join.automatic_hosts import administer, ask_assignment
 from flurm.controller.join.client import JoinError, JoinRejectedError
-from flurm.node.daemon_startup import is_flurmd_running
 from protocol import admin_requests as admin
 
-PLACEMENT_TIMEOUT_S, PLACEMENT_POLL_S = 240.0, 0.5
+PLACEMENT_TIMEOUT_S, PLACEMENT_POLL_S, REGISTRATION_TIMEOUT_S = 240.0, 0.5, 60.0
 
 
 def is_enrolled(config: Config) -> bool:
@@ -60,9 +59,19 @@ def print_placement(config: Config) -> None:
 
 
 def retire(config: Config) -> None:
-    """Give up this host's vote, and wait until it runs only its node daemon. Raises ClickException."""
+    """Give up this host's vote, and wait until it runs only its node daemon. Raises ClickException or RpcError."""
+    was_spare, started_s = is_spare(config.state_dir), _node_start_s(config)
     ask(config, admin.RetireHost(config.member_name))
-    if not is_spare(config.state_dir):
-        click.echo(f"Waiting for the other hosts to take over from the controller on {config.member_name}.")
-        while not (is_spare(config.state_dir) and is_flurmd_running(config)):
-            time.sleep(POLL_S)
+    if was_spare:
+        return
+    click.echo(f"Waiting for the other hosts to take over from the controller on {config.member_name}.")
+    while not is_spare(config.state_dir):
+        time.sleep(POLL_S)
+    # The spare's flurmd must have registered, or it would recreate the node after its deletion.
+    deadline_s = time.monotonic() + REGISTRATION_TIMEOUT_S
+    while _node_start_s(load(config.source)) == started_s and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+
+
+def _node_start_s(config: Config) -> int | None:
+    return node.slurmd_start_time if (node := requests.find_node(config)) else None

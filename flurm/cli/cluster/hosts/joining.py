@@ -334,8 +334,9 @@ class Join:
             try:
                 network.check_advertised(inspection.address)
             except click.ClickException as error:
-                error.message += _BEHIND_NAT if self._claims.role == AUTO and not self._request.address else ""
-                raise
+                if self._claims.role != AUTO or self._request.address:
+                    raise
+                raise JoinError(error.message + _BEHIND_NAT) from error
             self._request = msgspec.structs.replace(self._request, address=inspection.address)
         self._offer_credential(inspection)
         return inspection
