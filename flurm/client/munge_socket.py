@@ -28,6 +28,8 @@ from protocol.frame import AuthSection, Frame
 
 __all__ = ["MungeSocketSigner", "MungeUnavailableError", "encode"]
 
+RESTART_TIMEOUT_S = 30.0
+
 
 class MungeUnavailableError(NotConfiguredError, NotConnectedError):
     """The controller that issues MUNGE credentials is down. Handled like an unreachable peer."""
@@ -103,10 +105,12 @@ def _call_munged(path: str, request: EncodeRequest | DecodeRequest) -> EncodeRes
     Raises MungeUnavailableError if the socket belongs to a FLURM controller that is not responding, and
     NotConfiguredError for other failures.
     """
+    state_dir = Path(path).parent
+    # The daemon of a joined host keeps the socket open while it changes its role or its release.
+    options = {"timeout_s": RESTART_TIMEOUT_S} if os.access(state_dir / "host.key", os.F_OK) else {}
     try:
-        return call_munged(path, request)
+        return call_munged(path, request, **options)
     except (OSError, DecodeError) as error:
-        state_dir = Path(path).parent
         if not isinstance(error, PermissionError) and os.access(state_dir / "raft", os.F_OK):
             raise MungeUnavailableError(
                 f"cannot get a MUNGE credential: the controller with state directory {state_dir} is not responding"

@@ -153,7 +153,7 @@ class Forwarder:
         start_s, timeout_s = self._clock.monotonic(), max(self._timeout_s() - MARGIN_S, MARGIN_S)
         deadline_s = start_s + timeout_s
         attempts, maybe_executed = 0, False
-        while not self._published.is_alone and self._clock.monotonic() < deadline_s:
+        while not (self._published.is_alone or self._is_removed()) and self._clock.monotonic() < deadline_s:
             if self._published.is_active_leader:
                 return None
             leader = self._published.leader
@@ -173,6 +173,10 @@ class Forwarder:
             request = replace(request, is_retry=True) if maybe_executed else request
             self._clock.sleep(POLL_INTERVAL_S)
         raise NoLeaderError(request.request_id, maybe_executed)
+
+    def _is_removed(self) -> bool:
+        """Return whether this controller has lost its vote, after which the leader no longer takes its calls."""
+        return bool(self._published.members.voters) and not self._published.has_vote(self._member)
 
     def _unresponsive_members(self) -> set[str]:
         """Return the names of the controllers that recently timed out on a forwarded request."""
