@@ -61,7 +61,8 @@ class CodeKeeper(Worker[m.Tick | Maintained, State]):
                 if problems and not state.failures:
                     log.warning("cannot maintain the code snapshots; retrying", reason="; ".join(problems))
                 delay_s = min(RETRY_S << min(state.failures, 8), INTERVAL_S) if problems else INTERVAL_S
-                if problems and self.published.members.learners:  # It may still be starting, and its vote waits.
+                # A learner's vote waits for its copies. It may have been starting, or unknown to the gateway.
+                if self.published.members.learners:
                     delay_s, state.failures = 0, 0
                 state.due_s, state.is_running = self.monotonic_s() + delay_s, False
                 state.failures = state.failures + 1 if problems else 0

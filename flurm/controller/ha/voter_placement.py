@@ -57,6 +57,7 @@ class VoterPlacement:
         self._penalties: dict[str, _Penalty] = {}
         self._awaited: tuple[tuple[str, ...], float] = ((), 0.0)
         """The voters of the change that waits for copies, and since when."""
+        self._missing: list[str] = []
 
     def answer(self, name: str, offered_address: str) -> Assignment:
         """Tell a host whether it must run a controller. Pass its Raft address only if it is an authenticated spare."""
@@ -129,6 +130,9 @@ class VoterPlacement:
         names = sorted(voters & working if is_handover else voters - status.voters)
         if not (missing := [f"{name}: {text}" for name in names if (text := replica_contents.ask(self._system, name))]):
             return True
+        if missing != self._missing:
+            log.info("the change of voters waits for copies of data", reason="; ".join(missing))
+        self._missing = missing
         if is_overdue := waited_s > (HANDOVER_COPY_S if is_handover else PROMOTION_COPY_S):
             log.warning("changing the voters although some lack data", reason="; ".join(missing))
         return is_overdue
