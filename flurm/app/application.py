@@ -60,6 +60,7 @@ from flurm.net.server.slurm_port_http import ProbeService
 from flurm.node import daemon_startup as node_daemon
 from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
+from flurm.raft.records import Status
 from flurm.slurm.name_service import set_lifetimes
 from flurm.storage.layout import Store
 from flurm.upgrade.catalog import running_version
@@ -215,12 +216,12 @@ class Application:
         self._upgrades.resume()
         if config.is_automatic_host:
             stop = partial(self.request_stop, DEMOTION_REASON)
-            spare_host.watch_as_controller(lambda: self.config, self._stop, self._idle_term, stop)
+            spare_host.watch_as_controller(lambda: self.config, self._stop, self._idle_status, stop)
 
-    def _idle_term(self) -> int | None:
-        """Return the Raft term, unless this controller serves clients or leads."""
+    def _idle_status(self) -> Status | None:
+        """Return the Raft status, unless this controller serves clients or leads."""
         status = self.system.env.published.consensus if self.system is not None else None
-        return None if status is None or self.listener.is_open or status.leader == status.member else status.term
+        return None if status is None or self.listener.is_open or status.leader == status.member else status
 
     @property
     def is_demoted(self) -> bool:

@@ -26,6 +26,7 @@ from flurm.controller.join.automatic_hosts import ask_assignment
 from flurm.controller.join.certificates import keep_renewing
 from flurm.controller.join.client import JoinError
 from flurm.raft import placement
+from flurm.raft.records import Status
 from flurm.storage.errors import StorageError
 from flurm.storage.files import sync_directory, write_atomically
 from flurm.util.supervised_threads import ServiceThread
@@ -102,16 +103,19 @@ def watch_as_spare(config: Callable[[], Config], stopped: threading.Event, on_ne
 def watch_as_controller(
     config: Callable[[], Config],
     stopped: threading.Event,
-    idle_term: Callable[[], int | None],
+    idle_status: Callable[[], Status | None],
     on_unneeded: Callable[[], None],
 ) -> None:
-    """Call `on_unneeded` once this controller can become a spare. `idle_term` is its term unless it serves clients."""
+    """Call `on_unneeded` once this controller can become a spare. `idle_status` is None while it serves clients."""
 
     def poll() -> float | None:
-        if (term := idle_term()) is None:
+        if idle_status() is None:
             return MIN_POLL_INTERVAL_S
         assignment = ask_assignment(config(), offers_itself=False)
-        if not placement.may_discard_storage(max(term, idle_term() or 0), assignment.term, assignment.is_needed):
+        own = idle_status()
+        if not (
+            own and placement.may_discard_storage(own, assignment.term, assignment.last_index, assignment.is_needed)
+        ):
             return assignment.interval_s
         prepare_demotion(config())
         on_unneeded()

@@ -92,7 +92,8 @@ def is_working(status: Status, name: str, timeouts: Timeouts) -> bool:
     """Return whether, in the leader's view, a member stores the log and could vote."""
     if name == status.member:
         return True
-    peer = status.progress.get(name)
+    # The leader briefly keeps the progress of a removed member, whose storage may be gone.
+    peer = status.progress.get(name) if name in status.configuration.members else None
     return peer is not None and peer.match_index > 0 and not peer.joining and peer.stalled_ms < timeouts.failed_ms
 
 
@@ -110,9 +111,12 @@ def needs_controller(name: str, configurations: Iterable[Configuration]) -> bool
     return any(name in configuration.members for configuration in configurations)
 
 
-def may_discard_storage(own_term: int, leader_term: int, is_needed: bool) -> bool:
-    """Return whether a controller may become a spare on a leader's word. A deposed leader may not know of it."""
-    return not is_needed and leader_term >= own_term
+def may_discard_storage(own: Status, leader_term: int, leader_index: int, is_needed: bool) -> bool:
+    """Return whether a controller may become a spare on the word of a leader whose log then ended at `leader_index`.
+
+    The answer is out of date if the controller has since seen a later term, or a later entry, which may add it again.
+    """
+    return not is_needed and leader_term >= own.term and (leader_term, leader_index) >= (own.last_term, own.last_index)
 
 
 def fault_tolerance(status: Status, timeouts: Timeouts) -> Tolerance:

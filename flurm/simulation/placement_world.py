@@ -11,7 +11,7 @@ import random
 from functools import partial
 
 from flurm.raft import placement
-from flurm.raft.records import Configuration, Role
+from flurm.raft.records import Configuration, Role, Status
 from flurm.raft.server import RaftServer
 from flurm.simulation import raft_world
 from flurm.simulation.faults import Fault, FaultKind, Plan
@@ -77,6 +77,8 @@ class PlacementWorld(RaftWorld):
 
         hosts = {name: placement.Host(name * is_offered(name), name in self.leaving) for name in self.members}
         if (change := placement.next_change(server.status(), hosts, TIMEOUTS)) is not None:
+            for name in (*change.voters, *change.learners):
+                self._offers.pop((leader.name, leader.incarnation, name), None)
             self.deliver(leader, change)
 
     def _answer(self, leader: SimMember, host: SimMember, incarnation: int, is_offer: bool) -> None:
@@ -86,25 +88,26 @@ class PlacementWorld(RaftWorld):
             return
         if server.log.term_at(server.commit_index) != server.term:  # It is not the active leader yet.
             return
-        if is_offer:
-            self._offers[leader.name, leader.incarnation, host.name] = self.now + OFFER_MS
         configurations = server.configuration, server.configuration_at(server.commit_index)
         is_needed = placement.needs_controller(host.name, configurations)
-        obey = partial(self._obey, host, incarnation, is_offer, server.term, server.configuration, is_needed)
+        if is_offer and not is_needed:
+            self._offers[leader.name, leader.incarnation, host.name] = self.now + OFFER_MS
+        obey = partial(self._obey, host, incarnation, is_offer, server.status(), is_needed)
         for delay_ms in self.network.delivery_delays_ms(leader.name, host.name):
             self.call_later(delay_ms, obey)
 
-    def _obey(
-        self, host: SimMember, incarnation: int, was_spare: bool, term: int, members: Configuration, is_needed: bool
-    ) -> None:
+    def _obey(self, host: SimMember, incarnation: int, was_spare: bool, leader: Status, is_needed: bool) -> None:
         if not self._is_awake(host) or (host.incarnation, host.name in self.spares) != (incarnation, was_spare):
             return
+        members = leader.configuration
         if was_spare and is_needed:
             self.spares.remove(host.name)
             others = tuple(sorted(members.members - {host.name}))
             host.initial_configuration = Configuration(others, (host.name,), addresses=members.addresses)
             self.start(host)
-        elif host.server is not None and placement.may_discard_storage(host.server.term, term, is_needed):
+        elif host.server is not None and placement.may_discard_storage(
+            host.server.status(), leader.term, leader.last_index, is_needed
+        ):
             super().crash(host)
             self.spares.add(host.name)
             host.lost_disks.append(host.disk)

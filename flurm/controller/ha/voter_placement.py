@@ -61,13 +61,13 @@ class VoterPlacement:
 
     def answer(self, name: str, offered_address: str) -> Assignment:
         """Tell a host whether it must run a controller. Pass its Raft address only if it is an authenticated spare."""
-        if offered_address:
-            self._offers[name] = _Offer(offered_address, time.monotonic() + OFFER_POLLS * self._poll_interval_s)
         status, members = self._published.consensus, self._published.members
         assert status is not None
         is_needed = placement.needs_controller(name, (members, self._published.applied.configuration or members))
+        if offered_address and not is_needed:  # A member is about to start a controller, so it is no spare.
+            self._offers[name] = _Offer(offered_address, time.monotonic() + OFFER_POLLS * self._poll_interval_s)
         is_changing = bool(members.outgoing or members.learners or self._plan(status))
-        return Assignment(is_needed, status.term, self._poll_interval_s, is_changing)
+        return Assignment(is_needed, status.term, status.last_index, self._poll_interval_s, is_changing)
 
     def run(self, stopped: threading.Event) -> None:
         """Make the changes that are due, until `stopped` is set."""

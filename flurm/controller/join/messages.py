@@ -118,6 +118,7 @@ class Assignment(msgspec.Struct, frozen=True):
 
     is_needed: bool
     term: int
+    last_index: int
     interval_s: float
     is_changing: bool
     """Whether voters are being added or removed."""

@@ -29,8 +29,12 @@ def test_no_commit_is_lost_and_the_voters_settle():
     assert sum(outcome.acknowledged for outcome in outcomes) > 20 * len(SEEDS)
 
 
+def test_host_that_was_just_removed_returns_as_a_learner():
+    assert placement_world.run(generate_placement_plan(393)).problem == ""
+
+
 def test_simulation_detects_a_host_that_discards_its_storage_too_early(monkeypatch):
-    monkeypatch.setattr(placement, "may_discard_storage", lambda own_term, leader_term, is_needed: own_term > 1)
+    monkeypatch.setattr(placement, "may_discard_storage", lambda own, *_: own.term > 1)
     assert any(placement_world.run(generate_placement_plan(seed)).problem for seed in range(30))
 
 

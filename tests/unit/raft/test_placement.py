@@ -101,9 +101,12 @@ def test_dedicated_controllers_stay_and_are_filled_up_to_an_odd_number(status, a
     assert change(status, automatic, spares) == expected
 
 
-def test_controller_ignores_a_leader_of_an_earlier_term():
-    assert placement.may_discard_storage(own_term=3, leader_term=3, is_needed=False)
-    assert not placement.may_discard_storage(own_term=4, leader_term=3, is_needed=False)
+def test_controller_ignores_an_answer_that_is_out_of_date():
+    own = Status("b", Role.FOLLOWER, 3, None, frozenset(), 9, 9, 9, 0, last_term=3)
+    assert placement.may_discard_storage(own, leader_term=3, leader_index=9, is_needed=False)
+    assert placement.may_discard_storage(own, leader_term=4, leader_index=8, is_needed=False)
+    assert not placement.may_discard_storage(own, leader_term=2, leader_index=9, is_needed=False)
+    assert not placement.may_discard_storage(own, leader_term=3, leader_index=8, is_needed=False)
 
 
 @pytest.mark.parametrize(
