@@ -30,6 +30,7 @@ from flurm.bridge.cluster_config import (
 from flurm.bridge.host_addresses import AddressTable
 from flurm.config import Config, ConfigError, create_signer, load
 from flurm.config.addresses import is_loopback
+from flurm.config.directories import is_spare
 from flurm.config.managed.cache import ClusterConfig, read_cache
 from flurm.config.roles import ConfigRole
 from flurm.net import dns_srv, rpc, transport
@@ -58,7 +59,7 @@ class HostSync:
     def __init__(self, config: Config) -> None:
         """Prepare to update the files of the host with this configuration."""
         self._config = config
-        self._owns_files = config.host_role != "controller"
+        self._owns_files = config.host_role != "controller" or is_spare(config.state_dir)
         """False for an embedded node daemon, which only watches the cache that its controller writes."""
         self._has_client_conf = False
         if self._owns_files:
@@ -75,6 +76,11 @@ class HostSync:
         self._accounts = AccountSync(config, self._fetch_users, self._send_accounts)
         self._user_status: UserStatus | None = None
         self._report_wait_s = FIRST_REPORT_WAIT_S
+
+    @property
+    def config(self) -> Config:
+        """The host's configuration with the latest settings and controllers."""
+        return self._config
 
     def start(self, on_change: Callable[[], None]) -> None:
         """Poll in the background, and call `on_change` after each change of the cache."""

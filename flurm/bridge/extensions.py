@@ -6,6 +6,7 @@ from typing import Any
 
 from flurm.bridge import (
     authorization,
+    fault_tolerance,
     gateway_location,
     host_accounts,
     notifications,
@@ -55,6 +56,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     extensions.LoginAudit: tokens.audit_login,
     NotifyRequest: notifications.handle_request,
     extensions.LocateGateways: gateway_location.handle_request,
+    extensions.GetFaultTolerance: fault_tolerance.handle_request,
     IssueRequest: personal_credentials.issue_code,
     RedeemRequest: personal_credentials.redeem_code,
     ManageRequest: personal_credentials.manage,

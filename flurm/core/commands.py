@@ -710,6 +710,21 @@ class EnrolHost(Command, frozen=True):
     host: EnrolledHost
 
 
+class RetireHost(Command, frozen=True):
+    """Mark an automatic host as leaving, so that the leader moves its vote elsewhere. Reply: Done or Rejected."""
+
+    id: str
+    revokes: bool = False
+    """Whether its credential ends now. The host is then forgotten once it is no longer a member."""
+
+
+class ForgetHost(Command, frozen=True):
+    """Delete a host's credential, unless it has enrolled again with another `public_key`. Reply: Done."""
+
+    id: str
+    public_key: bytes
+
+
 class RotateKeys(Command, frozen=True):
     """Start to replace the cluster's keys. Reply: Done or Rejected."""
 
@@ -1076,6 +1091,7 @@ AnyCommand = (
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
+    | RetireHost | ForgetHost
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | IssueLoginCode | RedeemLoginCode | RevokeCredentials | RecordAccounts | EnrolUser | AddUser | RemoveUser
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery

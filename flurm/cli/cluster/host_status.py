@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from flurm.cli import user_view
+from flurm.cli.cluster import tolerance
 from flurm.cli.cluster.doctor import cluster, role
 from flurm.cli.cluster.doctor.check_context import DoctorContext
 from flurm.cli.cluster.doctor.findings import Finding, Level, failure
@@ -22,6 +23,9 @@ from flurm.config import ConfigError
 from flurm.config.local_host import HostRole, Setup
 from flurm.config.managed.cache import read_cache
 
+TIMEOUT_S = 2.5
+"""How long the status waits for a controller. It is most wanted while one is down."""
+
 
 def print_status(config_path: Path | None, cause: click.ClickException, as_json: bool) -> None:
     """Print this host's role, the cluster as Slurm's RPCs show it, and any problems. Exit with 1 after a failure.
@@ -29,7 +33,7 @@ def print_status(config_path: Path | None, cause: click.ClickException, as_json:
     `cause` says why the control socket is unavailable. It is raised if this user should have a controller here.
     """
     try:
-        context = DoctorContext(config_path)
+        context = DoctorContext(config_path, TIMEOUT_S)
     except ConfigError as error:
         raise (click.ClickException(str(error)) if isinstance(cause, NoControlAccessError) else cause) from error
     host = context.host
@@ -67,9 +71,15 @@ def print_status(config_path: Path | None, cause: click.ClickException, as_json:
         raise click.exceptions.Exit(1)
 
 
+def fetch_tolerance(config_path: Path | None) -> dict[str, Any] | None:
+    """Return how many machines may fail according to the leader, or None if that is unknown."""
+    controller = DoctorContext(config_path).controller
+    return None if controller is None else tolerance.fetch(controller)
+
+
 def list_peer_problems(config_path: Path | None) -> Iterator[tuple[str, str]]:
     """Yield (label, text) for each problem between the running local controller and the others."""
-    context = DoctorContext(config_path)
+    context = DoctorContext(config_path, TIMEOUT_S)
     return _problem_lines([*role.check(context), *cluster.check_controllers(context)])
 
 

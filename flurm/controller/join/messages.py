@@ -41,6 +41,10 @@ class Step(enum.Enum):
     """Return a host's new keys. The host's signature takes the place of the token."""
     CERTIFY = "certify"
     """Return a new TLS certificate for a node or login host, which signs the request as for FETCH."""
+    ASSIGN = "assign"
+    """Tell an automatic host whether it must run a controller. A spare offers itself by adding its `address`."""
+    ADMINISTER = "administer"
+    """Authenticate an automatic host, which then sends a line with the name and JSON of an administrative request."""
     UPGRADE = "upgrade"
     """Record a host's progress in an upgrade, and return its order. It is signed like FETCH."""
 
@@ -80,6 +84,8 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     """A node's port, if its own file sets one."""
     public_key: bytes = b""
     """The credential of a node or login host."""
+    is_automatic: bool = False
+    """Whether the host has recognized a token of the role auto. One that runs 0.3.0 takes it for a node's."""
     host_id: str = ""
     signature: bytes = b""
     upgrade: UpgradeReport = UpgradeReport()
@@ -111,6 +117,17 @@ class KeyDelivery(msgspec.Struct, frozen=True):
     delay_s: float
 
 
+class Assignment(msgspec.Struct, frozen=True):
+    """Whether the leader of `term` needs a controller on an automatic host, which asks again after `interval_s`."""
+
+    is_needed: bool
+    term: int
+    last_index: int
+    interval_s: float
+    is_changing: bool
+    """Whether voters are being added or removed."""
+
+
 class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     """A controller's answer to a joining node: the MUNGE key or an error.
 
@@ -136,6 +153,7 @@ class JoinResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     identity: bytes = b""
     """A host's TLS certificate and key."""
     ca_certificates: bytes = b""
+    assignment: Assignment | None = None
 
 
 class MessageTooLongError(Exception):

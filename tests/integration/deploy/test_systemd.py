@@ -51,6 +51,7 @@ def test_installed_controller_unit_is_the_shipped_one_with_job_settings_instead_
     sandbox = keys[keys.index("User") : keys.index("WantedBy")]
     expected = {key: value for key, value in controller.items() if key not in sandbox}
     expected |= {key: node[key] for key in ("KillMode", "OOMPolicy", "TasksMax", "LimitMEMLOCK", "Delegate")}
+    expected |= {"CPUWeight": "10000", "IOWeight": "1000", "MemoryMin": "512M"}
     ignored = {"After": "", "ExecStart": ""}
     assert unit_settings(TEMPLATES / "flurm.service") | ignored == expected | ignored
 
@@ -225,6 +226,30 @@ def test_joined_hosts_come_back_after_a_reboot_until_they_leave():
             state = machine.exec_in(host, f"systemctl show --value -p LoadState,ActiveState {units[host]}")
             assert state.split() == ["not-found", "inactive"]
         assert machine.exec_in("ctl1", "sinfo -hN") == ""
+
+
+@needs_systemd_host
+def test_lab_hosts_change_their_role_within_one_unit_and_keep_it_through_a_reboot():
+    def main_process(host: str) -> str:
+        return machine.exec_in(host, "tr '\\0' ' ' < /proc/$(systemctl show --value -p MainPID flurm)/cmdline")
+
+    with booted_hosts("one", "two", "three") as machine:
+        join = re.findall(r"flurm join \S+", machine.exec_in("one", "flurm init --with-node"))[0]
+        machine.exec_in("two", join)
+        assert "flurm.cli.flurmd" in main_process("two")
+        job = machine.exec_in("two", "cd; sbatch --parsable -w two --wrap 'until [ -e go ]; do sleep 1; done'", "user")
+        assert "1 machine may fail" in machine.exec_in("three", join)
+        assert "flurm.cli.main foreground" in main_process("two")
+        properties = machine.exec_in("two", "systemctl show -p NRestarts,CPUWeight flurm").split()
+        assert sorted(properties) == ["CPUWeight=10000", "NRestarts=0"]
+        machine.exec_in("two", f"cd; touch go; flurm wait {job}", "user")
+
+        machine.exec_in("three", "flurm leave")
+        power_cycle(machine)
+        run = "docker compose exec two srun --immediate=5 -N2 --chdir=/ true"
+        wait_until(lambda: machine.try_shell(run).exit == 0, TIMEOUT_S)
+        wait_until(lambda: sum("flurm.cli.flurmd" in main_process(host) for host in ("one", "two")) == 1, TIMEOUT_S)
+        assert machine.exec_in("three", "find /etc/systemd -name 'flurm*'") == ""
 
 
 def log_in_and_out(machine: DockerHost, host: str) -> None:

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.hosts.capture import capturing
+from tests.support.hosts.machines import Machines
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts, patched
 from tests.support.hosts.sessions import in_background
 from tests.support.transcripts import ROOT
@@ -249,3 +250,15 @@ def test_controller_that_dies_before_it_fetches_a_new_ca_gets_back_in():
         third.check("flurm start")
         wait_for(third, "flurm status | head -1 | grep -q '(healthy)'", "root")
         assert first.check(f"cat {STATE}/tls/ca.pem") == third.check(f"cat {STATE}/tls/ca.pem")
+
+
+def test_spare_encrypts_with_its_own_certificate_and_follows_a_new_ca():
+    with Network() as network:
+        machines = Machines(network, "one", "two")
+        wait_for(machines["one"], "flurm doctor | grep -q 'other hosts are encrypted'", "root")
+        for change in ("true", "flurm cluster rotate-keys -y --ca"):
+            machines["one"].check(change)
+            with capturing(machines["two"]) as capture:
+                for host in machines:
+                    assert host.check(f"flurm srun -N2 echo {SECRET}", "alice") == f"{SECRET}\n" * 2
+            assert capture.first_payloads() and capture.plain_connections() == {}
