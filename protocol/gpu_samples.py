@@ -6,7 +6,7 @@ None means that a value was not measured.
 from __future__ import annotations
 
 import enum
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
@@ -43,12 +43,16 @@ class GpuSample(msgspec.Struct, frozen=True):
     memory_used_mib: _Count | None = None
     memory_total_mib: _Count | None = None
     outside: Annotated[tuple[OutsideProcess, ...], msgspec.Meta(max_length=MAX_PROCESSES)] = ()
+    job_memory_mib: dict[_Count, _Count] = {}
+    """The memory that the processes of each job hold, by job ID."""
 
 
 class NextReport(msgspec.Struct, frozen=True):
     """The interval at which the leader wants a node's reports."""
 
     interval_s: Annotated[int, msgspec.Meta(ge=1, le=86400)]
+    should_register: bool = False
+    """Whether the node last registered before its cluster could divide GPUs."""
 
 
 class GpuReport(msgspec.Struct, Request[NextReport], frozen=True):
@@ -77,6 +81,8 @@ class GpuJob(msgspec.Struct, frozen=True):
     user: str
     name: str
     ends_s: int | None = None
+    fraction: float | None = None
+    """How much of the GPU the job has, if it asked for a part."""
 
 
 class GpuInfo(msgspec.Struct, frozen=True):
@@ -92,6 +98,8 @@ class GpuInfo(msgspec.Struct, frozen=True):
     memory_used_mib: int | None = None
     memory_total_mib: int | None = None
     idle_s: int | None = None
+    free_fraction: float = 0
+    """How much is left of a GPU of which jobs hold parts."""
 
 
 class ModelTotal(msgspec.Struct, frozen=True):
@@ -99,10 +107,10 @@ class ModelTotal(msgspec.Struct, frozen=True):
 
     model: str
     total: int
-    allocated: int
+    allocated: int | float
     occupied: int
     unavailable: int
-    free: int
+    free: int | float
     utilization_percent: int | None
 
 
@@ -116,6 +124,8 @@ def total_by_model(gpus: list[GpuInfo]) -> list[ModelTotal]:
 
 def _total(model: str, gpus: list[GpuInfo]) -> ModelTotal:
     measured = [gpu.utilization_percent for gpu in gpus if gpu.utilization_percent is not None]
-    counts = {state.value: sum(gpu.state is state for gpu in gpus) for state in GpuState}
+    counts: dict[str, Any] = {state.value: sum(gpu.state is state for gpu in gpus) for state in GpuState}
+    if left := sum(gpu.free_fraction for gpu in gpus):
+        counts |= {"allocated": round(counts["allocated"] - left, 3), "free": round(counts["free"] + left, 3)}
     mean = round(sum(measured) / len(measured)) if measured else None
     return ModelTotal(model, len(gpus), **counts, utilization_percent=mean)

@@ -34,7 +34,7 @@ class QuotaStatus(msgspec.Struct):
     limits: dict[str, int]
     inherited: list[str] = []
     """The limits that a user has from the per-user quota."""
-    used: dict[str, int] = {}
-    preemptible: dict[str, int] = {}
+    used: dict[str, int | float] = {}
+    preemptible: dict[str, int | float] = {}
     """The additional resources that preemptible jobs hold."""
     applies_to_caller: bool = True

@@ -113,9 +113,9 @@ class GpuReporter(GenServer[NodeEnvironment]):
         finally:
             self.system.info(self.pid, RoundDone(interval_s, failure))
 
-    def _find_job_pids(self) -> set[int]:
+    def _find_job_pids(self) -> dict[int, int]:
         steps, spool_dir = self.system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S), self.system.env.settings.spool_dir
-        return {pid for key in steps for pid in usage.step_pids(spool_dir, key)}
+        return {pid: key.job_id for key in steps for pid in usage.step_pids(spool_dir, key)}
 
     def _send(self, report: GpuReport) -> int | None:
         """Send a report to the first controller that serves it, and return the interval that the leader wants."""
@@ -126,7 +126,9 @@ class GpuReporter(GenServer[NodeEnvironment]):
                 response = controllers.call_one(address, MessageType.REQUEST_FORWARD_DATA, request)
                 if isinstance(response.body, BatchScript):
                     controllers.prefer(address)
-                    return decode_reply(report, response.body).interval_s
+                    if (reply := decode_reply(report, response.body)).should_register and report.sequence > 1:
+                        self.system.cast(m.REGISTRAR, m.REGISTER)
+                    return reply.interval_s
                 if return_code(response) not in STANDBY_ERRORS:
                     break
             except (rpc.UnreachableError, ProtocolError) as error:

@@ -1,7 +1,8 @@
 """The actor that acts on the GPU samples of the nodes (`flurm.bridge.gpus`).
 
 Infos: Tick.
-Effects: proposes which GPUs are occupied, and the warning and the end of jobs with idle GPUs.
+Effects: proposes which GPUs are occupied, the warning and the end of jobs with idle GPUs, and the end of jobs that
+overdraw a shared GPU.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import structlog
 from flurm.bridge.gpus.decisions import Decision, GpuJudge
 from flurm.controller import messages as m
 from flurm.controller.worker import Worker
-from flurm.core.commands import EndIdleJob, SetOccupiedGpus
+from flurm.core.commands import EndIdleJob, EndOverdrawingJob, SetOccupiedGpus
 
 SWEEP_TICKS = 30
 """How often all nodes with GPUs are examined, including those that have stopped reporting."""
@@ -61,4 +62,6 @@ class GpuMonitor(Worker[m.Tick, State]):
             log.info("the GPUs that processes outside FLURM occupy changed", node=command.node, gpus=command.indexes)
         elif isinstance(command, EndIdleJob):
             log.info("ending a job (idle_gpu_timeout)", job_id=command.job_id, evidence=str(command.evidence))
+        elif isinstance(command, EndOverdrawingJob):
+            log.info("ending a job that exceeds its part of a GPU", job_id=command.job_id, evidence=command.evidence)
         self.propose(command)

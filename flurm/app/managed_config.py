@@ -29,6 +29,7 @@ from flurm.config import Config, ConfigError, load
 from flurm.config.load import reload_with
 from flurm.config.managed import rules
 from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig, read_cache
+from flurm.config.managed.editing import has_key
 from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.toml_source import TomlSource
 from flurm.controller.environment import ControllerSystem
@@ -36,6 +37,7 @@ from flurm.controller.ha import proposals
 from flurm.controller.ha.config_sync import is_config_stale
 from flurm.core import configuration
 from flurm.core.commands import Configure
+from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
@@ -122,6 +124,11 @@ class ManagedConfig:
         if current.is_seed:
             raise _refusal("the first revision is still being committed; try again")
         rules.check_cluster_text(revision.text, current.text)
+        for key in (
+            () if capabilities.supports_gpu_parts(cluster) else ("share_gpus_between_users", "room_for_cpu_jobs")
+        ):
+            if has_key(revision.text, key) and not has_key(current.text, key):
+                raise _refusal(f"{key} can be set once all controllers have been upgraded")
         running = self._env.config
         config = reload_with(running, replace(current, text=revision.text))
         # The host's own keys may hide a mistake that would stop the other hosts.

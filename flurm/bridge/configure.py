@@ -175,6 +175,8 @@ def _build_settings(config: Config) -> Settings:
         has_lab_defaults=config.slurm_conf is None,
         fair_sharing=config.fair_sharing,
         proportional_defaults=config.proportional_defaults,
+        share_gpus_between_users=config.share_gpus_between_users,
+        room_for_cpu_jobs=config.room_for_cpu_jobs,
         architecture_features=config.architecture_features,
     )
 

@@ -18,6 +18,7 @@ from flurm.core.policy import quotas, tres
 from flurm.core.policy.effective_limits import effective_limits_of, find_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import round_gpus
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import ROOT, Account, Association
 from flurm.sched.diagnostics.stranded import MAX_USERS_NAMED, describe_stranded_jobs
@@ -120,7 +121,7 @@ def _statuses(cluster: Cluster, caller: str) -> list[QuotaStatus]:
 
     def with_use(status: QuotaStatus) -> QuotaStatus:
         status.used, status.preemptible = (
-            {name: held[status.scope, status.name, is_extra][tres_id] for name, tres_id in ids.items()}
+            {name: round_gpus(held[status.scope, status.name, is_extra][tres_id]) for name, tres_id in ids.items()}
             for is_extra in (False, True)
         )
         return status
@@ -151,7 +152,9 @@ def _held_amounts(cluster: Cluster) -> dict[tuple[str, str, bool], Counter[int]]
     held: dict[tuple[str, str, bool], Counter[int]] = defaultdict(Counter)
     for job in map(cluster.jobs.__getitem__, cluster.active):
         if job.allocation is not None and not job.is_completing:
-            amounts = tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
+            amounts = tres.with_gpu_parts(
+                cluster, tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
+            )
             for row in effective_limits_of(cluster, job.spec, job.partition).lineage:
                 scope = ("user", row.user) if row.user else ("account", row.account)
                 held[*scope, quotas.is_preemptible(cluster, job.spec)].update(amounts)

@@ -136,7 +136,9 @@ class _UsageView(_ShareView):
         if not self._limit_usage.totals(group, WALL)[0]:
             return [0] * len(self.tres), [0] * len(self.tres)
         sums = {value: self._limit_usage.totals(group, value) for value in self.tres}
-        allocated = [nodes.bit_count() if value == NODE else amount for value, (amount, nodes, _, _) in sums.items()]
+        allocated = [
+            nodes.bit_count() if value == NODE else int(amount) for value, (amount, nodes, _, _) in sums.items()
+        ]
         return [min(value, _MAX_WIRE_VALUE) for value in allocated], [
             min(round(60 * minutes), _MAX_WIRE_VALUE) for _, _, minutes, _ in sums.values()
         ]

@@ -6,7 +6,7 @@ from protocol.fault_tolerance import parse_duration_s
 
 __all__ = ["add_format_hint", "slurm_duration", "to_slurm_value"]
 
-_DURATION_OPTIONS, _SIZE_OPTIONS = ("time", "time_min"), ("mem", "mem_per_cpu", "mem_per_gpu", "tmp")
+_DURATION_OPTIONS, _SIZE_OPTIONS = ("time", "time_min"), ("mem", "mem_per_cpu", "mem_per_gpu", "gpu_mem", "tmp")
 
 _FORMAT_HINTS = (
     ("time|time-min", "minutes, or a form such as 2h, 1h30m, 2:00:00 (two hours) or 1-12 (a day and a half)"),

@@ -304,6 +304,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     select_type: str = "select/cons_tres"
     select_type_parameters: str = "CR_Core_Memory"
     proportional_defaults: bool = False
+    room_for_cpu_jobs: bool = False
+    share_gpus_between_users: bool = False
     def_mem_per_cpu: int | None = None
     def_mem_per_node: int | None = None
     max_mem_per_cpu: int | None = None

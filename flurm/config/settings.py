@@ -196,6 +196,8 @@ CLUSTER = (
     Key("select_type", v.one_of("select/cons_tres", "select/cons_res", "select/linear"), restart=True),
     Key("select_type_parameters", v.any_text),
     Key("proportional_defaults", v.flag),
+    Key("room_for_cpu_jobs", v.flag),
+    Key("share_gpus_between_users", v.flag),
     Key("def_mem_per_cpu", v.memory_or_unlimited),
     Key("def_mem_per_node", v.memory_or_unlimited),
     Key("max_mem_per_cpu", v.memory_or_unlimited),

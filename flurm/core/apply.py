@@ -135,6 +135,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.SetOccupiedGpus: gpu_use.set_occupied,
     c.SetIdleWarning: gpu_use.set_idle_warning,
     c.EndIdleJob: gpu_use.end_idle_job,
+    c.EndOverdrawingJob: gpu_use.end_overdrawing_job,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
     c.ClaimFutureNode: future.claim,

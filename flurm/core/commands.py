@@ -664,6 +664,14 @@ class EndIdleJob(Command, frozen=True):
     evidence: IdleGpus
 
 
+class EndOverdrawingJob(Command, frozen=True):
+    """End the run with this restart count, which exceeds its part of a shared GPU's memory. Reply: Done."""
+
+    job_id: int
+    run: int
+    evidence: str
+
+
 class CreateNodes(Command, frozen=True):
     """Create dynamic nodes (`scontrol create nodename=`). Reply: Done or Rejected."""
 
@@ -1079,7 +1087,7 @@ AnyCommand = (
     | ProgramDone | SendTimeLimitWarnings | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | IssueLoginCode | RedeemLoginCode | RevokeCredentials | RecordAccounts | EnrolUser | AddUser | RemoveUser
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
-    | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob
+    | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
     | StorePackageChunk | SetRollout | SetHostProgress
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest

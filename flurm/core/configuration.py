@@ -21,6 +21,7 @@ from flurm.core.nodes.power import power_save as power
 from flurm.core.outcome import Outcome
 from flurm.core.policy import mcs
 from flurm.core.policy.priority import convert_to_basic_priorities, with_normalization
+from flurm.core.policy.tres import tracked_names
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
@@ -130,7 +131,7 @@ def _apply_configuration(cluster: Cluster, command: Configure) -> Outcome:
     cluster = recount_submitted(cluster)
     if command.accounting.backend == "controllers":
         registry = with_cluster(cluster.own_registry, ascii_lower(command.settings.cluster_name))
-        cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
+        cluster = cluster.with_(own_registry=with_tres(registry, tracked_names(cluster)))
     indexes = {name: index for index, name in enumerate(cluster.node_order)}
     for node in command.nodes:
         cluster = _merge_configured_node(cluster, node, indexes[node.name], changed)

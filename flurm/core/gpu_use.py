@@ -1,6 +1,6 @@
-"""The rules for the leader's decisions about idle and occupied GPUs. The samples behind them are not in the log."""
+"""The rules for the leader's decisions about idle, occupied and overdrawn GPUs. Their samples are not in the log."""
 
-from flurm.core.commands import EndIdleJob, SetIdleWarning, SetOccupiedGpus
+from flurm.core.commands import EndIdleJob, EndOverdrawingJob, SetIdleWarning, SetOccupiedGpus
 from flurm.core.effects import NotifyJob
 from flurm.core.jobs import interactive, lifecycle
 from flurm.core.outcome import Outcome
@@ -45,6 +45,24 @@ def end_idle_job(cluster: Cluster, command: EndIdleJob) -> Outcome:
         cluster, job, "fail", command.now_s, cause=RunCause.IDLE_GPUS, reason=Reason.INACTIVE_LIMIT, text=IDLE_GPUS
     )
     return outcome._replace(effects=(*outcome.effects, *interactive.notify_client(job)))
+
+
+def end_overdrawing_job(cluster: Cluster, command: EndOverdrawingJob) -> Outcome:
+    """End a job as FAILED, and tell it why. It is not retried, because another run would need as much."""
+    job = cluster.jobs.get(command.job_id)
+    if job is None or job.restarts != command.run or not is_running(job):
+        return Outcome(cluster)
+    job, text = lifecycle.with_failure_status(cluster, job), f"GPUMemory: {command.evidence}"
+    outcome = lifecycle.finish(
+        cluster, job, "fail", command.now_s, cause=RunCause.GPU_MEMORY, reason=Reason.OUT_OF_MEMORY, text=text
+    )
+    notice = NotifyJob(job.id, f"This job is being ended because it {command.evidence}; raise --gpus or --gpu-mem")
+    return outcome._replace(effects=(notice, *outcome.effects, *interactive.notify_client(job)))
+
+
+def has_overdrawn(job: Job) -> bool:
+    """Return whether a job's latest run was ended by `end_overdrawing_job`."""
+    return bool(job.runs) and job.runs[-1].cause is RunCause.GPU_MEMORY
 
 
 def is_running(job: Job) -> bool:

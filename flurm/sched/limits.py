@@ -76,12 +76,12 @@ def requested_usage(cluster: Cluster, spec: JobSpec, shape: JobShape, allocation
     """Return the usage that a job counts against limits: its allocation's, or else its minimum request."""
     name, minutes = shape.partition.name, shape.duration_s // 60
     if allocation is None:
-        return JobUsage(
-            tres.requested_tres(cluster, with_default_memory(cluster, spec, shape.partition), name), minutes
-        )
+        requested = tres.requested_tres(cluster, with_default_memory(cluster, spec, shape.partition), name)
+        return JobUsage(tres.with_gpu_parts(cluster, requested), minutes)
     gres_by_node = [tres.tracked_amounts(cluster, tres.by_name(e.gres)) for e in allocation.shares if e.gres]
     max_per_node = dict(sorted(pair for amounts in gres_by_node for pair in amounts.items())) if gres_by_node else None
-    return JobUsage(tres.allocated_tres(cluster, spec, name, allocation), minutes, allocation, max_per_node)
+    allocated = tres.with_gpu_parts(cluster, tres.allocated_tres(cluster, spec, name, allocation))
+    return JobUsage(allocated, minutes, allocation, max_per_node)
 
 
 def reason_for_violation(violation: LimitViolation) -> PendingReason:

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.core.jobs.targets import format_tasks
-from flurm.core.records.gres import GPU, MPS, SHARED_GRES
+from flurm.core.records.gres import GPU, MILLIGPU, MPS, SHARED_GRES
 from protocol.constants import GresFlag
 from protocol.messages.gres import FORMER_TYPE_PREFIX, GresFound, GresFoundList, plugin_id
 
@@ -47,6 +47,8 @@ class GresDevice(msgspec.Struct, frozen=True):
     pci_address: str = ""
     former_type: str = ""
     """The type that /proc gives, if NVML gives another. Releases up to 0.2.0 detected this one."""
+    memory_mib: int = 0
+    """The GPU's memory, or 0 if it is unknown."""
 
     @property
     def is_nvidia_gpu(self) -> bool:
@@ -65,10 +67,12 @@ def present_devices(devices: Iterable[GresDevice]) -> list[GresDevice]:
     return [device for device in devices if all(Path(file).exists() for file in device.files)]
 
 
-def build_gres_report(devices: Iterable[GresDevice], cpus: int, version: int) -> GresFoundList:
+def build_gres_report(
+    devices: Iterable[GresDevice], cpus: int, version: int, *, offers_parts: bool = False
+) -> GresFoundList:
     """Build the GRES list of a node registration from the devices that are present."""
-    records = []
-    for device in present_devices(devices):
+    records, present = [], present_devices(devices)
+    for device in present:
         flags = {
             GresFlag.HAS_FILE: device.files,
             GresFlag.HAS_TYPE: device.type,
@@ -88,4 +92,7 @@ def build_gres_report(devices: Iterable[GresDevice], cpus: int, version: int) ->
                 unique_id=f"{FORMER_TYPE_PREFIX}{device.former_type}" if device.former_type else None,
             )
         )  # fmt: skip
+    if offers_parts and (sizes := [str(gpu.memory_mib) for gpu in present if gpu.name == GPU and gpu.files]):
+        # A controller of release 0.3.0 ignores a line without a count. `links` carries the memory of each GPU.
+        records.append(GresFound(cpu_cnt=cpus, plugin_id=plugin_id(MILLIGPU), name=MILLIGPU, links=",".join(sizes)))
     return GresFoundList(version, records)

@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from flurm.bridge.gpus.overdraft import find_overdrawing_jobs
 from flurm.bridge.gpus.samples import GpuSampleTable, NodeSamples, max_age_s, sample_interval_s
 from flurm.config.records import Config
 from flurm.config.values import time_span_s
-from flurm.core.commands import EndIdleJob, SetIdleWarning, SetOccupiedGpus
+from flurm.core.commands import EndIdleJob, EndOverdrawingJob, SetIdleWarning, SetOccupiedGpus
 from flurm.core.gpu_use import is_running
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import IdleGpus
@@ -22,7 +23,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from protocol.gpu_samples import GpuSample
 
-Decision = SetOccupiedGpus | SetIdleWarning | EndIdleJob
+Decision = SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
 
 
 class _Watch(NamedTuple):
@@ -46,6 +47,8 @@ class GpuJudge:
         for node in filter(None, map(cluster.nodes.get, names)):
             if (occupied := self._find_occupied(node, config, now_s)) != node.occupied_gpus:
                 yield SetOccupiedGpus(node.name, occupied, now_s=now_s)
+            if latest := self._samples.current(node.name, now_s):
+                yield from find_overdrawing_jobs(cluster, node, latest, now_s)
             for job in map(cluster.jobs.__getitem__, node.jobs):
                 leader = cluster.components_of(job)[0]
                 leaders[leader.id] = leader

@@ -13,7 +13,7 @@ from flurm.bridge.gpus.decisions import is_occupied
 from flurm.bridge.gpus.samples import NodeSamples
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.records.enums import NodeState
-from flurm.core.records.gres import GPU, GPU_NAMES, NO_INDEX, Device, Grant
+from flurm.core.records.gres import GPU, GPU_NAMES, MILLIGPU, MILLIGPUS_PER_GPU, NO_INDEX, Device, Grant
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from protocol.constants import PrivateData
@@ -50,9 +50,14 @@ def _list_node(node: Node, visible: dict[int, GpuJob], context: Context) -> Iter
         if grant.name in GPU_NAMES
     ]
     for device in (device for device in node.devices if device.name == GPU):
+        parts = {
+            job.id: e.count / MILLIGPUS_PER_GPU for e, job in held if (e.name, e.index) == (MILLIGPU, device.index)
+        }
+        free_fraction = round(1 - sum(parts.values()), 3) if parts and node.is_schedulable else 0
         for jobs in _holders(device, held):
             info = _describe_gpu(node, device, jobs, latest, context)
-            yield replace(info, jobs=tuple(visible[job.id] for job in jobs if job.id in visible))
+            shown = tuple(replace(visible[job.id], fraction=parts.get(job.id)) for job in jobs if job.id in visible)
+            yield replace(info, jobs=shown, free_fraction=free_fraction)
 
 
 def _holders(device: Device, held: list[tuple[Grant, Job]]) -> list[list[Job]]:

@@ -7,6 +7,7 @@ from flurm.bridge.gpus.listing import list_gpus
 from flurm.bridge.gpus.samples import sample_interval_s
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
+from flurm.core.records.gres import MILLIGPU
 from flurm.util.threads import hand_off_dispatcher
 from protocol.errno import Errno
 from protocol.extensions import ListGpus, encode_reply
@@ -19,7 +20,9 @@ def handle_report(report: GpuReport, context: Context) -> RpcResponse:
         return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
     interval_s = sample_interval_s(context.config)
     context.gpu_samples.record(report, context.now_s, interval_s)
-    return encode_reply(NextReport(interval_s))
+    devices = context.cluster.nodes[report.node].reported_gres or ()
+    lacks_parts = bool(report.samples) and not any(device.name == MILLIGPU for device in devices)
+    return encode_reply(NextReport(interval_s, lacks_parts and context.cluster.settings.has_lab_defaults))
 
 
 def handle_listing(request: ListGpus, context: Context) -> RpcResponse:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
 from flurm.core.jobs.targets import format_tasks
-from flurm.core.records.gres import GPU, NO_INDEX, SHARED_GRES, Device, Grant, Grants
+from flurm.core.records.gres import GPU, MILLIGPU, NO_INDEX, SHARED_GRES, Device, Grant, Grants
 from flurm.core.records.nodes import Node
 from flurm.core.select.gres_select import remap_grants
 from flurm.core.select.partition_cpu_limits import socket_masks
@@ -22,7 +22,7 @@ def format_node_gres(node: Node) -> str | None:
     if node.reported_gres is None:
         return node.gres
     entries = []
-    for label, group in _group_by_label(node.devices).items():
+    for label, group in _group_by_label(item for item in node.devices if item.name != MILLIGPU).items():
         sockets = sum(1 << n for n, cores in enumerate(socket_masks(node)) if any(item.cores & cores for item in group))
         count = sum(item.count for item in group)
         power = min(5, ((count & -count).bit_length() - 1) // 10) if count else 0
@@ -33,8 +33,9 @@ def format_node_gres(node: Node) -> str | None:
 
 
 def format_gres_used(node: Node) -> str | None:
-    """Format a node's GresUsed field."""
-    devices, entries = node.devices, []
+    """Format a node's GresUsed field. It has milligpus only while jobs hold some."""
+    has_parts = any(item.name == MILLIGPU for item in node.used_gres)
+    devices, entries = tuple(item for item in node.devices if has_parts or item.name != MILLIGPU), []
     types = {(item.name, item.index): item.type for item in devices if item.index != NO_INDEX}
     used = _group_by_label(
         e.with_(type=types.get((e.name, e.index), e.type)) for e in remap_grants(devices, node.used_gres)

@@ -21,6 +21,7 @@ from flurm.core.jobs.targets import parse_tasks
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.dependency_index import SINGLETON
 from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import GPU_MIB, MILLIGPU
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.select import gres_request
@@ -64,6 +65,10 @@ _MAX_NODES, _MAX_NODE_COUNTS = 65_536, 1024
 _MAX_BEGIN_S = 253_402_214_400
 """31 December 9999: effectively never, but still a valid date in every time zone."""
 _TASK_LIST = re.compile(r"_\[[-,0-9]*\]")
+_NO_GPU_PARTS = (
+    "no node offers parts of a GPU: that needs a cluster without a slurm.conf, and a current flurmd that has detected "
+    "its GPUs"
+)
 
 
 def parse_job_desc(record: JobDescription, context: Context) -> Changes | Rejected:
@@ -107,8 +112,8 @@ def _validate_requirements(record: JobDescription, fields: Changes, context: Con
         return Rejected(Refusal.RESERVATION_INVALID)
     if fields.get("licenses") and not may_request(context.cluster, str(fields["licenses"])):
         return Rejected(Refusal.INVALID_LICENSES)
-    if not fields.keys().isdisjoint(gres_request.TRES_FIELDS) and (code := _validate_gres(fields, context)):
-        return Rejected(code)
+    if not fields.keys().isdisjoint(gres_request.TRES_FIELDS) and (rejection := _validate_gres(fields, context)):
+        return rejection
     return tres_per_task.check_job_request(record.tres_per_task, context) if record.tres_per_task else None
 
 
@@ -190,15 +195,18 @@ def _add_node_counts(fields: Changes, text: str) -> Rejected | None:
     return None
 
 
-def _validate_gres(fields: Changes, context: Context) -> Refusal | None:
+def _validate_gres(fields: Changes, context: Context) -> Rejected | None:
     """Return the error for a malformed GRES string or a nonzero request for an unknown GRES, else None."""
     try:
         counts = [gres_request.parse_gres_counts(str(fields.get(key))) for key in gres_request.TRES_FIELDS]
     except gres_request.InvalidGresError as error:
-        return error.refusal
+        return Rejected(error.refusal)
     names = {name for parsed in counts for (name, _), count in parsed.items() if count}
     nodes = context.cluster.nodes.values()
     for name in names.difference((context.config.gres_types or "").split(",")):
-        if not any(device.name == name for node in nodes for device in node.devices):
-            return Refusal.INVALID_GRES
+        if name == GPU_MIB:
+            if not any(device.memory_mib for node in nodes for device in node.devices):
+                return Rejected(Refusal.INVALID_GRES, _NO_GPU_PARTS + ", and for --gpu-mem their memory size")
+        elif not any(device.name == name for node in nodes for device in node.devices):
+            return Rejected(Refusal.INVALID_GRES, _NO_GPU_PARTS if name == MILLIGPU else None)
     return None

@@ -79,7 +79,11 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
     options, last = job.spec.fault_tolerance, job.runs[-1]
     shares_files = any(job.output_start or ()) or any(run.stdout_end or run.stderr_end for run in job.runs)
     has_positions = shares_files and cluster.settings.accounts_output_positions
-    if options == NO_FAULT_TOLERANCE and not has_positions and last.cause is not RunCause.IDLE_GPUS:
+    if (
+        options == NO_FAULT_TOLERANCE
+        and not has_positions
+        and last.cause not in (RunCause.IDLE_GPUS, RunCause.GPU_MEMORY)
+    ):
         return None
     ends = {run.number: (run.stdout_end, run.stderr_end) for run in job.runs[:-1]}
     return encode_comment(

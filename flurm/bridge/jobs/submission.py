@@ -107,7 +107,10 @@ def parse_array_request(record: JobDescription, context: Context) -> ArrayReques
     """Return the requested array tasks, a rejection if they are invalid, or None for a non-array job."""
     if not record.array_inx:
         return None
-    array = parse_array(record.array_inx, context.cluster.settings.max_array_size)
+    array = parse_array(record.array_inx, max_size := context.cluster.settings.max_array_size)
+    if array is None and context.config.slurm_conf is None:  # Slurm gives no reason.
+        text = f"a job array takes indexes below {max_size} (max_array_size), as in 1-100 or 1,3,5%2"
+        return Rejected(Refusal.INVALID_ARRAY, text)
     if array is not None and 0 < (max_tasks := context.config.max_array_tasks) < array.tasks.bit_count():
         return Rejected(Refusal.INVALID_ARRAY, f"a job array can have at most {max_tasks} tasks")
     return array or Rejected(Refusal.INVALID_ARRAY)

@@ -9,7 +9,18 @@ from typing import Any
 
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.gres import GPU, GPU_NAMES, MPS, NO_INDEX, SHARED_GRES, Device, Devices, Grants
+from flurm.core.records.gres import (
+    GPU,
+    GPU_NAMES,
+    MILLIGPU,
+    MILLIGPUS_PER_GPU,
+    MPS,
+    NO_INDEX,
+    SHARED_GRES,
+    Device,
+    Devices,
+    Grants,
+)
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import Step
@@ -27,10 +38,13 @@ MAX_DEVICES = 1024
 """The maximum number of devices with one GRES name on a node."""
 
 
-def parse_registered_devices(gres_info: bytes, version: int, *, is_flurmd: bool = True, known: Devices = ()) -> Devices:
+def parse_registered_devices(
+    gres_info: bytes, version: int, *, is_flurmd: bool = True, known: Devices = (), has_parts: bool = False
+) -> Devices:
     """Return the devices that a node reports in its registration, or none if the data is malformed.
 
-    A device that is `known` under its former type keeps that type, by which jobs and limits refer to it.
+    A device that is `known` under its former type keeps that type, by which jobs and limits refer to it. With
+    `has_parts`, the GPUs of a daemon that offers parts of them get milligpus.
     """
     try:
         lines = unpack(wire.GresFoundList, bytes(gres_info), version).rec if gres_info else []
@@ -55,7 +69,15 @@ def parse_registered_devices(gres_info: bytes, version: int, *, is_flurmd: bool 
         for count in [line.count] if name in SHARED_GRES else [1] * min(line.count, MAX_DEVICES - numbered[name]):
             devices.append(device.with_(index=numbered[name], count=count))
             numbered[name] += 1
+    if has_parts and (sizes := next((line.links for line in lines if line.name == MILLIGPU), None)):
+        devices += _milligpus([device for device in devices if device.name == GPU], sizes.split(","))
     return (*devices, *(item.with_(count=count) for item, count in counted.items() if count))
+
+
+def _milligpus(gpus: list[Device], sizes_mib: list[str]) -> Iterator[Device]:
+    for gpu, size in zip(gpus, sizes_mib, strict=False):
+        memory_mib = int(size) if re.fullmatch("[0-9]{1,9}", size) else 0
+        yield gpu.with_(name=MILLIGPU, count=MILLIGPUS_PER_GPU, links=(), memory_mib=memory_mib)
 
 
 def _one_sharing(name: str, flags: int, *, is_flurmd: bool) -> bool | None:

@@ -136,6 +136,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
             context.version,
             is_flurmd=bool(record.flags & FLURMD_FLAG),
             known=cluster.nodes[name].devices if name in cluster.nodes else (),
+            has_parts=cluster.settings.has_lab_defaults,
         ),
     )
     return to_job_manager(with_reported_topology(command, record.dynamic_conf, cluster))

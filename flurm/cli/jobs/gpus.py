@@ -91,7 +91,7 @@ def format_gpus(gpus: list[GpuInfo], now_s: int) -> str:
             "gpu": gpu.index,
             "model": gpu.model,
             "state": gpu.state,
-            "job": ",".join(job.job for job in gpu.jobs),
+            "job": ",".join(f"{job.job}({job.fraction:g})" if job.fraction else job.job for job in gpu.jobs),
             "user": ",".join(dict.fromkeys(each.user for each in gpu.jobs or gpu.outside if each.user)),
             "util": _format_percent(gpu.utilization_percent),
             "memory": _format_memory(gpu),

@@ -41,7 +41,7 @@ class Entry(NamedTuple):
     exit_code: int | None
     """The highest one that a script has exited with."""
     restarts: int
-    gpus: int
+    gpus: float
     """The number of GPUs of the job, or of each task of an array."""
     nodes: str
     submit_s: int

@@ -33,6 +33,8 @@ def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
     """Add the size of the cluster to the message of a job that was rejected for its resource request."""
     if error.number in _RESOURCE_ERRORS and (capacity := _describe_capacity(controller)):
         error.message = f"{error.message or error}\n{capacity}"
+    elif error.number == Errno.ESLURM_INVALID_ARRAY and not error.message:
+        error.message = f"{error}; indexes must be below the MaxArraySize in `flurm scontrol show config`"
 
 
 def after_submission(job_id: int, request: JobDescription, controller: ControllerClient) -> Iterator[str]:

@@ -185,5 +185,7 @@ def _format_status(status: QuotaStatus) -> dict[str, object]:
     row: dict[str, object] = {"quota": f"{status.scope} {status.name}".strip()}
     for name in RESOURCES:
         amounts = [source[name] for source in (status.used, status.limits) if name in source]
-        row[name] = "/".join(format_memory(amount) if name == "mem" and amount else str(amount) for amount in amounts)
+        row[name] = "/".join(
+            format_memory(int(amount)) if name == "mem" and amount else str(amount) for amount in amounts
+        )
     return row | {"preemptible_gpus": status.preemptible.get("gpus")}

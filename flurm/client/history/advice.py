@@ -61,6 +61,8 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
             return f"The job showed no progress{period}. If it was working, flush its output or raise --stall-timeout."
         case RunCause.IDLE_GPUS:
             return "The cluster ends jobs with idle GPUs (idle_gpu_timeout). Do long CPU work in a job without GPUs."
+        case RunCause.GPU_MEMORY:
+            return "The job took GPU memory that other jobs on its GPU had asked for. Raise --gpus or --gpu-mem."
         case RunCause.NODE_FAILURE if not job.retries:
             return "The job lost a node. With checkpoints on shared storage and --retries, it can continue elsewhere."
         case RunCause.LAUNCH_FAILURE:

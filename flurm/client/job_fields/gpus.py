@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 
 from flurm.client.errors import CommandError
@@ -18,8 +19,10 @@ __all__ = [
     "gres_gpu_entries",
     "parse_gpu_bind",
     "parse_gpu_freq",
+    "parse_gpu_memory",
     "parse_gres_flags",
     "tasks_implied_by_gpus",
+    "with_gpu_part",
 ]
 
 _BIND = lazy_pattern(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
@@ -37,6 +40,7 @@ _CONFLICTING_FLAGS = (
     JobFlag.GRES_ONE_TASK_PER_SHARING | JobFlag.GRES_MULT_TASKS_PER_SHARING,
 )
 _GPU = lazy_pattern(r"(gres[:/])?gpu(:|$)")
+_DECIMAL_COUNT = lazy_pattern(r"([^:]+:)?([0-9]{0,9})\.([0-9]+)")
 _NTASKS_PER_GPU_CONFLICTS = ("gpus_per_task", "gpus_per_socket", "ntasks_per_node")
 _EXPORTED_OPTIONS = ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task", "cpus_per_gpu", "ntasks_per_gpu")
 
@@ -45,6 +49,42 @@ def count_gpus(value: str | None) -> int:
     """Return the GPU count in a value such as `4` or `a100:2,v100:1`. A bare type counts as one."""
     counts = [item.rpartition(":")[2] for item in (value or "").split(",") if item]
     return sum(int(item) if item.isdecimal() else 1 for item in counts)
+
+
+def with_gpu_part(item: str) -> str:
+    """Convert an item of `--gpus` such as `0.25` or `a100:0.5` to milligpus. Return a whole count without a point."""
+    if not (match := _DECIMAL_COUNT.fullmatch(item)):
+        return item
+    gpu_type, whole, digits = match[1] or "", int(match[2] or 0), match[3].rstrip("0")
+    if not digits:
+        return f"{gpu_type}{whole}"
+    if whole or not (milligpus := int(f"{digits:0<3}"[:3])):
+        raise CommandError(
+            f"sbatch: error: invalid GPU count {item}; use a whole number, or a part from 0.001 to 0.999"
+        )
+    return f"gres:milligpu:{gpu_type}{milligpus}"
+
+
+def parse_gpu_memory(value: str, now_s: float) -> str:
+    """Convert `--gpu-mem` to a request for the part of a GPU that holds that much."""
+    with contextlib.suppress(ValueError):
+        if mib := parse_size_mib(value, now_s):
+            return f"gres:gpumib:{mib}"
+    raise CommandError(f"sbatch: error: invalid --gpu-mem {value!r}; expected a size such as 8G or 500M")
+
+
+def _check_gpu_part(options: Options) -> None:
+    """Raise CommandError if a part of a GPU is combined with an option that counts whole ones."""
+    counts = [name for name in _EXPORTED_OPTIONS if options.get(name)]
+    parts = [name for name in counts if any("milligpu" in with_gpu_part(e) for e in (options[name] or "").split(","))]
+    if not (parts := parts + ["gpu_mem"] * bool(options.get("gpu_mem"))):
+        return
+    if parts[0] not in ("gpus", "gpu_mem"):
+        raise CommandError("sbatch: error: only --gpus takes a part of a GPU, which the job gets on each of its nodes")
+    others = {*counts, *parts, *(["mem_per_gpu"] if options.get("mem_per_gpu") else [])} - {parts[0]}
+    if others := others | ({"gres"} if gres_gpu_entries(options) else set()):
+        first, second = (name.replace("_", "-") for name in (parts[0], min(others)))
+        raise CommandError(f"sbatch: error: --{first} asks for a part of a GPU, and cannot be combined with --{second}")
 
 
 def gres_gpu_entries(options: Options) -> str:
@@ -72,6 +112,7 @@ def tasks_implied_by_gpus(options: Options, min_nodes: int, *, is_fixed: bool) -
 
 def apply_gpu_options(job: JobDescription, options: Options) -> None:
     """Reject conflicting GPU options on the client, as sbatch does, and export the options to the job."""
+    _check_gpu_part(options)
     if per_gpu := options.get("ntasks_per_gpu"):
         job.ntasks_per_tres = parse_count(per_gpu, 0)
         if other := next((name.replace("_", "-") for name in _NTASKS_PER_GPU_CONFLICTS if options.get(name)), None):
@@ -87,7 +128,8 @@ def apply_gpu_options(job: JobDescription, options: Options) -> None:
         add_job_env(job, SLURM_MEM_PER_GPU=str(mib))
     if any(item.count(":") > 2 for item in (options.get("gres") or "").removeprefix("gres:").split(",")):
         raise _invalid_gres_error()
-    add_job_env(job, **{f"SLURM_{name.upper()}": text for name in _EXPORTED_OPTIONS if (text := options.get(name))})
+    if "milligpu" not in (job.tres_per_job or ""):  # Steps inherit a part anyway, and Slurm's srun would refuse it.
+        add_job_env(job, **{f"SLURM_{name.upper()}": text for name in _EXPORTED_OPTIONS if (text := options.get(name))})
 
 
 def _check_gpu_counts(job: JobDescription, options: Options, *, wants_gpus: bool, is_step: bool) -> None:

@@ -5,10 +5,17 @@ from __future__ import annotations
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.environment import add_job_env
 from flurm.client.job_fields.formatters import or_na
-from flurm.client.job_fields.gpus import apply_gpu_options, parse_gpu_bind, parse_gpu_freq, parse_gres_flags
+from flurm.client.job_fields.gpus import (
+    apply_gpu_options,
+    parse_gpu_bind,
+    parse_gpu_freq,
+    parse_gpu_memory,
+    parse_gres_flags,
+    with_gpu_part,
+)
 from flurm.client.job_fields.parsers import ValueParser, parse_count, parse_size_mib, skip_empty
 from flurm.client.job_fields.schema import Column, JobField, Options, Update, UpdateRequest, line_if_set
-from flurm.client.options import with_arg
+from flurm.client.options import recent, with_arg
 from protocol.messages.job_submit import JobDescription
 
 __all__ = ["FIELDS"]
@@ -69,7 +76,7 @@ def _with_gpu_prefix(parser: ValueParser) -> ValueParser:
 @skip_empty
 def _parse_gpus(value: str, now_s: float) -> str:
     """Convert a GPU request such as `a100:2` to the wire form `gres:gpu:a100:2`."""
-    return _add_tres_prefix(value, "gres:gpu")
+    return _add_tres_prefix(",".join(map(with_gpu_part, value.split(","))), "gres:gpu")
 
 
 def _apply_gres(job: JobDescription, options: Options) -> None:
@@ -139,6 +146,7 @@ FIELDS = (
     JobField("tres_per_job", option=with_arg("gpus", "G", env_var="SBATCH_GPUS"), parse=_parse_gpus,
         update=Update("TresPerJ[ob]", _parse_tres_update),
         squeue=Column("TRES_PER_JOB", fmt=or_na, names="tres-per-job"), show=line_if_set("TresPerJob")),
+    JobField("tres_per_job", option=recent(with_arg("gpu_mem")), parse=parse_gpu_memory),
     JobField("tres_per_node", option=with_arg("gres", env_var="SBATCH_GRES"), apply=_apply_gres,
         update=Update("Gr[es] TresPerN[ode]", _parse_tres_update),
         squeue=Column("TRES_PER_NODE", "b", or_na, names="gres tres-per-node", sort_key=True),

@@ -18,10 +18,12 @@ def with_gpu_column(columns: list[Column], jobs: list[JobInfo]) -> list[Column]:
     return [*columns[:-1], Column(field, 4, right=True, suffix=" "), columns[-1]]
 
 
-def count_job_gpus(job: JobInfo) -> int:
+def count_job_gpus(job: JobInfo) -> float:
     """Return the GPUs that a job holds or requests. Its TRES have them only if accounting tracks gres/gpu."""
     if match := re.search(r"(?:^|,)gres/gpu=(\d+)", job.tres_alloc_str or job.tres_req_str or ""):
         return int(match[1])
+    if match := re.search(r"(?:^|,)gres/milligpu=(\d+)", job.tres_alloc_str or job.tres_req_str or ""):
+        return int(match[1]) / 1000
     tasks = 1 if job.num_tasks == NO_VAL else job.num_tasks
     per_unit = (job.tres_per_job, 1), (job.tres_per_node, job.num_nodes), (job.tres_per_task, tasks)
     return max(_count_in(text) * max(1, units) for text, units in per_unit)

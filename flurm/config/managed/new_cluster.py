@@ -10,10 +10,13 @@ from flurm.config.managed.editing import has_key, set_key
 DEFAULTS = {
     "fair_sharing": "true",
     "proportional_defaults": "true",
+    "room_for_cpu_jobs": "true",
     "gpu_health_check": "true",
     "avoid_occupied_gpus": "true",
     "architecture_features": "true",
     "job_retention": "7d",
+    "max_array_size": "100001",
+    "max_job_count": "250000",
     "max_job_share": "0.5",
     "max_retries": "20",
     "retries_keeping_priority": "2",

@@ -32,6 +32,7 @@ from flurm.config.accounting import accounting_addresses
 from flurm.controller.accounting.embedded import EmbeddedBackend
 from flurm.controller.accounting.registry_sync import RegistrySync
 from flurm.core.commands import AccountingAcked
+from flurm.core.policy.tres import tracked_names
 from flurm.net.persistent import PersistentConnection, PersistentRpcError, connect_to_accounting
 from flurm.net.rpc import UnreachableError
 from flurm.otp import SystemPort
@@ -423,7 +424,7 @@ class DbdAgent(EmbeddedBackend):
         """Register new TRES with the daemon, then copy its users, accounts and QOS into the cluster state."""
         self._next_sync_s, cached = time.monotonic() + REGISTRY_SYNC_INTERVAL_S, self._registry_sync.begin_full_copy()
         tracked = (
-            name.partition("/") for name in self._env.published.cluster.accounting.tracked if name not in cached.tres
+            name.partition("/") for name in tracked_names(self._env.published.cluster) if name not in cached.tres
         )
         if new := [wire.DbTresNoalloc(type=kind, name=name) for kind, _, name in tracked]:
             connection.ask(Dbd.DBD_ADD_TRES, wire.DbdTres(new))

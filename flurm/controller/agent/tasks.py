@@ -14,6 +14,7 @@ import msgspec
 
 from flurm.bridge.info.nodes import NodeLoad
 from flurm.core import commands as c
+from flurm.core import gpu_use
 from flurm.core.effects import (
     Effect,
     ExpireStep,
@@ -229,8 +230,8 @@ def _is_termination_needed(job: Job, node: Node, is_retry: bool) -> bool:
 
 def _is_job_task_needed(task: AgentTask, job: Job, node: Node) -> bool:
     """Return whether a message, suspension, time limit, prolog or signal still applies to a job."""
-    if task.kind is TaskKind.NOTIFY:
-        return job.state is JobState.RUNNING
+    if task.kind is TaskKind.NOTIFY:  # A job that is being ended for its use of a GPU is told why.
+        return job.state is JobState.RUNNING or (job.is_completing and gpu_use.has_overdrawn(job))
     if task.kind is TaskKind.PAUSE:
         return not job.is_completing and job.id in node.jobs and task.node in job.suspension.unacked_nodes
     if task.kind is TaskKind.PROLOG and job.prolog_accepted >> node.index & 1:

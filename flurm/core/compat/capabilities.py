@@ -41,3 +41,8 @@ def supports_output_start(cluster: Cluster) -> bool:
 def supports_lost_runs(cluster: Cluster) -> bool:
     """Return whether a job can wait for the nodes that it has lost, and its owner can end that wait."""
     return cluster.machine_version >= 8
+
+
+def supports_gpu_parts(cluster: Cluster) -> bool:
+    """Return whether GPUs can have milligpus, and the keys `share_gpus_between_users` and `room_for_cpu_jobs` exist."""
+    return cluster.machine_version >= 8

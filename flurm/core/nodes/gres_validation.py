@@ -9,7 +9,7 @@ from collections import Counter
 from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
-from flurm.core.records.gres import NO_INDEX, Devices, gres_totals, parse_node_gres, usable_devices
+from flurm.core.records.gres import MILLIGPU, NO_INDEX, Devices, gres_totals, parse_node_gres, usable_devices
 from flurm.core.records.nodes import Node
 
 _IN_USE = "changed and jobs are using them"
@@ -58,7 +58,7 @@ def lost_devices_reason(node: Node, detected: Devices) -> str | None:
 
     Count-only GRES are ignored, because their amounts come from configuration files.
     """
-    indexed = (device for device in node.devices if device.index != NO_INDEX) if node.reported_gres else ()
+    indexed = (e for e in node.devices if e.index != NO_INDEX and e.name != MILLIGPU) if node.reported_gres else ()
     return None if node.gres else _describe_shortfall(gres_totals(indexed), gres_totals(detected), "before")
 
 

@@ -302,14 +302,14 @@ def _requested_amounts(cluster: Cluster, spec: JobSpec, partition: str) -> Amoun
         spec = spec.with_(memory_per_node_mib=min((node.job_memory_mib for node in nodes), default=0))
     if spec.num_tasks and spec.ntasks_per_node and not spec.overcommit:
         spec = spec.with_(min_nodes=max(spec.min_nodes, -(-spec.num_tasks // spec.ntasks_per_node)))
-    return tres.requested_tres(cluster, spec, partition)
+    return tres.with_gpu_parts(cluster, tres.requested_tres(cluster, spec, partition))
 
 
 def max_allowed_minutes(cluster: Cluster, spec: JobSpec, partition: str) -> int:
     """Return the longest time limit that a job of this size can request without violating a limit."""
     amounts, bounds = _requested_amounts(cluster, spec, partition), effective_limits_of(cluster, spec, partition).bounds
     timed = (bound for bound in bounds if bound.limit.measure in _TIME_MEASURES and amounts.get(bound.tres))
-    return min((bound.amount // amounts[bound.tres] for bound in timed), default=UNLIMITED)
+    return min((int(bound.amount // amounts[bound.tres]) for bound in timed), default=UNLIMITED)
 
 
 def exceeded_submit_limit(

@@ -191,7 +191,7 @@ def _amount_of(cluster: Cluster, job: Job, tres_id: int) -> int:
 def _amounts_of(cluster: Cluster, job: Job) -> Amounts:
     """Return all TRES that a running job holds."""
     assert job.allocation is not None
-    return tres.allocated_tres(cluster, job.spec, job.partition, job.allocation)
+    return tres.with_gpu_parts(cluster, tres.allocated_tres(cluster, job.spec, job.partition, job.allocation))
 
 
 def _nodes_of(jobs: Iterable[Job]) -> int:

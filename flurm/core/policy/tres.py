@@ -3,10 +3,11 @@
 import re
 from collections.abc import Collection
 from functools import lru_cache
+from typing import cast
 
 from flurm.core.records import burst_buffer
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.gres import Device, Grant, gres_totals
+from flurm.core.records.gres import MILLIGPU, MILLIGPUS_PER_GPU, Device, Grant, gres_totals
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.nodes import Node
 from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE
@@ -17,7 +18,8 @@ from flurm.core.select.gres_request import GresRequest, valid_gres_requests_of
 Amounts = dict[int, int]
 AmountsByName = dict[str, int]
 _MAX_AMOUNT = 1 << 62
-_GPU = "gres/gpu"
+_GPU, _MILLIGPU = "gres/gpu", f"gres/{MILLIGPU}"
+_GPU_RESOLUTION = 1 << 20
 WALL = 0
 """A pseudo-TRES that counts the job itself, so that its usage is wall-clock time."""
 FRACTION = -1
@@ -69,6 +71,31 @@ def by_name(gres: Collection[Grant | Device], license_list: str | None = None) -
     return result
 
 
+def tracked_names(cluster: Cluster) -> tuple[str, ...]:
+    """Return the configured TRES, and the milligpus of each tracked kind of GPU where GPUs have them."""
+    names = cluster.accounting.tracked
+    gpus = [name for name in names if name.partition(":")[0] == _GPU and cluster.settings.has_lab_defaults]
+    return (*names, *(name.replace(_GPU, _MILLIGPU) for name in gpus))
+
+
+def with_gpu_parts(cluster: Cluster, amounts: Amounts) -> Amounts:
+    """Return amounts in which milligpus also count as a fraction of a GPU, for limits. Accounting has integers."""
+    rows = cluster.registry.tres
+    if (part := rows.get(_MILLIGPU)) is None or part.id not in amounts:
+        return amounts
+    gpus = {
+        gpu.id: _as_gpus(amounts[row.id])
+        for name, row in rows.items()
+        if name.startswith(_MILLIGPU) and row.id in amounts and (gpu := rows.get(name.replace(_MILLIGPU, _GPU)))
+    }
+    return cast(Amounts, {**amounts, **dict(sorted(gpus.items()))})
+
+
+def _as_gpus(milligpus: int) -> float:
+    """Round down to a binary fraction, so that sums are exact and ten tenths never exceed one GPU."""
+    return milligpus * _GPU_RESOLUTION // MILLIGPUS_PER_GPU / _GPU_RESOLUTION
+
+
 def _job_amounts_by_name(gres: Collection[Grant], spec: JobSpec) -> AmountsByName:
     """Return a job's GRES, licenses and burst buffer MiB keyed by TRES name."""
     named = by_name(gres, spec.licenses)
@@ -86,7 +113,8 @@ def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes
         return cpus
     flags, added, highest = cluster.scheduling.priorities.flags, 0.0, 0.0
     always_added = ("license/", "gres/") if "max_tres_gres" in flags else "license/" if "max_tres" in flags else ""
-    for name, count in ({"cpu": cpus, "mem": memory_mib, "node": nodes} | named).items():
+    parts = {_GPU: _as_gpus(named[_MILLIGPU])} if _MILLIGPU in named else {}
+    for name, count in {"cpu": cpus, "mem": memory_mib, "node": nodes, **named, **parts}.items():
         if name.startswith(always_added):
             added += count * weight(name.lower(), 0)
         else:
@@ -100,7 +128,8 @@ def _dominant_share(cluster: Cluster, cpus: int, memory_mib: int, named: Amounts
     The totals are those of the last priority calculation, which follows every change of the nodes.
     """
     totals, gpu = cluster.priority_state.totals.get("", {}), cluster.registry.tres.get(_GPU)
-    amounts = (memory_mib, totals.get(MEMORY)), (named.get(_GPU, 0), totals.get(gpu.id) if gpu else 0)
+    gpus = named.get(_GPU) or (_MILLIGPU in named and _as_gpus(named[_MILLIGPU]))
+    amounts = (memory_mib, totals.get(MEMORY)), (gpus, totals.get(gpu.id) if gpu else 0)
     shares = [amount * totals[CPU] / total for amount, total in amounts if total]
     return min(max([cpus, *shares]), _MAX_AMOUNT)
 
@@ -170,7 +199,7 @@ def _allocation_totals(spec: JobSpec, allocation: Allocation) -> tuple[int, int,
 def tres_of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "", license_list: str = "") -> Amounts:
     """Return the total TRES that these nodes offer to jobs."""
     cpus, memory_mib = sum(node.job_cpus for node in nodes), sum(node.real_memory_mib for node in nodes)
-    named = by_name([e for n in nodes for e in n.devices], license_list)
+    named = by_name([e for n in nodes for e in n.devices if e.name != MILLIGPU], license_list)
     amounts, record = (
         build_amounts(cluster, partition, cpus, memory_mib, len(nodes), named),
         cluster.partitions.get(partition),

@@ -94,7 +94,7 @@ def _add_usage(
 @versioned
 def charged_tres(cluster: Cluster, job: Job, allocation: Allocation) -> Mapping[int, float]:
     """Return the TRES that a job is charged per second, including the fractional part of its billing."""
-    amounts = tres.allocated_tres(cluster, job.spec, job.partition, allocation)
+    amounts = tres.with_gpu_parts(cluster, tres.allocated_tres(cluster, job.spec, job.partition, allocation))
     fraction = tres.billing_fraction(cluster, job.spec, job.partition, allocation)
     return {**amounts, tres.FRACTION: fraction} if fraction else amounts
 

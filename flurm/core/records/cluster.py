@@ -154,6 +154,9 @@ class Settings(Record, frozen=True):
     """None leaves it to `Cluster.job_retention_s`. It is 0 before machine version 7."""
     has_lab_defaults: bool = False
     """Whether the cluster has no slurm.conf. It is false before machine version 8."""
+    share_gpus_between_users: bool = False
+    room_for_cpu_jobs: bool = False
+    """Whether `flurm.core.select.proportional` leaves room beside GPU jobs. Both are off before version 8."""
 
 
 class AccountingSettings(Record, frozen=True):

@@ -21,6 +21,8 @@ class RunCause(enum.StrEnum):
     COMPLETED = "completed"
     IDLE_GPUS = "idle-gpus"
     """All of the job's GPUs stayed idle for `idle_gpu_timeout`."""
+    GPU_MEMORY = "gpu-memory"
+    """The job exceeded its part of a shared GPU's memory."""
 
     @property
     def is_failure(self) -> bool:

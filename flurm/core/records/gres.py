@@ -3,6 +3,9 @@
 A physical device has an index among the node's devices of the same name. A count-only GRES is one `Device` without an
 index. Shards and MPS percentages share the GPU that has their index. A GPU is allocated either whole or shared, never
 both.
+
+`MILLIGPU` is the shard behind `--gpus 0.25`, which a cluster without a slurm.conf adds to every GPU. It has a name of
+its own because a configured shard is a different fraction on each node.
 """
 
 import re
@@ -13,8 +16,12 @@ from functools import lru_cache
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.record import Record
 
-GPU, MPS, SHARD = "gpu", "mps", "shard"
-SHARED_GRES = (MPS, SHARD)
+GPU, MPS, SHARD, MILLIGPU = "gpu", "mps", "shard", "milligpu"
+SHARED_GRES = (MPS, SHARD, MILLIGPU)
+MILLIGPUS_PER_GPU = 1000
+GPU_MIB = "gpumib"
+"""The name under which a job asks for as many milligpus as hold an amount of GPU memory (--gpu-mem)."""
+NO_OWNER = -1
 GPU_NAMES = (GPU, *SHARED_GRES)
 """The GRES that give a job GPUs or parts of them. A job can request only one of these."""
 NO_INDEX = -1
@@ -30,6 +37,8 @@ class Grant(Record, frozen=True, order=True, cache_hash=True):
     index: int = NO_INDEX
     type: str = ""
     count: int = 1
+    owner: int = NO_OWNER
+    """The only user whose jobs may share the GPU with this one."""
 
 
 class Device(Record, frozen=True, cache_hash=True):
@@ -48,6 +57,10 @@ class Device(Record, frozen=True, cache_hash=True):
     """Whether the device must be requested explicitly, even in a whole-node allocation."""
     one_sharing: bool | None = None
     """Whether only one of the node's GPUs may serve this shared GRES at a time. None means true only for MPS."""
+    memory_mib: int = 0
+    """The memory of the GPU that milligpus divide, or 0 if it is unknown."""
+    owner: int = NO_OWNER
+    """During selection, the only user who may get the rest of a shared GPU."""
 
     def __post_init__(self) -> None:
         """Convert `cores` to a `Mask` if it was given as a plain integer."""
@@ -56,7 +69,7 @@ class Device(Record, frozen=True, cache_hash=True):
 
     def grant(self, count: int) -> Grant:
         """Return an allocation of `count` units of this GRES device, or of 0 if it is no_consume."""
-        return Grant(self.name, self.index, self.type, count if self.is_consumed else 0)
+        return Grant(self.name, self.index, self.type, count if self.is_consumed else 0, self.owner)
 
 
 Devices = tuple[Device, ...]
@@ -103,7 +116,9 @@ def usable_devices(text: str | None, detected: Devices) -> Devices:
             remaining[entry] -= count
             usable.append(device.with_(count=count, type=device.type or entry.type, is_consumed=entry.is_consumed))
     names = [gres.name for gres in parse_node_gres(text)]
-    return tuple(sorted(usable, key=lambda gres: names.index(gres.name)))
+    gpu_types = {device.index: device.type for device in usable if device.name == GPU and device.is_consumed}
+    parts = (e.with_(type=gpu_types[e.index]) for e in detected if e.name == MILLIGPU and e.index in gpu_types)
+    return (*sorted(usable, key=lambda gres: names.index(gres.name)), *parts)
 
 
 def sum_grants(grants: Iterable[Grant], less: Iterable[Grant] = ()) -> Grants:
@@ -111,11 +126,22 @@ def sum_grants(grants: Iterable[Grant], less: Iterable[Grant] = ()) -> Grants:
 
     Only positive counts are kept.
     """
-    counts = Counter[tuple[str, int, str]]()
+    counts = Counter[tuple[str, int, str, int]]()
     for sign, group in ((1, grants), (-1, less)):
         for grant in group:
-            counts[grant.name, grant.index, grant.type] += sign * grant.count
-    return tuple(Grant(*key, count) for key, count in sorted(counts.items()) if count > 0)
+            counts[grant.name, grant.index, grant.type, grant.owner] += sign * grant.count
+    return tuple(Grant(*key[:3], count, key[3]) for key, count in sorted(counts.items()) if count > 0)
+
+
+def round_gpus(amount: float) -> int | float:
+    """Return an amount that may include parts of GPUs as users see it: 2 or 2.25."""
+    return int(rounded) if (rounded := round(amount, 3)) % 1 == 0 else rounded
+
+
+def count_gpus(grants: Iterable[Grant]) -> int | float:
+    """Return the GPUs in allocated amounts, including parts of them."""
+    totals = gres_totals(grants)
+    return round_gpus(totals[GPU] + totals[MILLIGPU] / MILLIGPUS_PER_GPU)
 
 
 def gres_totals(amounts: Iterable[Grant | Device]) -> Counter[str]:

@@ -9,7 +9,7 @@ from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
-from flurm.core.records.gres import Grants
+from flurm.core.records.gres import GPU_MIB, MILLIGPU, NO_OWNER, Grants
 from flurm.core.records.notifications import NotifyOptions
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
@@ -258,6 +258,14 @@ class JobSpec(Record, frozen=True, cache_hash=True):
         """Whether the job may run only on nodes whose daemon enforces run options, such as --fence."""
         options = self.fault_tolerance
         return bool(options.fence or options.stall_timeout_s or self.code or self.image_options)
+
+    @property
+    def gpu_part_owner(self) -> int:
+        """The job's user if it asks for a part of a GPU, since only then does the user affect which GPUs it may get."""
+        if self.tres_per_job is self.tres_per_node is None:
+            return NO_OWNER
+        text = f"{self.tres_per_job},{self.tres_per_node}"
+        return self.user_id if MILLIGPU in text or GPU_MIB in text else NO_OWNER
 
     @property
     def has_implicit_time_limit(self) -> bool:

@@ -8,7 +8,7 @@ the job uses only one.
 import msgspec
 
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.gres import GPU
+from flurm.core.records.gres import GPU, MILLIGPU
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select import changeable_features, features, node_names, oversubscription
@@ -264,6 +264,8 @@ def _gres_with_defaults(cluster: Cluster, request: ResourceRequest, partition: P
         gres = gres._replace(policy=gres_policy(cluster))
         if gres.per_task and request.overcommit:
             gres = gres._replace(per_task=0, per_job=gres.per_task * (request.num_tasks or 1))
+        if gres.name == MILLIGPU and not settings.share_gpus_between_users:
+            gres = gres._replace(owner=request.gpu_part_owner)
         if gres.name == GPU:
             default_cpus = 0 if request.cpus_per_task else partition.cpus_per_gpu or settings.cpus_per_gpu
             task_cpus = (request.ntasks_per_tres or 0) * (request.cpus_per_task or 1)

@@ -4,13 +4,15 @@ from collections.abc import Collection, Iterator
 from heapq import heapify, heappop, heappush
 
 from flurm.core.records.bits import bit_indexes
+from flurm.core.records.gres import MILLIGPU
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.record import UNLIMITED
 from flurm.core.select import node_share
 from flurm.core.select.demand import Demand
-from flurm.core.select.free_resources import FreeResources
+from flurm.core.select.free_resources import FreeResources, mask_of
 from flurm.core.select.gres_budget import GresBudget, can_satisfy_all, cpus_for_gres, distribute_gres, min_gres_counts
 from flurm.core.select.gres_request import GresRequest
+from flurm.core.select.gres_select import fits_shared_gpu
 
 
 class NodeCapacities(dict[int, int]):
@@ -65,8 +67,16 @@ class NodeCapacities(dict[int, int]):
         return self._gres_budget(index).max_count(gres, self._min_gres)
 
     def best_fit(self, nodes: int, cpus: int) -> int | None:
-        """Return the node with the fewest free CPUs that has `cpus`, or None. A GRES job gets the first fit."""
+        """Return the node with the fewest free CPUs that has `cpus`, or None. A GRES job gets the first fit.
+
+        A part of a GPU goes to a GPU that is already shared, if any node has room on one.
+        """
         free = self._free
+        for part in (gres for gres in self._demand.gres if gres.name == MILLIGPU):
+            used = (index for index in free.granted if nodes >> index & 1)
+            sharing = mask_of(index for index in used if fits_shared_gpu(free.devices_on(index), part))
+            if (match := self._first_fit(sharing, cpus)) is not None:
+                return match
         for gres in self._job_gres:
             nodes = free.nodes_with_gres(gres, gres.per_job, nodes)
         if self._demand.gres or self._demand.max_node_cpus == cpus:

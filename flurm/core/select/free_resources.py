@@ -71,8 +71,8 @@ class FreeResources:
         self._memory_planes = _bit_planes(memory)
         self._with_memory: dict[int, int] = {}
         self.granted: dict[int, Grants] = {}
-        self._with_gres: dict[tuple[str, str, int, int], tuple[int, int]] = {}
-        """By GRES name, type, count and share unit: the masks of the nodes that have it and of those to check again."""
+        self._with_gres: dict[tuple[object, ...], tuple[int, int]] = {}
+        """By what a GRES request asks of a node: the masks of the nodes that have it and of those to check again."""
 
     @classmethod
     def from_cluster(cls, cluster: Cluster, layout: NodeLayout | None = None) -> FreeResources:
@@ -223,7 +223,7 @@ class FreeResources:
 
     def nodes_with_gres(self, request: GresRequest, count: int, among: int = -1) -> int:
         """Return the nodes of the mask `among` that have at least `count` free units of a requested GRES."""
-        key = request.name, request.type, count, gres_select.share_unit(request)
+        key = request.name, request.type, count, gres_select.share_unit(request), request.gpu_memory_mib, request.owner
         if key not in self._with_gres:
             capable = sum(
                 type_mask

@@ -11,7 +11,17 @@ from typing import Any, NamedTuple
 from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.gres import GPU, SHARED_GRES, Device, Grant, parse_gres_count
+from flurm.core.records.gres import (
+    GPU,
+    GPU_MIB,
+    MILLIGPU,
+    MILLIGPUS_PER_GPU,
+    NO_OWNER,
+    SHARED_GRES,
+    Device,
+    Grant,
+    parse_gres_count,
+)
 
 TRES_FIELDS = ("tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task", "cpus_per_tres", "mem_per_tres")
 """The spec fields that hold TRES strings, in the order of the counts in `GresRequest`."""
@@ -64,6 +74,10 @@ class GresRequest(NamedTuple):
     cpus_per_gres: int = 0
     memory_per_gres_mib: int = 0
     policy: GresPolicy = GresPolicy()
+    gpu_memory_mib: int = 0
+    """If set, the request is for one part of a GPU that holds this much, whose milligpus depend on the device."""
+    owner: int = NO_OWNER
+    """The user, if the job may share a GPU only with that user's jobs."""
 
     @property
     def is_job_level(self) -> bool:
@@ -76,8 +90,13 @@ class GresRequest(NamedTuple):
         return self.per_socket > 0 and self.policy.counts_allocated_sockets and not (self.per_job or self.per_node)
 
     def matches(self, device: Device | Grant) -> bool:
-        """Return whether a device has the requested name and, if one is specified, type."""
-        return device.name == self.name and self.type in ("", device.type)
+        """Return whether a device has the requested name and, if one is specified, type, and is open to the user."""
+        is_open = self.owner == NO_OWNER or device.owner in (NO_OWNER, self.owner)
+        return device.name == self.name and self.type in ("", device.type) and is_open
+
+    def milligpus_on(self, device: Device) -> int | None:
+        """Return how much of a GPU holds `gpu_memory_mib`, or None if its size is unknown."""
+        return -(-self.gpu_memory_mib * MILLIGPUS_PER_GPU // device.memory_mib) if device.memory_mib else None
 
     def min_per_node(self, tasks: int, sockets: int = 1) -> int:
         """Return the minimum count needed on a node that runs `tasks` tasks."""
@@ -86,6 +105,10 @@ class GresRequest(NamedTuple):
     def total(self, nodes: int, tasks: int, sockets: int = 1) -> int:
         """Return the minimum count needed over all nodes."""
         return max(self.per_job, self.per_task * tasks, self.min_per_node(0, sockets) * nodes)
+
+
+_UNSET = GresPolicy(), 0, NO_OWNER
+"""The fields of a `GresRequest` that follow its amounts."""
 
 
 def gres_requests_of(spec: Any) -> tuple[GresRequest, ...]:
@@ -139,14 +162,29 @@ def _parse_requests(texts: tuple[str | None, ...]) -> tuple[GresRequest, ...]:
     if any(gres_type and (name, "") in keys for name, gres_type in keys):
         raise InvalidGresError(Refusal.INVALID_GRES_TYPE)
     requests = tuple(
-        GresRequest._make(
-            (*key, *(e.get(key, 0) for e in amounts), *(e.get((key[0], ""), 0) for e in (cpus, memory)), GresPolicy())
+        _as_gpu_part(
+            GresRequest._make(
+                (*key, *(e.get(key, 0) for e in amounts), *(e.get((key[0], ""), 0) for e in (cpus, memory)), *_UNSET)
+            )
         )
         for key in keys
     )
+    if sum(item.name == MILLIGPU for item in requests) > 1:
+        raise InvalidGresError
     if len({item.name for item in requests} & {GPU, *SHARED_GRES}) > 1 or not all(map(_is_consistent, requests)):
         raise InvalidGresError
     return requests
+
+
+def _as_gpu_part(request: GresRequest) -> GresRequest:
+    """Turn a request for milligpus or GPU memory into one for each node, because a part cannot be split."""
+    if request.name not in (MILLIGPU, GPU_MIB):
+        return request
+    if request.per_socket or request.per_task:
+        raise InvalidGresError
+    amount = max(request.per_job, request.per_node)
+    part = GresRequest(MILLIGPU, request.type, per_node=amount)
+    return part._replace(per_node=1, gpu_memory_mib=amount) if request.name == GPU_MIB else part
 
 
 def _is_consistent(request: GresRequest) -> bool:

@@ -9,7 +9,21 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
 
-from flurm.core.records.gres import GPU, MPS, NO_INDEX, SHARED_GRES, Device, Devices, Grant, Grants, sum_grants
+from flurm.core.records.gres import (
+    GPU,
+    MILLIGPU,
+    MILLIGPUS_PER_GPU,
+    MPS,
+    NO_INDEX,
+    NO_OWNER,
+    SHARD,
+    SHARED_GRES,
+    Device,
+    Devices,
+    Grant,
+    Grants,
+    sum_grants,
+)
 from flurm.core.select.gres_request import GresRequest
 
 
@@ -63,8 +77,11 @@ def _subtract_grants(devices: Devices, taken: Grants) -> Devices:
             count = device.count - sum(
                 item.count for item in taken if _is_same_device(device, item.name, item.index, item.type)
             )
-            if count > 0:
-                remaining.append(device if count == device.count else device.with_(count=count))
+            owners = {item.owner for item in uses if item.index == device.index} if device.name == MILLIGPU else set()
+            owners.discard(NO_OWNER)
+            if count > 0 and len(owners) < 2:  # One user's jobs may run on a GPU that is reserved for another's.
+                owner = owners.pop() if owners else device.owner
+                remaining.append(device if count == device.count else device.with_(count=count, owner=owner))
     return tuple(remaining)
 
 
@@ -85,13 +102,17 @@ def _is_same_device(device: Device, name: str, index: int, gres_type: str) -> bo
 
 def has_all(available: Devices, grants: Grants) -> bool:
     """Return whether exactly these devices and amounts are available."""
-    return all(
-        any(_is_same_device(d, g.name, g.index, g.type) and g.count <= d.count for d in available) for g in grants
-    )
+    return all(any(_is_same_device(d, g.name, g.index, g.type) and _covers(d, g) for d in available) for g in grants)
+
+
+def _covers(device: Device, grant: Grant) -> bool:
+    return grant.count <= device.count and (grant.owner == NO_OWNER or device.owner in (NO_OWNER, grant.owner))
 
 
 def max_count(available: Devices, request: GresRequest) -> int:
     """Return the largest amount that a request could get from the available devices."""
+    if request.gpu_memory_mib:
+        return int(bool(_fitting_parts(available, request, 1)))
     counts = [item.count for item in available if request.matches(item)]
     if request.name not in SHARED_GRES:
         return sum(counts)
@@ -104,7 +125,7 @@ def share_unit(request: GresRequest) -> int:
 
     One task's amount always comes from one GPU.
     """
-    return request.per_task or 1 if request.policy.spans_gpus and request.name in SHARED_GRES else 0
+    return request.per_task or 1 if request.policy.spans_gpus and request.name in (MPS, SHARD) else 0
 
 
 @lru_cache(4096)
@@ -127,9 +148,26 @@ def select_devices(
     `sockets` lists core masks in order of preference. With `spread`, use as many sockets as possible. `installed` has
     the devices with their full amounts, from which their load is computed.
     """
+    if request.name == MILLIGPU:
+        parts = _fitting_parts(available, request, count)
+        fullest = min(parts, key=lambda item: (item.count, _socket_rank(item, tuple(sockets))), default=None)
+        return None if fullest is None else (fullest.with_(count=parts[fullest], owner=request.owner),)
     if request.name in SHARED_GRES and (request.policy.least_loaded or request.policy.spans_gpus):
         return _select_shares(available, request, count, tuple(sockets), installed)
     return _select_devices(available, request, count, tuple(sockets), spread)
+
+
+def _fitting_parts(available: Devices, request: GresRequest, count: int) -> dict[Device, int]:
+    """Return the GPUs that have room for a part, with the milligpus that it takes of each."""
+    sizes = {
+        e: request.milligpus_on(e) if request.gpu_memory_mib else count for e in filter(request.matches, available)
+    }
+    return {device: size for device, size in sizes.items() if size and size <= device.count}
+
+
+def fits_shared_gpu(available: Devices, request: GresRequest) -> bool:
+    """Return whether a part fits on a GPU that is already shared."""
+    return any(device.count < MILLIGPUS_PER_GPU for device in _fitting_parts(available, request, request.per_node))
 
 
 @lru_cache(1024)

@@ -2,7 +2,8 @@
 
 A job without a memory option gets the fraction of a node's memory that it has of the node's cores or GPUs, whichever is
 larger. A GPU job without a CPU option gets the fraction of the cores that it has of the GPUs. Nodes differ, so these
-amounts exist only in the allocation and never in the job's spec.
+amounts exist only in the allocation and never in the job's spec. Under `room_for_cpu_jobs`, the GPUs divide only what
+remains of a node after a few cores and their memory, so that busy GPUs do not shut out all other jobs.
 
 The defaults yield so that they cannot keep a job from running. They stay within every limit, and on a busy node a job
 starts with the cores that are free and with as little as half of its default memory.
@@ -21,6 +22,7 @@ from flurm.core.select.request import ResourceRequest
 
 MAX_MEMORY_REDUCTION = 2
 """A job waits rather than start with its default memory divided by more than this."""
+CORES_PER_SPARE_CORE = 16
 
 
 class ProportionalDefaults(NamedTuple):
@@ -37,6 +39,7 @@ class ProportionalDefaults(NamedTuple):
     max_cpus: int = UNLIMITED
     is_strict: bool = False
     """Whether a node qualifies only if it has the full amounts free."""
+    leaves_room: bool = False
 
     def without_gpus(self) -> "ProportionalDefaults":
         """Return the smaller defaults of a job that has the same CPUs but no GPUs."""
@@ -44,22 +47,22 @@ class ProportionalDefaults(NamedTuple):
 
     def cores_on(self, node: Node, gres: Devices | Grants) -> int:
         """Return the default number of cores for a job that has these devices of a node."""
-        cores = self._gpu_part(node.job_cores.bit_count(), node, gres) if self.sets_cpus else 0
+        cores = self._gpu_part(self._cores_for_gpus(node), node, gres) if self.sets_cpus else 0
         max_cpus = self.max_cpus
         if self.memory_per_cpu_mib:  # The CPUs must not take the memory that goes with the other GPUs.
-            memory_mib = min(self._gpu_part(node.job_memory_mib, node, gres), self.max_memory_mib)
+            memory_mib = min(self._gpu_part(self._memory_for_gpus(node), node, gres), self.max_memory_mib)
             max_cpus = min(max_cpus, memory_mib // self.memory_per_cpu_mib)
         return min(cores, max_cpus // node.cpus_per_core)
 
     def memory_on(self, node: Node, cores: int, gres: Devices | Grants) -> int:
         """Return the default memory in MiB for a job that has a number of a node's cores and these devices."""
         by_cores = node.job_memory_mib * cores // max(1, cores, node.job_cores.bit_count())
-        memory_mib = max(by_cores, self._gpu_part(node.job_memory_mib, node, gres))
+        memory_mib = max(by_cores, self._gpu_part(self._memory_for_gpus(node), node, gres))
         return min(memory_mib, self.max_memory_mib, self.max_memory_per_cpu_mib * cores * node.cpus_per_core)
 
     def max_cores(self, node: Node, free_mib: int) -> int:
         """Return for how many cores a node's free memory suffices."""
-        return self._units_for_memory(node, free_mib, node.job_cores.bit_count())
+        return self._units_for_memory(node.job_memory_mib, free_mib, node.job_cores.bit_count())
 
     def min_free_mib(self, node: Node, cores: int) -> int:
         """Return the free memory that a node needs to give a job this many cores. It is the inverse of `max_cores`."""
@@ -70,9 +73,9 @@ class ProportionalDefaults(NamedTuple):
         """Return for how many GPUs, or units of a shared GPU, a node's free cores and memory suffice."""
         if not (units := self._gpu_units(node)):
             return UNLIMITED
-        count = self._units_for_memory(node, free_mib, units)
+        count = self._units_for_memory(self._memory_for_gpus(node), free_mib, units)
         if self.is_strict and self.sets_cpus and (free_cores + 1) * node.cpus_per_core <= self.max_cpus:
-            count = min(count, ((free_cores + 1) * units - 1) // max(1, node.job_cores.bit_count()))
+            count = min(count, ((free_cores + 1) * units - 1) // max(1, self._cores_for_gpus(node)))
         return count
 
     def is_reduced(self, node: Node, share: NodeShare) -> bool:
@@ -82,12 +85,20 @@ class ProportionalDefaults(NamedTuple):
             self.sets_memory and share.held.memory_mib < self.memory_on(node, cores, share.gres)
         )
 
-    def _units_for_memory(self, node: Node, free_mib: int, units: int) -> int:
-        """Return how many of a node's `units` cores or GPUs have their part of its memory free."""
+    def _cores_for_gpus(self, node: Node) -> int:
+        cores = node.job_cores.bit_count()
+        return cores - max(1, cores // CORES_PER_SPARE_CORE) if self.leaves_room and cores > 1 else cores
+
+    def _memory_for_gpus(self, node: Node) -> int:
+        cores = node.job_cores.bit_count()
+        return node.job_memory_mib * self._cores_for_gpus(node) // cores if cores else node.job_memory_mib
+
+    def _units_for_memory(self, total_mib: int, free_mib: int, units: int) -> int:
+        """Return how many of a node's `units` cores or GPUs have their part of `total_mib` free."""
         enough_mib = free_mib if self.is_strict else free_mib * MAX_MEMORY_REDUCTION
-        if not self.sets_memory or enough_mib >= min(self.max_memory_mib, node.job_memory_mib):
+        if not self.sets_memory or enough_mib >= min(self.max_memory_mib, total_mib):
             return UNLIMITED
-        return max(0, enough_mib) * units // max(1, node.job_memory_mib)
+        return max(0, enough_mib) * units // max(1, total_mib)
 
     def _gpu_part(self, total: int, node: Node, gres: Devices | Grants) -> int:
         """Return the part of `total` that corresponds to a job's share of the node's GPUs."""
@@ -128,4 +139,5 @@ def proportional_defaults_of(
         max_memory_mib=per_node_mib or UNLIMITED,
         max_memory_per_cpu_mib=per_cpu_mib or UNLIMITED,
         memory_per_cpu_mib=(request.memory_per_cpu_mib or 0) if settings.memory_is_consumed else 0,
+        leaves_room=settings.room_for_cpu_jobs,
     )

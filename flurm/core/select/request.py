@@ -68,6 +68,7 @@ class ResourceRequest(NamedTuple):
     takes_max_time: bool
     needs_supervision: bool
     needs_runtime: bool
+    gpu_part_owner: int
 
     @property
     def spreads(self) -> bool | None:

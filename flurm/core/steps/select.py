@@ -128,8 +128,14 @@ def _gres_requests(cluster: Cluster, job: Job, spec: StepSpec) -> tuple[GresRequ
     sockets = job.spec.sockets_per_node or 1  # Only old machine versions leave a per-socket count in a step.
     return tuple(
         gres._replace(per_node=gres.per_node or gres.per_socket * sockets, per_socket=0, policy=gres_policy(cluster))
-        for gres in gres_requests_of(spec)
+        for gres in (_as_job_part(job, each) if each.gpu_memory_mib else each for each in gres_requests_of(spec))
     )
+
+
+def _as_job_part(job: Job, gres: GresRequest) -> GresRequest:
+    """Resolve a step's --gpu-mem, which `srun` repeats for the job that it has created, to the job's part of a GPU."""
+    parts = [grant.count for grant in job.allocation.gres if gres.matches(grant)] if job.allocation else []
+    return gres._replace(per_node=min(parts, default=1), gpu_memory_mib=0)
 
 
 def _inherit_job_gres(cluster: Cluster, job: Job, spec: StepSpec) -> StepSpec:

@@ -79,7 +79,8 @@ def build_registration(
     changeable = sorted(settings.feature_helpers.features) if settings.feature_helpers else []
     static = [name for name in settings.features if name not in changeable]
     line = _node_line(settings, hardware) if joins and settings.joins_with is not None else None
-    gres = pack(build_gres_report(settings.node_gres.devices, hardware.cpus, version), version)
+    devices, offers_parts = settings.node_gres.devices, not settings.has_slurm_conf
+    gres = pack(build_gres_report(devices, hardware.cpus, version, offers_parts=offers_parts), version)
     reason_flags = (_WANTS_RESPONSE if first else 0) | (NO_CONTACT_FLAG if due_to_silence else 0)
     return NodeRegistration(
         timestamp=now_s,

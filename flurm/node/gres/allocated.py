@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-from flurm.core.records.gres import GPU, MPS, SHARD, SHARED_GRES
+from flurm.core.records.gres import GPU, MILLIGPU, MILLIGPUS_PER_GPU, MPS, SHARD, SHARED_GRES
 from flurm.node.gres import binding
 from flurm.slurm.gres_device import ENV_VAR_BY_FLAG, GresDevice, present_devices
 from flurm.slurm.launch.spec import GresAccess
@@ -18,7 +18,7 @@ from protocol.messages.gres import plugin_id
 
 __all__ = ["NO_NODE_GRES", "GresMismatchError", "NodeGres", "compute_gres_access", "prolog_gres_variables"]
 
-_COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE")
+_COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE", "FLURM_GPU_FRACTION", "FLURM_GPU_MEMORY_MIB")
 """Values inherited from a submitting job would be wrong on any node."""
 _UUID_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")
 _STALE_VARIABLES = (*ENV_VAR_BY_FLAG.values(), *_COUNT_VARIABLES, "SLURM_STEP_GPUS")
@@ -126,12 +126,14 @@ def prolog_gres_variables(devices: tuple[GresDevice, ...], states: Sequence[Any]
 def _allocations(devices: Sequence[GresDevice], states: Sequence[Any], node_index: int) -> list[_GresAllocation]:
     """Return the credential's allocation of each GRES name on this node. Raises GresMismatchError."""
     allocations = []
-    for name in dict.fromkeys(entry.name for entry in devices):
+    for name in dict.fromkeys([*(entry.name for entry in devices), MILLIGPU]):
         matching = [entry for entry in states if entry.plugin_id == plugin_id(name)]
         bits = [
             bits for entry in matching for bits in entry.gres_bit_alloc[node_index : node_index + 1] if bits is not None
         ]
-        named_devices = [entry for entry in devices if entry.name == name and entry.files]
+        named_devices = [
+            entry for entry in devices if entry.name == (GPU if name == MILLIGPU else name) and entry.files
+        ]
         if (
             bits
             and bits[0].size != len(named_devices)
@@ -190,6 +192,11 @@ def _task_variables(
         variables |= {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if "nvidia_gpu_env" in devices[0].flags else {}
     if allocation.name == SHARD:
         variables["SLURM_SHARDS_ON_NODE"] = str(allocation.amount)
+    if allocation.name == MILLIGPU and devices:
+        milligpus = allocation.amount // len(allocation.indexes)
+        variables["FLURM_GPU_FRACTION"] = f"{milligpus / MILLIGPUS_PER_GPU:g}"
+        if devices[0].memory_mib:
+            variables["FLURM_GPU_MEMORY_MIB"] = str(devices[0].memory_mib * milligpus // MILLIGPUS_PER_GPU)
     if allocation.name == MPS and devices:
         # The percentage applies to every GPU, so the smallest share keeps the job within its allocation.
         amount = min(allocation.shares, default=allocation.amount // len(allocation.indexes))

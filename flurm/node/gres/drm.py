@@ -100,4 +100,5 @@ def _build_device(host: GpuHost, node: _RenderNode, vendor: str) -> GresDevice:
         files=_device_files(host, node),
         cores=host.cores_near(node.pci),
         flags=(f"{vendor}_gpu_env",),
+        memory_mib=int(size) >> 20 if (size := read_text(node.pci / "mem_info_vram_total")).isdecimal() else 0,
     )

@@ -40,6 +40,7 @@ class _Gpu(msgspec.Struct):
     instances: list[_MigInstance] | None = None
     proc_model: str | None = None
     """The model in /proc, or None if the GPU is not listed there."""
+    memory_mib: int = 0
 
 
 def detect_without_nvml(host: GpuHost) -> Iterator[GresDevice]:
@@ -131,6 +132,7 @@ def _build_device(gpu: _Gpu, host: GpuHost) -> GresDevice:
         flags=("nvidia_gpu_env",),
         vendor_uuid=gpu.uuid or "",
         pci_address=gpu.address or "",
+        memory_mib=gpu.memory_mib if gpu.instances is None else 0,
     )
 
 

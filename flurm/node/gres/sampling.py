@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import pwd
 import re
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
+
+from msgspec.structs import replace
 
 from flurm.core.records.gres import GPU
 from flurm.node import processes
@@ -37,14 +40,17 @@ class GpuSampler:
         self._unidentified: set[int] = set()
 
     def sample(
-        self, devices: Sequence[GresDevice], window_s: float, find_job_pids: Callable[[], Container[int]]
+        self, devices: Sequence[GresDevice], window_s: float, find_job_pids: Callable[[], Mapping[int, int]]
     ) -> tuple[GpuSample, ...]:
-        """Measure the GPUs among `devices` over the last `window_s`. Raises NvmlError or OSError."""
+        """Measure the GPUs among `devices` over the last `window_s`. Raises NvmlError or OSError.
+
+        `find_job_pids` returns the job ID of each process that belongs to a job.
+        """
         gpus = [device for device in present_devices(devices) if device.name == GPU and device.files]
         return (*self._sample_nvidia(gpus, window_s, cache(find_job_pids)), *self._sample_amd(gpus))
 
     def _sample_nvidia(
-        self, gpus: list[GresDevice], window_s: float, job_pids: Callable[[], Container[int]]
+        self, gpus: list[GresDevice], window_s: float, job_pids: Callable[[], Mapping[int, int]]
     ) -> Iterator[GpuSample]:
         whole = {
             index: device
@@ -60,10 +66,11 @@ class GpuSampler:
         for index, result in zip(whole, results or (), strict=False):
             if result is not None:
                 outside = tuple(self._find_outside(result["processes"], job_pids, seen_before))
-                yield _build_sample(index, result["percents"], result["used"], result["total"], outside)
+                sample = _build_sample(index, result["percents"], result["used"], result["total"], outside)
+                yield replace(sample, job_memory_mib=_memory_by_job(result["processes"], job_pids))
 
     def _find_outside(
-        self, listed: list[Any], job_pids: Callable[[], Container[int]], seen_before: set[int]
+        self, listed: list[Any], job_pids: Callable[[], Mapping[int, int]], seen_before: set[int]
     ) -> Iterator[OutsideProcess]:
         for pid, size, also_draws in listed:
             if (also_draws and size < MAX_DESKTOP_BYTES) or pid in job_pids():
@@ -98,6 +105,14 @@ def _build_sample(
     mean = round(sum(percents) / len(percents)) if percents else None
     used_mib, total_mib = (None if size is None else size >> 20 for size in (used, total))
     return GpuSample(index, mean, max(percents, default=None), used_mib, total_mib, outside[:MAX_PROCESSES])
+
+
+def _memory_by_job(listed: list[Any], job_pids: Callable[[], Mapping[int, int]]) -> dict[int, int]:
+    sizes = Counter[int]()
+    for pid, size, _ in listed:
+        if pid in job_pids():
+            sizes[job_pids()[pid]] += size
+    return {job_id: size >> 20 for job_id, size in sizes.items()}
 
 
 def _user_name(uid: int) -> str:

@@ -40,6 +40,7 @@ def _describe(gpu: object) -> dict[str, Any]:
         "minor": _ask("GetMinorNumber", gpu),
         "model": _ask("GetName", gpu),
         "uuid": _ask("GetUUID", gpu),
+        "memory_mib": memory.total >> 20 if (memory := _ask("GetMemoryInfo", gpu)) else 0,
         "peers": list(filter(None, peers)),
         "instances": list(_mig_instances(gpu)) if (_ask("GetMigMode", gpu) or [0])[0] else None,
     }

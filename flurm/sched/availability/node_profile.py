@@ -219,5 +219,5 @@ _sum_grants = lru_cache(2048)(sum_grants)
 @lru_cache(2048)
 def _max_grants(first: Grants, second: Grants) -> Grants:
     """Return the larger amount of each device."""
-    largest = {(grant.name, grant.index, grant.type): grant for grant in sorted(first + second)}
+    largest = {(grant.name, grant.index, grant.type, grant.owner): grant for grant in sorted(first + second)}
     return tuple(largest.values())

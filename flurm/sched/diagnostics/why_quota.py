@@ -6,6 +6,7 @@ from flurm.core.policy import quotas
 from flurm.core.policy.assoc_qos_limits import tres_name_of
 from flurm.core.policy.limit_usage import LimitViolation
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import round_gpus
 from flurm.core.records.registry import MEMORY
 
 _RESOURCE_BY_TRES = {tres: resource for resource, tres in quotas.RESOURCES.items()}
@@ -18,11 +19,13 @@ def describe_quota(cluster: Cluster, violation: LimitViolation) -> str | None:
     if resource is None or not quotas.is_quota(cluster, bound):
         return None
     unit = "M" if bound.tres == MEMORY else ""
-    amount, needed = f"{resource}={bound.amount}{unit}", f"{violation.requested:.0f}{unit}"
+    amount, needed = f"{resource}={bound.amount}{unit}", f"{round_gpus(violation.requested)}{unit}"
     is_per_user = bound.limit.name == quotas.PER_USER_LIMIT
     quota = f"the per-user quota {amount}" if is_per_user else f"the quota {amount} of {bound.owner}"
     if violation.is_permanent:
         text = f"cannot start as requested: it needs {needed}, more than {quota}"
     else:
-        text = f"is waiting for {quota}: running jobs hold {violation.used:.0f}{unit}, and it needs {needed} more"
+        text = (
+            f"is waiting for {quota}: running jobs hold {round_gpus(violation.used)}{unit}, and it needs {needed} more"
+        )
     return f"{text}; a job submitted with --preemptible may exceed quotas"

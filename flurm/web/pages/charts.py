@@ -52,7 +52,7 @@ def format_decimal(amount: float) -> str:
 
 
 def build_chart(
-    name: str, points: list[tuple[float, float]], allocated: int, format_amount: Callable[[float], str]
+    name: str, points: list[tuple[float, float]], allocated: float, format_amount: Callable[[float], str]
 ) -> Chart:
     """Scale (time, amount used) points into a 100 by 100 SVG chart.
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from flurm.bridge.info.nodes import derived_node_flags, wire_node_state
 from flurm.core.records.enums import NodeState
-from flurm.core.records.gres import GPU
+from flurm.core.records.gres import GPU, MILLIGPU
 from flurm.core.records.nodes import Node
 from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from flurm.web.pages.request import PageRequest
@@ -98,5 +98,6 @@ def _state_group(node: Node) -> str:
 
 
 def _used_gpus(node: Node) -> int:
-    """Return the number of the node's GPUs that are allocated to jobs."""
-    return sum(gres.count for gres in node.used_gres if gres.name == GPU)
+    """Return the number of the node's GPUs that are allocated to jobs, wholly or in part."""
+    shared = {gres.index for gres in node.used_gres if gres.name == MILLIGPU}
+    return len(shared) + sum(gres.count for gres in node.used_gres if gres.name == GPU)

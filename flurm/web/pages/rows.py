@@ -10,7 +10,7 @@ from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.records.enums import JobState, Reason
-from flurm.core.records.gres import GPU
+from flurm.core.records.gres import Grant, count_gpus
 from flurm.core.records.jobs import Job
 from flurm.core.select.gres_request import valid_gres_requests_of
 from flurm.core.select.memory import has_proportional_memory
@@ -114,13 +114,14 @@ def cpu_count(job: Job) -> int:
     return sum(share.held.cpus for share in job.allocation.shares) if job.allocation else requested_cpus(job)
 
 
-def gpu_count(job: Job) -> int:
+def gpu_count(job: Job) -> float:
     """Return the job's allocated GPUs, or the minimum that it requests if it has no allocation."""
     if job.allocation:
-        return sum(grant.count for grant in job.allocation.gres if grant.name == GPU)
+        return count_gpus(job.allocation.gres)
     spec = job.spec
-    requests = (request for request in valid_gres_requests_of(spec) if request.name == GPU)
-    return sum(request.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1) for request in requests)
+    shape = spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1
+    requests = (request for request in valid_gres_requests_of(spec) if not request.gpu_memory_mib)
+    return count_gpus(Grant(request.name, count=request.total(*shape)) for request in requests)
 
 
 def matches_target(job: Job, target: Target) -> bool:

@@ -37,7 +37,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         if first.state.is_finished or (is_private and not context.owns(first)):
             continue
         if first.state is JobState.PENDING:
-            usage = {"pending": total}
+            usage: dict[str, float] = {"pending": total}
         elif first.state is JobState.SUSPENDED:  # A suspended job releases only its CPUs.
             usage = {"gpus": sum(map(rows.gpu_count, jobs))}
         else:

@@ -28,20 +28,20 @@ def test_gpu_job_gets_a_share_of_each_node_but_no_more_tasks(lab):
         scontrol -d show job $SLURM_JOB_ID | grep -oP ' Mem=\K\d+'
         echo $SLURM_JOB_CPUS_PER_NODE $SLURM_TASKS_PER_NODE ${SLURM_NTASKS-unset}
         srun printenv SLURM_JOB_CPUS_PER_NODE
-        srun --cpus-per-task 4 echo task
+        srun --cpus-per-task 3 echo task
     """
     output = lab.run_batch(script, "--nodes 2 --gpus-per-node 1")
-    assert output.split() == ["16000", "3000", "8,4", "2,1", "unset", "8,4", "8,4", "task", "task"]
+    assert output.split() == ["15000", "2625", "6,3", "2,1", "unset", "6,3", "6,3", "task", "task"]
 
 
 def test_interactive_jobs_get_a_share_but_no_more_tasks(lab):
-    assert lab.controller.check("srun -w big --gpus 2 printenv SLURM_CPUS_ON_NODE", "alice") == "16\n"
+    assert lab.controller.check("srun -w big --gpus 2 printenv SLURM_CPUS_ON_NODE", "alice") == "14\n"
     variables = "printenv SLURM_JOB_CPUS_PER_NODE SLURM_TASKS_PER_NODE"
-    assert lab.controller.check(f"salloc -w big --gpus 2 {variables}", "alice").split() == ["16", "2"]
+    assert lab.controller.check(f"salloc -w big --gpus 2 {variables}", "alice").split() == ["14", "2"]
 
 
 def test_flurm_run_gets_a_share(lab):
-    assert lab.controller.check("flurm run --gpus 4 printenv SLURM_CPUS_ON_NODE", "alice") == "32\n"
+    assert lab.controller.check("flurm run --gpus 4 printenv SLURM_CPUS_ON_NODE", "alice") == "30\n"
 
 
 def test_gpus_come_from_one_node_unless_none_has_enough(lab):

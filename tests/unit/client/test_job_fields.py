@@ -109,7 +109,8 @@ def test_every_option_changes_the_request(tmp_path: Path, monkeypatch: pytest.Mo
             lambda text, name=option.dest: sbatch_request(**BASE_OPTIONS | {name: text}), sbatch_request(**BASE_OPTIONS)
         )
     }
-    assert ineffective == set()
+    assert ineffective == {"gpu_mem"}  # It excludes the --gpus of the base options.
+    assert sbatch_request(gpu_mem="4") != sbatch_request()
 
 
 def test_every_update_key_changes_the_request():

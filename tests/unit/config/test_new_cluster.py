@@ -58,6 +58,13 @@ def summary(config):
     }
 
 
+def test_new_cluster_lets_one_user_submit_100000_tasks_and_leaves_room_for_small_jobs(configure):
+    seed_defaults(configure(""))
+    config = configure("")
+    assert min(config.max_array_size - 1, config.max_job_count * config.max_job_share) == 100_000
+    assert config.room_for_cpu_jobs
+
+
 @pytest.mark.parametrize("lines", [None, "", NODES])
 def test_start_from_empty_state_stores_the_defaults_once(configure, lines):
     assert seed_defaults(configure(lines))

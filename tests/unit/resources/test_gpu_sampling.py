@@ -65,7 +65,9 @@ def test_only_computation_outside_jobs_and_desktops_is_reported(nvidia, start_as
     nvidia.set(2, processes=f"{trainer} 1000 0")
     nvidia.set(3, processes=f"{simulator} {8 * GIB} 90", graphics=f"{simulator} 0 0")
     me = os.geteuid(), getpass.getuser()
-    assert [sample.outside for sample in measure(nvidia, job_pids={job})] == [
+    samples = measure(nvidia, job_pids={job: 7})
+    assert [sample.job_memory_mib for sample in samples] == [{7: 1024}, {}, {}, {}]
+    assert [sample.outside for sample in samples] == [
         (),
         (),
         (OutsideProcess(trainer, "python", *me),),

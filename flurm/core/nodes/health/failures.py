@@ -13,7 +13,7 @@ MAX_FAILURES_PER_NODE = 16
 MAX_NODES_PER_FAILURE = 16
 """A wider run says little about any one node, so its failure is recorded for the first node only."""
 IMAGE_START_FAILED = 125
-FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure) - {RunCause.IDLE_GPUS}
+FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure) - {RunCause.IDLE_GPUS, RunCause.GPU_MEMORY}
 
 
 def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
