@@ -1,6 +1,6 @@
 """The asyncio version of the `flurm` API.
 
-The functions `submit`, `jobs`, `nodes`, `cancel` and `map` are coroutines that take the same arguments as those in
+The functions `submit`, `sweep`, `jobs`, `nodes`, `cancel` and `map` are coroutines with the same arguments as those in
 `flurm`. The function `job` is not a coroutine. Cancelling a `submit` call before it returns also cancels its job.
 
 Each request to the cluster runs in a thread, but waiting for a job does not occupy a thread between requests.
@@ -194,6 +194,7 @@ class Cluster:
         self.blocking = api.Cluster(config)
 
     submit = _async_submit(api.Cluster.submit)
+    sweep = _async_submit(api.Cluster.sweep)
     jobs = _async_method(api.Cluster.jobs)
     nodes = _async_method(api.Cluster.nodes)
     cancel = _async_method(api.Cluster.cancel)
@@ -253,6 +254,7 @@ def _abort_executor(executor_future: Future[api.Executor]) -> None:
 
 _DEFAULT_CLUSTER = Cluster()
 submit = _DEFAULT_CLUSTER.submit
+sweep = _DEFAULT_CLUSTER.sweep
 job = _DEFAULT_CLUSTER.job
 jobs = _DEFAULT_CLUSTER.jobs
 nodes = _DEFAULT_CLUSTER.nodes

@@ -22,6 +22,7 @@ from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
 from protocol.gpu_samples import GpuInfo, GpuReport
 from protocol.host_accounts import MAX_REPORT_BYTES, AccountReport
+from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages.job_info import BatchScript, JobInfoResponse
@@ -201,6 +202,9 @@ TO_NODE = _by_address(
         (_JOB_ID, Argument("has_script", "batch", bool))),
     Extension(CopyFiles, "files", Callers.OWNER, "Copy files to or from a job's directory",
         (_JOB_ID, Argument("directory_name", "job-[0-9a-f_-]{1,40}|", str)), is_relayed=True, is_slow=True),
+    # Its handler checks the owner of each directory.
+    Extension(ReadJobFiles, "gather", Callers.ANY_USER, "Read a small file from many of the caller's job directories",
+        is_relayed=True, is_slow=True),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",
         (Argument("uid"),), is_relayed=True, is_slow=True),
 )  # fmt: skip

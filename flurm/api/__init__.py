@@ -20,11 +20,12 @@ from flurm.client.history.report import JobHistory, RunInfo
 
 __all__ = [
     "Cluster", "Error", "Executor", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
-    "RunInfo", "Unreachable", "WorkerLost", "cancel", "job", "jobs", "map", "nodes", "submit",
+    "RunInfo", "Unreachable", "WorkerLost", "cancel", "job", "jobs", "map", "nodes", "submit", "sweep",
 ]  # fmt: skip
 
 _DEFAULT_CLUSTER = Cluster()
 submit = _DEFAULT_CLUSTER.submit
+sweep = _DEFAULT_CLUSTER.sweep
 job = _DEFAULT_CLUSTER.job
 jobs = _DEFAULT_CLUSTER.jobs
 nodes = _DEFAULT_CLUSTER.nodes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -13,7 +13,7 @@ from flurm.api.errors import Error, Unreachable, translate_errors
 from flurm.api.executor import Executor
 from flurm.api.handle import Job, submit_description
 from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
-from flurm.api.options import Command, OptionValue, build_job_description, check_env
+from flurm.api.options import Command, OptionValue, build_job_description, check_env, parse_sweep
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.api.validation import require_int
 from flurm.client import job_monitor, jobs, submit_retry
@@ -31,7 +31,8 @@ _T = TypeVar("_T")
 class Cluster:
     """A thread-safe client for one FLURM or Slurm cluster.
 
-    The methods `submit`, `job`, `jobs`, `nodes`, `cancel` and `map` work like the `flurm` functions of the same names.
+    The methods `submit`, `sweep`, `job`, `jobs`, `nodes`, `cancel` and `map` work like the `flurm` functions of
+    the same names.
 
     Args:
         config: The path of the cluster's flurm.toml or slurm.conf. By default, each call uses the cluster that
@@ -59,7 +60,7 @@ class Cluster:
         *,
         cpus: int | None = None,
         mem: int | str | None = None,
-        gpus: int | str | None = None,
+        gpus: float | str | None = None,
         name: str | None = None,
         env: Mapping[str, str] | None = None,
         after: JobRef | Iterable[JobRef] | None = None,
@@ -76,7 +77,7 @@ class Cluster:
                 script as a `Path`, or as a string that starts with `#!`.
             cpus: The number of CPUs per task.
             mem: The memory per node, as a number of MiB or a string such as `"8G"`. `mem_mb` is an alias.
-            gpus: The number of GPUs, or a type and number such as `"a100:2"`.
+            gpus: The number of GPUs, a part of one such as `0.25`, or a type and number such as `"a100:2"`.
             name: The job name.
             env: Environment variables to add to those of the calling process. If the caller is itself a job, the
                 variables that describe its size, such as `SLURM_NTASKS`, are not inherited. After `flurm login URL`,
@@ -109,6 +110,52 @@ class Cluster:
         controller = connected(self.config)
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
         job = build_job_description(command, options, {**controller.variables, **(env or {})}, controller, after)
+        return submit_description(job, controller, submit_retry.TIMEOUT_S)
+
+    def sweep(
+        self,
+        /,
+        command: str | Sequence[str | os.PathLike[str]],
+        grid: Mapping[str, Iterable[object]] | None = None,
+        *,
+        rows: Iterable[Mapping[str, object]] | None = None,
+        max_running: int | None = None,
+        env: Mapping[str, str] | None = None,
+        after: JobRef | Iterable[JobRef] | None = None,
+        **options: OptionValue,
+    ) -> Job:
+        """Submit a command once for each combination of parameters, as one job array with tasks from 1.
+
+        Each task runs in its own snapshot of the current directory, unless you pass `sync=False` or the cluster has a
+        slurm.conf.
+
+        Args:
+            command: A list of a program and its arguments, or a command line for `/bin/sh`. `{name}` is replaced by
+                the task's value, which is never read as shell syntax.
+            grid: The values of each parameter. The last one varies fastest.
+            rows: Mappings with the same keys, one for each task. Each is combined with the whole `grid`.
+            max_running: The number of tasks that may run at once, or `None` for no limit.
+            env: As for `submit`.
+            after: As for `submit`.
+            **options: The other arguments of `submit`, such as `gpus=0.25`.
+
+        Returns:
+            The `Job` of the whole array.
+
+        Raises:
+            TypeError: A parameter or option has the wrong type.
+            ValueError: The command and the parameters do not match, or an option is invalid.
+            Refused: The cluster rejected the job.
+
+        Example:
+            job = flurm.sweep(["python", "train.py", "--lr={lr}"], {"lr": [1e-3, 3e-4]}, max_running=2)
+        """
+        check_env(env)
+        sweep = parse_sweep(grid or {}, rows)
+        limit = None if max_running is None else require_int("max_running", max_running, 1)
+        controller = connected(self.config)
+        variables = {**controller.variables, **(env or {})}
+        job = build_job_description(command, options, variables, controller, after, sweep, limit)
         return submit_description(job, controller, submit_retry.TIMEOUT_S)
 
     def job(self, named: JobRef) -> Job:

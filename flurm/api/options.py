@@ -25,17 +25,19 @@ from flurm.client.hostfiles import NODE_LIST_OPTIONS
 from flurm.client.options import Argument, ParsedOptions, UsageError
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
+from flurm.client.sweeps import script as sweep_script
+from flurm.client.sweeps.parameters import Axis, Sweep, build_sweep
 from flurm.client.text_files import to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.config.errors import closest_match
 from protocol import fault_tolerance
 from protocol.messages import JobDescription
 
-__all__ = ["Command", "OptionValue", "build_job_description", "check_env", "to_sbatch_options"]
+__all__ = ["Command", "OptionValue", "build_job_description", "check_env", "parse_sweep", "to_sbatch_options"]
 
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 """A shell command line, a script that starts with `#!`, the path of a script, or a program and its arguments."""
-OptionValue = str | int | bool | timedelta | datetime | os.PathLike[str] | Collection[str | int] | None
+OptionValue = str | int | float | bool | timedelta | datetime | os.PathLike[str] | Collection[str | int] | None
 """The types that a job option accepts."""
 
 _BY_KEYWORD = {name.replace("-", "_"): option for option in batch_submit.OPTIONS for name in option.longs}
@@ -56,8 +58,10 @@ def build_job_description(
     env: Mapping[str, str],
     controller: ControllerClient,
     after: JobRef | Iterable[JobRef] | None = None,
+    sweep: Sweep | None = None,
+    max_running: int | None = None,
 ) -> JobDescription:
-    """Build the job description for a command, its options, environment and dependencies.
+    """Build the job description for a command, its options, environment and dependencies, and a sweep's parameters.
 
     Raises TypeError or ValueError for invalid arguments, OSError for an unreadable script, and the errors of
     `check_purged_dependencies`.
@@ -67,11 +71,16 @@ def build_job_description(
         check_same_cluster(item, controller)
     if dependencies:
         options = _with_afterok(options, dependencies)
-    script, sbatch_options = _build_script(command), to_sbatch_options(options)
+    script = _build_script(command) if sweep is None else _build_sweep_script(command, sweep)
+    sbatch_options = to_sbatch_options(options)
     submit_line = " ".join(
         ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)]
     )
     try:
+        if sweep is not None:
+            sbatch_options = sweep_script.with_sweep_options(
+                sbatch_options, sweep, max_running, controller, log.warning
+            )
         job = batch_submit.build_submission(script, sbatch_options, submit_line, controller, log.info, log.warning)
     except (CommandError, UsageError) as error:
         raise ValueError(add_format_hint(strip_cli_prefix(error))) from None
@@ -188,6 +197,8 @@ def _format_value(keyword: str, value: object) -> str:
             if not len(value):
                 raise ValueError(f"{keyword}={value!r}: the value is empty; pass None to omit the option")
             return ",".join(_format_value(keyword, item) for item in value)
+        case float() if keyword == "gpus":
+            return f"{value:f}"
         case _ if hasattr(value, "__index__") and not isinstance(value, bool):
             return str(value.__index__())
     time_types = (
@@ -221,8 +232,49 @@ def _build_script(command: Command) -> Script:
     return script
 
 
+def parse_sweep(grid: Mapping[str, Iterable[object]], rows: Iterable[Mapping[str, object]] | None) -> Sweep:
+    """Convert the parameters of `flurm.sweep`. Raises TypeError or ValueError."""
+    axes = []
+    if rows is not None:
+        if not (listed := list(rows)) or not all(isinstance(row, Mapping) and row for row in listed):
+            raise ValueError("rows: expected a list of mappings such as [{'lr': 0.1}, {'lr': 0.01}]")
+        if any(row.keys() != listed[0].keys() for row in listed):
+            raise ValueError(f"rows: each row must have the keys of the first, {', '.join(map(str, listed[0]))}")
+        axes.append(
+            Axis([*map(str, listed[0])], [[_format_parameter(row[key]) for key in listed[0]] for row in listed])
+        )
+    for name, values in grid.items():
+        if isinstance(values, str | bytes) or not isinstance(values, Iterable):
+            raise TypeError(f"grid: expected a list of values for {name}, not {values!r}")
+        axes.append(Axis([str(name)], [[_format_parameter(value)] for value in values]))
+    if not axes:
+        raise ValueError("a sweep needs parameters; pass grid or rows")
+    try:
+        return build_sweep(axes)
+    except CommandError as error:
+        raise ValueError(str(error)) from None
+
+
+def _format_parameter(value: object) -> str:
+    return str(value) if isinstance(value, bool) else _format_argument(value)
+
+
+def _build_sweep_script(command: Command, sweep: Sweep) -> Script:
+    if isinstance(command, os.PathLike) or str(command).lstrip().startswith("#!"):
+        raise ValueError("a sweep runs a command, not a batch script; pass a list such as ['bash', 'job.sh', '{lr}']")
+    try:
+        return sweep_script.build_script(sweep, _split_command(command), is_shell_line=isinstance(command, str))
+    except CommandError as error:
+        raise ValueError(str(error)) from None
+
+
 def _wrap_command(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     """Wrap a shell command line or an argument list in a batch script."""
+    return batch_submit.wrap_command(_split_command(command), is_shell_line=isinstance(command, str))
+
+
+def _split_command(command: str | Sequence[str | os.PathLike[str]]) -> list[str]:
+    """Return a command's arguments, or a shell command line as the only one."""
     if not isinstance(command, str | list | tuple):
         advice = "; use flurm.map or flurm.Executor to run a function" if callable(command) else ""
         raise TypeError(f"the command must be a string, a path or a list of arguments, not {command!r}{advice}")
@@ -233,7 +285,7 @@ def _wrap_command(command: str | Sequence[str | os.PathLike[str]]) -> Script:
         log.warning(
             "the #FLURM and #SBATCH lines of %s are ignored; use flurm.submit(Path(%r)) to apply them", path, path
         )
-    return batch_submit.wrap_command(args, is_shell_line=isinstance(command, str))
+    return args
 
 
 def _format_argument(value: object) -> str:

@@ -20,7 +20,14 @@ from flurm.client.options import Argument
 
 __all__ = ["CommandInfo", "OptionInfo", "describe_command", "describe_options"]
 
-WRAPPED_COMMANDS = {"queue": "squeue", "cancel": "scancel", "run": "sbatch", "submit": "sbatch", "dev": "sbatch"}
+WRAPPED_COMMANDS = {
+    "queue": "squeue",
+    "cancel": "scancel",
+    "run": "sbatch",
+    "submit": "sbatch",
+    "sweep": "sbatch",
+    "dev": "sbatch",
+}
 """For each wrapper command, the Slurm command whose options it also accepts."""
 
 

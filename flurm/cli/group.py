@@ -18,6 +18,8 @@ COMMAND_GROUPS = {
     "Jobs": {
         "run": "Run a command as a job and stream its output.",
         "submit": "Submit a command or script as a batch job.",
+        "sweep": "Submit a command for each combination of parameters.",
+        "results": "Show the parameters and metrics of a job's tasks.",
         "queue": "List pending and running jobs.",
         "history": "List your recent jobs and their results.",
         "logs": "Print the output of a batch job.",

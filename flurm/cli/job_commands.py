@@ -32,9 +32,11 @@ __all__ = [
     "JOB_OPTIONS",
     "PASSTHROUGH_SETTINGS",
     "JobCommand",
+    "as_click_errors",
     "build_job_description",
     "build_script_job",
     "cancel_job",
+    "check_command",
     "connect",
     "parse_job_args",
     "print_notice",
@@ -53,7 +55,8 @@ PASSTHROUGH_SETTINGS = {
 JOB_OPTIONS = (
     ("-c, --cpus N", "Number of CPUs per task."),
     ("--mem SIZE", "Memory per node, e.g. 500M, 4G or 1.5G."),
-    ("-G, --gpus N", "Number of GPUs."),
+    ("-G, --gpus N", "Number of GPUs, or a part of one such as 0.25."),
+    ("--gpu-mem SIZE", "A part of one GPU with this much of its memory, e.g. 8G."),
     (
         "-t, --time TIME",
         "Time limit after which the job is killed, e.g. 30m, 2h, 1d or 2:00:00. The default is the partition's "
@@ -101,12 +104,12 @@ def run_slurm_command(config_path: Path | None, name: str, *args: str, **keyword
 def connect(config_path: Path | None) -> Iterator[ControllerClient]:
     """Yield a client for the controller, converting client errors in the block to click errors."""
     _export_config_path(config_path)
-    with _as_click_errors():
+    with as_click_errors():
         yield NegotiatingClient(client_from_config())
 
 
 @contextlib.contextmanager
-def _as_click_errors() -> Iterator[None]:
+def as_click_errors() -> Iterator[None]:
     """Convert Slurm client errors in the block to click errors, without the command name prefix."""
     try:
         yield
@@ -125,7 +128,7 @@ def resolve_config_option(args: Sequence[str], config_path: Path | None, extra: 
 
     If the options include --help, print the help and exit.
     """
-    with _as_click_errors():
+    with as_click_errors():
         options = dict(parse_job_args(args, extra)[0])
     if "help" in options:
         click.echo((context := click.get_current_context()).get_help())
@@ -144,14 +147,7 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
     A command that consists of a single argument is run as a shell command line.
     """
     options, command = parse_job_args(args)
-    # --wait is parsed only to be rejected. Otherwise it would abbreviate --wait-all-nodes and take the command as its
-    # value.
-    if "wait" in dict(options):
-        raise click.UsageError(
-            "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
-        )
-    if not command or not command[0].strip():
-        raise click.UsageError("Missing argument 'COMMAND'.")
+    _require_command(options, command)
     if ("notify", None) in options[-1:]:
         _refuse_destination_as_command(command[0], controller)
     # With --chdir, a relative path such as ./job.sh is a command in that directory, not the file here.
@@ -189,6 +185,23 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
             f"{command[0]!r} is treated as a single program name because arguments follow it; job options go before it"
         )
     return job
+
+
+def _require_command(options: ParsedOptions, command: list[str]) -> None:
+    # --wait is parsed only to be rejected. Otherwise it would abbreviate --wait-all-nodes and take the command as its
+    # value.
+    if "wait" in dict(options):
+        raise click.UsageError(
+            "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
+        )
+    if not command or not command[0].strip():
+        raise click.UsageError("Missing argument 'COMMAND'.")
+
+
+def check_command(args: Sequence[str], options: ParsedOptions, command: list[str]) -> None:
+    """Raise a click error unless the result of `parse_job_args` has a program to run."""
+    _require_command(options, command)
+    _refuse_source_file_as_command(args, command)
 
 
 def build_script_job(

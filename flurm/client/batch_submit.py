@@ -37,6 +37,7 @@ __all__ = [
     "OPTIONS",
     "PATH_OPTIONS",
     "build_submission",
+    "can_sync_by_default",
     "dedent_script",
     "is_batch_script",
     "script_with_ignored_directives",
@@ -176,18 +177,21 @@ def _sync_directory(
     for name, value in reversed(given):
         if name in ("sync", "no_sync"):
             return None if name == "no_sync" else "." if value is None else os.path.expanduser(value)  # noqa: PTH111
-    if controller.session is None:
-        return None
+    return "." if controller.session is not None and can_sync_by_default(chdir, warn) else None
+
+
+def can_sync_by_default(chdir: str | None, warn: Callable[[str], object]) -> bool:
+    """Return whether the current directory contains a job's working directory, but not the home directory."""
     work_dir = Path(os.path.realpath(chdir or "."))
     if not (os.path.isdir(work_dir) and work_dir.is_relative_to(Path.cwd())):  # noqa: PTH112
-        return None
+        return False
     if _contains_home(Path.cwd()):
         warn(
             f"the job runs without a snapshot, because that of {Path.cwd()} would contain your home directory; "
             "change to a project's directory, or use --sync to send it anyway"
         )
-        return None
-    return "."
+        return False
+    return True
 
 
 def _contains_home(directory: Path) -> bool:

@@ -18,6 +18,7 @@ from flurm.node.directory_cleanup import measure_trees, remove_trees
 from flurm.node.job_directory import copy_files, remove_tree
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
+from flurm.node.small_files import read_small_files
 from flurm.portable.sockets import NO_SIGNAL
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ _OPERATIONS = {
     "complain": append_error,
     "remove": remove_tree,
     "copy": copy_files,
+    "read_small": read_small_files,
     "measure": measure_trees,
     "remove_all": remove_trees,
 }

@@ -1,4 +1,4 @@
-"""The handler for the requests of `flurm cp` (`protocol.extensions.CopyFiles`).
+"""The handlers for the requests of `flurm cp` (`protocol.extensions.CopyFiles`) and `flurm results` (`ReadJobFiles`).
 
 The job's owner may make them while the spool has a record of the job's directory or of its output. That record, and
 not the request, determines the directory and the user as whom the files are read and written.
@@ -7,8 +7,13 @@ not the request, determines the directory and the user as whom the files are rea
 from __future__ import annotations
 
 import errno
+import json
+from collections.abc import Callable
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from flurm.node import job_directory, output_records
 from flurm.node.daemon.authorization import recorded_owner
@@ -20,9 +25,10 @@ from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.extensions import CopyFiles
+from protocol.job_files import MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
 from protocol.messages.launch import ForwardData
 
-__all__ = ["directory_owner", "serve"]
+__all__ = ["directory_owner", "read_many", "serve", "serve_many"]
 
 
 def directory_owner(request: CopyFiles, caller: Identity, system: NodeSystem) -> int | None:
@@ -44,6 +50,51 @@ def serve(request: CopyFiles, exchange: RpcExchange, system: NodeSystem) -> Resp
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
 
     return DeferredResponse(copy_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
+
+
+def serve_many(request: ReadJobFiles, exchange: RpcExchange, system: NodeSystem) -> DeferredResponse:
+    """Read a file of many job directories in the background, as their owner."""
+    settings, caller = system.env.settings, exchange.identity
+
+    def respond() -> Response:
+        try:
+            files = read_many(
+                request, Path(settings.spool_dir), None if caller.uid in settings.trusted_uids else caller,
+                lambda operation, block: request_file_op(operation, system, block),
+            )  # fmt: skip
+        except OSError as error:
+            return rc_response(error.errno or errno.EIO)
+        data = msgspec.json.encode(files)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
+
+    return DeferredResponse(respond, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
+
+
+def read_many(
+    request: ReadJobFiles, spool_dir: Path, caller: Identity | None,
+    run_as_user: Callable[[dict[str, object], bytes], tuple[int, bytes]],
+) -> list[JobFile]:  # fmt: skip
+    """Return the file of the first directories. Raises OSError.
+
+    Those of another user count as missing. For a trusted caller, given as None, the first one determines the user.
+    """
+    owned: dict[str, dict[str, Any]] = {}
+    uid = caller and caller.uid
+    for name in request.directory_names:
+        if record := job_directory.load_record(spool_dir, name):
+            uid = record["uid"] if uid is None else uid
+            if uid == (recorded_owner(record, caller) if caller else record["uid"]):
+                owned[name] = record
+    read: dict[str, JobFile] = {}
+    if owned:
+        operation = {"do": "read_small", "path": request.path, "max_bytes": MAX_FILE_BYTES}
+        paths = json.dumps([record["path"] for record in owned.values()]).encode()
+        error_number, data = run_as_user(next(iter(owned.values())) | operation, paths)
+        if error_number:
+            raise OSError(error_number, "cannot read the files")
+        read = dict(zip(owned, msgspec.json.decode(data, type=list[JobFile]), strict=False))
+    covered = takewhile(lambda name: name in read or name not in owned, request.directory_names)
+    return [read.get(name, JobFile(error=NO_DIRECTORY)) for name in covered]
 
 
 def _find_directory(request: CopyFiles, system: NodeSystem) -> dict[str, Any] | None:

@@ -63,6 +63,7 @@ from protocol.extensions import (
     decode_request,
     find_extension,
 )
+from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
 from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
@@ -331,6 +332,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     CleanDirectories: directory_cleanup.serve,
+    ReadJobFiles: job_files.serve_many,
 }
 ROUTES: dict[int, Route] = {
     MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),

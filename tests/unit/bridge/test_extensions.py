@@ -70,6 +70,7 @@ ON_THE_WIRE = [
     (table.OpenTunnel(7, True, b"{}"), "tunnel/7/batch", b"{}"),
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
+    (table.ReadJobFiles(["job-7-ab"], "m"), "gather", b'{"directory_names":["job-7-ab"],"path":"m"}'),
     (table.CleanDirectories(5, Request()), "clean/5", b'{"after":"","delete":[],"job_ids":[]}'),
 ]  # fmt: skip
 """Each request with the address and data that running daemons and clients of the previous release use."""
@@ -116,7 +117,7 @@ def test_every_request_has_one_handler():
 
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
-    names = "gpus runs retained quotas notify credentials output files clean"
+    names = "gpus runs retained quotas notify credentials output files gather clean"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -194,7 +195,9 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-@pytest.mark.parametrize("row", [row for row in table.TO_NODE.values() if row.name != "tunnel"], ids=lambda r: r.name)
+@pytest.mark.parametrize(
+    "row", [row for row in table.TO_NODE.values() if row.name not in ("tunnel", "gather")], ids=lambda r: r.name
+)
 def test_flurmd_refuses_other_users(row, monkeypatch):
     monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, caller, system: ALICE + 1)
     monkeypatch.setattr(node_requests.job_files, "directory_owner", lambda request, caller, system: ALICE + 1)

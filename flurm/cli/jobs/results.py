@@ -1,0 +1,61 @@
+"""`flurm results`: show the parameters, state and metrics of each task of a job."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import click
+
+from flurm.cli import job_commands
+from flurm.cli.common import json_option
+from flurm.cli.group import config_option
+from flurm.client.sweeps.metrics import Value
+from flurm.client.sweeps.results import ResultTable, fetch_results
+from flurm.util.safe_csv import format_csv
+from flurm.util.terminal_text import align_columns, sanitize_text
+
+MAX_CELL_CHARS = 80
+
+
+@click.command("results")
+@config_option
+@json_option
+@click.option("--csv", "as_csv", is_flag=True, help="Print CSV that is safe to open in a spreadsheet.")
+@click.option("--sort", metavar="COLUMN", default="task", help="Sort by this column. Rows without a value come last.")
+@click.option("--reverse", is_flag=True, help="Put the highest value first.")
+@click.argument("name", metavar="JOB")
+def command(config_path: Path | None, as_json: bool, as_csv: bool, sort: str, reverse: bool, name: str) -> None:
+    """Show each task's parameters, its state and the values in its metrics.json, also while tasks run.
+
+    A task writes a JSON object to metrics.json in its working directory. It needs a snapshot (--sync), which `flurm
+    sweep` gives it. A missing or broken file is noted in its row.
+
+    \b
+    Examples:
+      flurm results 12 --sort loss
+      flurm results 12 --csv > results.csv
+    """
+    if as_json and as_csv:
+        raise click.UsageError("give only one of --json and --csv")
+    with job_commands.connect(config_path) as controller:
+        table = fetch_results(name, controller).sorted_by(sort, descending=reverse)
+    for note in table.notes:
+        job_commands.print_notice(note)
+    if as_json:
+        click.echo(json.dumps([row._asdict() for row in table.tasks], indent=2))
+    elif as_csv:
+        click.echo(format_csv([table.columns, *map(table.cells, table.tasks)]), nl=False)
+    else:
+        click.echo(_format_table(table))
+
+
+def _format_table(table: ResultTable) -> str:
+    rows: list[list[Value]] = [[name.upper() for name in table.columns], *map(table.cells, table.tasks)]
+    has_notes = any(row.note for row in table.tasks)
+    return align_columns([[*map(_format_cell, row[:-1]), *[sanitize_text(str(row[-1]))] * has_notes] for row in rows])
+
+
+def _format_cell(value: Value) -> str:
+    text = "-" if value in (None, "") else f"{value:.6g}" if isinstance(value, float) else sanitize_text(str(value))
+    return text if len(text) <= MAX_CELL_CHARS else f"{text[: MAX_CELL_CHARS - 3]}..."

@@ -1,0 +1,130 @@
+"""The table of a job's tasks with their parameters, states and metrics."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from flurm.client import job_monitor, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
+from flurm.client.purged_jobs import fetch_finished_history
+from flurm.client.sweeps.metrics import MAX_VALUES, Metrics, Value, read_metrics
+from flurm.client.sweeps.parameters import Sweep
+from flurm.client.sweeps.script import parse_sweep
+from flurm.slurm import state_names
+from protocol import messages as wire
+from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno
+
+_OWN_COLUMNS = ("task", "state", "note")
+
+
+class TaskResult(NamedTuple):
+    """One row. `task` is an ID such as `12_3`, and `note` says why metrics are missing."""
+
+    task: str
+    state: str
+    parameters: dict[str, str]
+    metrics: dict[str, Value]
+    note: str
+
+
+class ResultTable(NamedTuple):
+    """The results of a job's tasks. All text in it is the user's, and `notes` concern the whole table."""
+
+    parameter_names: list[str]
+    metric_names: list[str]
+    tasks: list[TaskResult]
+    notes: list[str]
+
+    @property
+    def columns(self) -> list[str]:
+        """The names of the `cells`. A name that is taken gets a prefix."""
+        parameters = [f"parameters.{name}" if name in _OWN_COLUMNS else name for name in self.parameter_names]
+        taken = {*_OWN_COLUMNS, *parameters}
+        metrics = [f"metrics.{name}" if name in taken else name for name in self.metric_names]
+        return ["task", *parameters, "state", *metrics, "note"]
+
+    def cells(self, row: TaskResult) -> list[Value]:
+        """Return a row's value in each column."""
+        parameters, metrics = map(row.parameters.get, self.parameter_names), map(row.metrics.get, self.metric_names)
+        return [row.task, *parameters, row.state, *metrics, row.note]
+
+    def sorted_by(self, column: str, *, descending: bool = False) -> ResultTable:
+        """Return the table ordered by a column: numbers, then text, then rows without a value. Raises CommandError."""
+        names = self.columns
+        if column not in names:  # The header is printed in capitals.
+            column = next((name for name in names if name.lower() == column.lower()), column)
+        if column == "task":
+            return self._replace(tasks=self.tasks[:: -1 if descending else 1])
+        if column not in names:
+            if not self.metric_names:  # No task has reported yet.
+                return self
+            raise CommandError(f"there is no column {column!r}; the columns are {', '.join(names)}")
+        position = names.index(column)
+        keyed = [(_sort_key(self.cells(row)[position]), row) for row in self.tasks]
+        keyed.sort(key=lambda pair: pair[0], reverse=descending)
+        return self._replace(tasks=[row for _, row in sorted(keyed, key=lambda pair: pair[0][0])])
+
+
+def _sort_key(value: Value) -> tuple[int, float, str]:
+    if value in (None, ""):
+        return 2, 0, ""
+    with contextlib.suppress(ValueError, OverflowError):
+        if value is not None and not math.isnan(number := float(value)):
+            return 0, number, ""
+    return 1, 0, str(value)
+
+
+def build_table(records: Iterable[wire.JobInfo], sweep: Sweep | None, metrics: Mapping[int, Metrics]) -> ResultTable:
+    """Return the table of a job's records in task order. `sweep` is None if the job's script is gone."""
+    numbered = [(task, job) for job in records for task in array_task_ids(job) or [-1]]
+    rows, size = [], sweep.size if sweep else 0
+    for task, job in sorted(numbered, key=lambda pair: pair[0]):
+        name = f"{job.array_job_id}_{task}" if task >= 0 else jobs.format_job_id(job)
+        parameters = sweep.parameters_of(task) if sweep and 0 < task <= size else {}
+        state = state_names.format_job_state(jobs.base_state(job))
+        rows.append(TaskResult(name, state, parameters, *metrics.get(job.job_id, Metrics({}))))
+    names = list(dict.fromkeys(name for row in rows for name in row.metrics))
+    notes = [f"only the first {MAX_VALUES} metrics are shown"] * (len(names) > MAX_VALUES)
+    notes += ["the job's script is no longer stored, so its parameters are unknown"] * (sweep is None)
+    return ResultTable(sweep.names if sweep else [], names[:MAX_VALUES], rows, notes)
+
+
+def fetch_results(name: str, controller: ControllerClient) -> ResultTable:
+    """Return the table for an ID such as `12` or `12_[1-4]`. Raises CommandError or RpcError."""
+    records = _fetch_records(name, controller)
+    if not any(job.batch_flag or job.array_job_id for job in records):
+        raise CommandError(f"job {name} is not a batch job, so it has no results")
+    if records[0].user_id != controller.uid and controller.uid != 0:
+        raise CommandError(f"job {name} belongs to another user")
+    sweep = _fetch_sweep(records[0].array_job_id, controller) if records[0].array_job_id else Sweep()
+    return build_table(records, sweep, read_metrics(records, controller))
+
+
+def _fetch_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    records, target = job_monitor.fetch_with_history(name, controller), parse_job_target(name)
+    if all(map(jobs.is_finished, records)) or not records[0].array_job_id:
+        return records
+    # The controller purges the first tasks of a long array while the others still run.
+    known = {task for job in records for task in array_task_ids(job)}
+    purged = filter_by_target(fetch_finished_history(target.job_id, controller), target)
+    return records + [job for job in purged if known.isdisjoint(array_task_ids(job))]
+
+
+def _fetch_sweep(job_id: int, controller: ControllerClient) -> Sweep | None:
+    for flags in (0, int(ShowFlag.SUBMISSION)):  # Only the submission is kept after the job has been purged.
+        request = wire.JobIdRequest(job_id=job_id, show_flags=flags)
+        try:
+            text = controller.fetch(wire.BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data or ""
+        except RpcError as error:
+            if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_SCRIPT_MISSING):
+                raise
+        else:
+            return parse_sweep(json.loads(text)["description"]["script"] if flags else text)
+    return None
