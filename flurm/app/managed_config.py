@@ -124,6 +124,11 @@ class ManagedConfig:
         if current.is_seed:
             raise _refusal("the first revision is still being committed; try again")
         rules.check_cluster_text(revision.text, current.text)
+        for key in (
+            () if capabilities.supports_gpu_parts(cluster) else ("share_gpus_between_users", "room_for_cpu_jobs")
+        ):
+            if has_key(revision.text, key) and not has_key(current.text, key):
+                raise _refusal(f"{key} can be set once all controllers have been upgraded")
         running = self._env.config
         config = reload_with(running, replace(current, text=revision.text))
         # The host's own keys may hide a mistake that would stop the other hosts.

@@ -48,3 +48,8 @@ def supports_lost_runs(cluster: Cluster) -> bool:
 def supports_automatic_hosts(cluster: Cluster) -> bool:
     """Return whether a host can be recorded as one that becomes a controller when it is needed."""
     return cluster.machine_version >= AUTOMATIC_HOSTS_VERSION
+
+
+def supports_gpu_parts(cluster: Cluster) -> bool:
+    """Return whether GPUs can have milligpus, and the keys `share_gpus_between_users` and `room_for_cpu_jobs` exist."""
+    return cluster.machine_version >= 8

@@ -124,7 +124,7 @@ def test_unsupported_option_value_is_rejected(flag, message):
 
 
 def test_pty_descriptor_determines_window_size(monkeypatch):
-    monkeypatch.setattr(terminal, "listen", lambda *_: 0)
+    monkeypatch.setattr(terminal, "listen", lambda *_, **__: 0)
     outer, inner = pty.openpty()
     with os.fdopen(outer), os.fdopen(inner):
         termios.tcsetwinsize(inner, (31, 97))
