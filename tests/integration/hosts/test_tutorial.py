@@ -1,19 +1,23 @@
-"""The cluster tutorial runs as written, and the cluster that it leaves works without its first host."""
+"""The cluster tutorial runs as written on unequal machines, and a cluster outlives its first controller."""
 
 from __future__ import annotations
 
 import re
 import time
 
+import pytest
+
 from flurm import tls
 from flurm.tls.issuing import DAY_S
 from tests.support.faults.training import TORCH_BIN, needs_torch
+from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus
+from tests.support.hosts.named_users import check_as, install_accounts
 from tests.support.hosts.network import TIMEOUT_S, Host, JoinCommands, Network, needs_hosts
 from tests.support.transcripts import ROOT
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [thorough_only, needs_hosts, needs_torch]
+pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(900)]
 STEP = re.compile(r"^(\w+)@(\w+)[#$] (.*)\n((?:(?!\w+@|```).*\n)*)", re.M)
 FILE = re.compile(r"ave this [\w ]+ as `(\S+)`.*?```\w+\n(.*?)```", re.S)
 TLS = "/var/lib/flurm/tls"
@@ -24,27 +28,48 @@ def check_slurm_clients(host: Host) -> None:
     assert "before|COMPLETED" in host.check("sacct -XPo jobname,state", "alice").split()
 
 
-def follow_tutorial(network: Network) -> dict[str, Host]:
+@needs_torch
+def test_tutorial_on_machines_with_different_uids():
     text = (ROOT / "docs/getting-started/cluster.md").read_text()
-    steps = STEP.findall(text)
-    hosts = {name: network.add(name) for name in dict.fromkeys(step[1] for step in steps)}
+    steps, pasted = STEP.findall(text), {}
+    with Network(has_slurm=False) as network:
+        hosts = {name: network.add(name) for name in dict.fromkeys(step[1] for step in steps)}
+        for number, host in enumerate(hosts.values()):
+            install_accounts(host, alice=1001 + number, bob=1001 + (number + 1) % 3 + 3 * (number == 3))
+            install_gpus(host, 0)
+        check_as(hosts["two"], "alice", "mkdir project")
+        for name, content in FILE.findall(text):
+            hosts["two"].path(f"/home/alice/project/{name}").write_text(content)
+
+        for user, name, command, shown in steps:
+            if command == "poweroff --force":
+                for owner in ("alice", "bob"):
+                    output = check_as(hosts[name], owner, "srun -N3 --gpus-per-node 1 sh -c 'whoami; id -u'").split()
+                    assert output.count(owner) == 3 and len(set(output)) == 4
+                hosts[name].power_off()
+                continue
+            script = f"export {WITH_LIBRARIES} PATH=$PATH:{TORCH_BIN}; {pasted.get(command, command)} 2>&1"
+            output = hosts[name].check(script) if user == "root" else check_as(hosts[name], user, script)
+            assert set(shown.splitlines()) <= set(output.splitlines()), output
+            if command.startswith("flurm init"):
+                pasted["flurm join TOKEN"] = JoinCommands.parse(output).node
+            elif "token create" in command:
+                pasted["flurm join NEW_TOKEN"] = f"flurm join {output.strip()}"
+
+
+def replace_first_controller(network: Network) -> dict[str, Host]:
+    """Build a cluster with dedicated controllers, lose ctl1 and add ctl4."""
+    hosts = {name: network.add(name) for name in ("ctl1", "node1", "node2", "ctl2", "ctl3", "ctl4")}
     for host in hosts.values():
         host.check("mount -t tmpfs tmpfs /mnt/alice; chown alice /mnt/alice")  # Her home directories are separate.
-    for name, content in FILE.findall(text):
-        hosts["node1"].path(f"/mnt/alice/{name}").write_text(content)
-    pasted: dict[str, str] = {}
-    for user, name, command, shown in steps:
-        if command == "poweroff --force":
-            hosts.pop(name).power_off()
-            check_slurm_clients(hosts["node1"])
-            continue
-        on_failure = "{ tail -n 40 *.out; exit 1; }"
-        output = hosts[name].check(f"PATH=$PATH:{TORCH_BIN}; {pasted.get(command, command)} 2>&1 || {on_failure}", user)
-        assert set(shown.splitlines()) <= set(output.splitlines()), output
-        if command == "flurm init":
-            pasted["flurm join NODE_TOKEN"], pasted["flurm join CONTROLLER_TOKEN"] = JoinCommands.parse(output)
-        elif "token create" in command:
-            pasted["flurm join NEW_TOKEN"] = f"flurm join {output.strip()}"
+    join = hosts["ctl1"].init()
+    for name in ("node1", "node2", "ctl2", "ctl3"):
+        hosts[name].check(join.node if name.startswith("node") else join.controller)
+    hosts["node1"].check("flurm srun -N2 -J before true", "alice")
+    hosts.pop("ctl1").power_off()
+    check_slurm_clients(hosts["node1"])
+    hosts["ctl2"].check("flurm cluster remove ctl1")
+    hosts["ctl4"].check(f"flurm join {hosts['ctl2'].check('flurm nodes token create --role controller')}")
     return hosts
 
 
@@ -52,9 +77,9 @@ def days_left(host: Host) -> float:
     return (tls.describe(host.path(f"{TLS}/cert.pem")).until_s - time.time()) / DAY_S
 
 
-def test_cluster_of_the_tutorial_outlives_its_first_host():
+def test_dedicated_controllers_outlive_the_first_one():
     with Network() as network:
-        hosts = follow_tutorial(network)
+        hosts = replace_first_controller(network)
         for host in hosts.values():
             conf = host.path("/var/lib/flurm/slurm.conf")
             wait_until(lambda conf=conf: "ctl4" in conf.read_text() and "ctl1" not in conf.read_text(), TIMEOUT_S)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import time
@@ -211,3 +212,18 @@ def test_each_machine_loses_power_while_every_core_is_busy(network):
         lab.wait_for_voters(victim.name, "one", "two", "three")
         survivors[0].check(f"flurm wait {' '.join(acknowledged)}", "alice")
     assert len(set(acknowledged)) == 9
+
+
+def test_busy_jobs_cause_no_election_in_five_minutes(network):
+    lab = Machines(network, "one", "two", "three")
+
+    def terms():
+        return [json.loads(host.check("flurm cluster status --json"))["term"] for host in lab]
+
+    before = terms()
+    spin = "for _ in $(seq $(nproc)); do timeout 300 sh -c 'while :; do :; done' & done; wait"
+    lab["one"].path("/mnt/bob/spin.sh").write_text(f"#!/bin/sh\n{spin}\n")
+    jobs = lab["one"].spawn("flurm sbatch --wait --array 1-3 --exclusive spin.sh", "spin.log", "bob")
+    lab["one"].check("until [ $(flurm squeue -ht running | wc -l) = 3 ]; do sleep 0.5; done")
+
+    assert jobs.wait(600) == 0 and terms() == before

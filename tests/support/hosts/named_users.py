@@ -40,6 +40,14 @@ def wait_for(host: Host, user: str, command: str, text: str) -> str:
     return wait_until(lambda: text in (output := run_as(host, user, command).stdout) and output, 90)
 
 
+def install_accounts(host: Host, homes: str = "/home", **uids: int) -> None:
+    """Replace a new host's ordinary accounts with these, whose homes no other host sees."""
+    host.check(f"{_MOUNT_HOMES}; sed -i -E '/^[^:]*:[^:]*:[0-9]{{4}}:/d' /etc/passwd /etc/group")
+    host.check("rm -f /etc/shadow /etc/gshadow; pwconv")
+    for user, uid in uids.items():
+        host.check(f"useradd --create-home --base-dir {homes} --uid {uid} --shell /bin/bash {user}")
+
+
 class MixedLab:
     """The hosts of the table above, with default settings."""
 
@@ -58,10 +66,7 @@ class MixedLab:
     def add_host(self, name: str, homes: str = "/home", **uids: int) -> Host:
         """Boot a host whose only ordinary accounts are these."""
         host = self.network.add(name)
-        host.check(f"{_MOUNT_HOMES}; sed -i -E '/^[^:]*:[^:]*:[0-9]{{4}}:/d' /etc/passwd /etc/group")
-        host.check("rm -f /etc/shadow /etc/gshadow; pwconv")
-        for user, uid in uids.items():
-            host.check(f"useradd --create-home --base-dir {homes} --uid {uid} --shell /bin/bash {user}")
+        install_accounts(host, homes, **uids)
         host.check(f"groupadd --gid {1100 + len(self.network.hosts)} --users '{','.join(uids)}' vision")
         return host
 
