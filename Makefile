@@ -8,6 +8,7 @@ PROGRAMS := $(VENV)/programs/.ready
 GENERATOR := $(VENV)/generator/.ready
 PROVIDER := $(VENV)/oidc/.ready
 TORCH := $(VENV)/torch/.ready
+WHEELS := $(VENV)/wheels/.ready
 DOCS := $(VENV)/docs/.ready
 NATIVE := $(VENV)/.native
 SECONDS ?= 60
@@ -85,13 +86,17 @@ $(TORCH): tests/support/faults/torch.txt | $(READY)  # PyPI has no CPU build, bu
 	$(@D)/bin/pip install -q -r $< || $(@D)/bin/pip install -q -r $< --index-url https://download.pytorch.org/whl/cpu
 	@touch $@
 
+$(WHEELS): tests/support/faults/wheels.txt | $(READY)
+	$(VENV)/bin/pip download -q -d $(@D) -r $< || $(VENV)/bin/pip download -q -d $(@D) -r $< --extra-index-url https://download.pytorch.org/whl/cpu
+	@touch $@
+
 compose: | $(READY)  # Podman and Docker Compose
 	@.ci/setup-compose $(VENV)/compose
 
 images:  # rootless Podman and a registry
 	@.ci/setup-debian podman crun conmon catatonit uidmap docker-registry
 
-thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
+thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out gateway training,$(PART)),,$(WHEELS)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)
@@ -144,13 +149,14 @@ bench-faults: compiled slurm ## play the same jobs and node faults on FLURM and 
 soak: compiled slurm ## load three controllers for an hour and check that memory, descriptors and threads level off (needs root)
 	$(PY) -m bench.soak $(ARGS)
 
-bench: compiled slurm ## run the benchmarks of single operations, including comparisons with Slurm and HyperQueue
+bench: compiled slurm $(WHEELS) ## run the benchmarks of single operations, including comparisons with Slurm and HyperQueue
 	$(PY) -m bench
 	$(PY) -m bench --wire
 	$(PY) -m bench --members
 	$(PY) -m bench.accounting
 	$(PY) -m bench.code_sync
 	$(PY) -m bench.sweeps
+	$(PY) -m bench.venvs
 	$(PY) -m bench.sched_pass
 	$(VENV)/bin/pip install -q -e '.[bench]'
 	$(PY) -m bench.hyperqueue

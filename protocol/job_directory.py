@@ -9,7 +9,9 @@ MARKER_NAME = ".flurm-snapshot"
 """The file in a job directory that records which snapshot has been unpacked."""
 MANIFEST_NAME = ".flurm-manifest"
 """The snapshot's compressed manifest, which tells what the job has changed. The controllers' copy expires."""
-OWN_NAMES = (MARKER_NAME, MANIFEST_NAME)
+SUBMISSION_NAME = ".flurm-submission"
+"""The job's script, variables and options, for `flurm rerun` after the controllers have dropped them."""
+OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME)
 """FLURM's own files in a job directory, which are left out of snapshots and copies."""
 UNPACK_FAILED = 125
 """The exit code of a task without its snapshot or working directory. `env` and container runtimes use it likewise."""

@@ -123,6 +123,8 @@ class Executor(concurrent.futures.Executor):
             raise Error("workers must connect back to this process, so `Executor` and `map` need a host of the cluster")
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
+        if python is None and "requirements" not in options:  # This process's interpreter has its own packages.
+            options.setdefault("venv", False)
         interpreter = os.path.expanduser(python or sys.executable)  # noqa: PTH111  # Path would drop a leading ./
         script = _worker_script(interpreter, controller.config, is_one_job, keeps_output="output" in options)
         dependencies = [] if after is None else list(as_iterable(after))

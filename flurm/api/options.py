@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import numbers
 import os
+import shlex
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -47,6 +48,7 @@ _FOREIGN_KEYWORDS = {
     "n_jobs": "max_workers", "shell": None, "cores": "cpus",
 }  # fmt: skip
 """Suggestions for keywords of submitit, Dask, subprocess and joblib, where the closest spelling would mislead."""
+_MAX_COMMAND_CHARS = 4096
 _TIME_OPTIONS = ("begin", "deadline")
 _DURATION_OPTIONS = ("time", "time_min", "delay_boot")
 _EXACT_DURATION_OPTIONS = tuple(option.key for option in fault_tolerance.OPTIONS if option.metavar == "TIME")
@@ -73,9 +75,8 @@ def build_job_description(
         options = _with_afterok(options, dependencies)
     script = _build_script(command) if sweep is None else _build_sweep_script(command, sweep)
     sbatch_options = to_sbatch_options(options)
-    submit_line = " ".join(
-        ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)]
-    )
+    words = (f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)
+    submit_line = " ".join(["flurm.submit", *words, _describe_command(command, script)]).rstrip()
     try:
         if sweep is not None:
             sbatch_options = sweep_script.with_sweep_options(
@@ -92,6 +93,16 @@ def build_job_description(
     if sys.getfilesystemencoding() != "utf-8":
         _restore_os_bytes(job)
     return job
+
+
+def _describe_command(command: Command, script: Script) -> str:
+    """Return a valid command as it appears in the job's submit line. A script's text does not."""
+    if isinstance(command, list | tuple):
+        text = shlex.join(map(_format_argument, command))
+    else:
+        is_shell_line = isinstance(command, str) and not command.lstrip("\ufeff \t\r\n").startswith("#!")
+        text = shlex.join([str(command)] if is_shell_line else script.argv)
+    return text if len(text) <= _MAX_COMMAND_CHARS else f"{text[:_MAX_COMMAND_CHARS]}..."
 
 
 def _check_variables(env: Mapping[str, str]) -> None:

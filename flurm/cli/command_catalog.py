@@ -27,6 +27,7 @@ WRAPPED_COMMANDS = {
     "submit": "sbatch",
     "sweep": "sbatch",
     "dev": "sbatch",
+    "rerun": "sbatch",
 }
 """For each wrapper command, the Slurm command whose options it also accepts."""
 

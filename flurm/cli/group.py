@@ -29,6 +29,7 @@ COMMAND_GROUPS = {
         "why": "Explain why a job is pending or has failed.",
         "wait": "Wait for jobs to finish.",
         "retry": "Submit a failed job or failed array tasks again.",
+        "rerun": "Submit a finished job again with its recorded code.",
         "cancel": "Cancel jobs.",
         "dev": "Start a job for SSH, VS Code or Jupyter.",
         "ssh": "Open a shell or run a command in one of your jobs.",

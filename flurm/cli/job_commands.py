@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from flurm.cli.jobs import job_hints
-from flurm.client import batch_submit, job_monitor
+from flurm.client import batch_submit, job_monitor, jobs
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.fault_tolerance import prefer_variables
@@ -26,7 +26,7 @@ from flurm.client.text_files import require_utf8, to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.client.version_negotiation import NegotiatingClient
 from protocol import fault_tolerance
-from protocol.messages import JobDescription
+from protocol.messages import JobDescription, JobInfo
 
 __all__ = [
     "JOB_OPTIONS",
@@ -40,8 +40,10 @@ __all__ = [
     "connect",
     "parse_job_args",
     "print_notice",
+    "require_ended_batch_job",
     "resolve_config_option",
     "run_slurm_command",
+    "split_variables",
     "submit_job",
     "wants_parsable",
 ]
@@ -70,6 +72,11 @@ JOB_OPTIONS = (
         "--sync [DIR], --no-sync",
         "Run the job in a snapshot of DIR (default: the current directory), without what git ignores and "
         ".flurmignore lists. This is the default on a computer outside the cluster, except in the home directory.",
+    ),
+    (
+        "--requirements FILE, --no-venv",
+        "Run the job in a Python environment with the packages of FILE, which implies --sync, or in none. By default, "
+        "a snapshot with a uv.lock gets that environment.",
     ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
@@ -208,15 +215,35 @@ def build_script_job(
     script: Script, options: ParsedOptions, args: Sequence[str], controller: ControllerClient
 ) -> JobDescription:
     """Build the description of a job that runs a script, with the options that were parsed from `args`."""
-    options = [(name, value and to_slurm_value(name, value)) for name, value in options if name != "config"]
-    variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
-    options = [option for option in options if option[0] != "env"]
+    options, variables = split_variables(options)
     submit_line = f"{click.get_current_context().command_path} {shlex.join(args)}"
     job = batch_submit.build_submission(script, options, submit_line, controller, print_notice, print_notice)
+    _record_origin_without_snapshot(job, controller)
     inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
     job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
     prefer_variables(job, variables)
     return job
+
+
+def split_variables(options: ParsedOptions) -> tuple[ParsedOptions, dict[str, str]]:
+    """Return the job options with values in Slurm's formats, and the variables of --env."""
+    options = [(name, value and to_slurm_value(name, value)) for name, value in options if name != "config"]
+    variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
+    return [option for option in options if option[0] != "env"], variables
+
+
+def _record_origin_without_snapshot(job: JobDescription, controller: ControllerClient) -> None:
+    """Record the commit of the directory in which a job runs. A site's submit lines are public, so they get none."""
+    if not job.work_dir or controller.is_remote_login or controller.config.slurm_conf is not None:
+        return
+    work_dir = Path(os.path.realpath(job.work_dir))
+    # Most jobs need none of the following modules.
+    if any(os.path.lexists(path / ".git") for path in (work_dir, *work_dir.parents)):
+        from flurm.client.sync.origin import record_origin
+        from protocol.code_snapshots import requested_snapshot
+
+        if requested_snapshot(job.spank_job_env) is None:
+            record_origin(job, work_dir, is_snapshot=False)
 
 
 def _parse_variable(text: str) -> tuple[str, str]:
@@ -292,6 +319,14 @@ def submit_job(job: JobDescription, controller: ControllerClient) -> int:
     for message in messages:
         print_notice(message)
     return job_id
+
+
+def require_ended_batch_job(name: str, records: Sequence[JobInfo]) -> None:
+    """Raise CommandError unless a job can be submitted again."""
+    if not all(map(jobs.is_finished, records)):
+        raise CommandError(f"job {name} has not ended yet; `flurm wait {name}` waits for it")
+    if not any(job.batch_flag or job.array_job_id for job in records):
+        raise CommandError(f"job {name} is not a batch job, so it has no script to submit")
 
 
 def cancel_job(job_id: str, controller: ControllerClient) -> None:

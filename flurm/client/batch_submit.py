@@ -9,7 +9,7 @@ import shlex
 import shutil
 import textwrap
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from flurm.client import cluster_selection, fault_tolerance, submit_retry
@@ -36,6 +36,7 @@ from protocol.messages.job_submit import JobDescription, SubmitResponse
 __all__ = [
     "OPTIONS",
     "PATH_OPTIONS",
+    "attach_project",
     "build_submission",
     "can_sync_by_default",
     "dedent_script",
@@ -54,9 +55,12 @@ OPTIONS = (
     *fault_tolerance.OPTIONS,
     recent(optional_arg("sync")),
     recent(flag("no_sync")),
+    recent(with_arg("requirements")),
+    recent(flag("venv")),
+    recent(flag("no_venv")),
 )
 """The sbatch options that describe the job, and FLURM's own."""
-PATH_OPTIONS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container", "heartbeat_file")
+PATH_OPTIONS = ("chdir", "input", "output", "error", "nodefile", "bbf", "container", "heartbeat_file", "requirements")
 """Options in which a shell would have expanded `~`."""
 _STD_STREAM_REDIRECTS = (("output", "/dev/stdout"), ("error", "/dev/stderr"))
 """These paths discard output on a node. The user wants to see the output, so the default file is used instead."""
@@ -160,10 +164,24 @@ def build_submission(
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
     if (directory := _sync_directory(given, options.get("chdir"), controller, warn)) is not None:
-        from flurm.client.sync.upload import attach_snapshot
-
-        attach_snapshot(job, directory, options, controller, log, warn)
+        attach_project(job, directory, options, given, controller, log, warn)
+    elif "requirements" in options:
+        raise CommandError("--requirements needs a snapshot; add --sync")
+    elif "FLURM_GIT_COMMIT" in os.environ:  # The commit of the job that submits this one.
+        job.environment = [item for item in job.environment if item and not item.startswith("FLURM_GIT_")]
     return job
+
+
+def attach_project(
+    job: JobDescription, directory: str, options: Mapping[str, str | None], given: ParsedOptions,
+    controller: ControllerClient, log: Callable[[str], object], warn: Callable[[str], object],
+) -> None:  # fmt: skip
+    """Give a job a snapshot of a directory, with its commit and Python environment. Raises CommandError or RpcError."""
+    from flurm.client.sync import origin, upload, venv
+
+    tree = upload.attach_snapshot(job, directory, options, controller, log, warn)
+    origin.record_origin(job, tree.root, is_snapshot=True)
+    venv.attach_venv(job, tree, given)
 
 
 def _sync_directory(
@@ -177,7 +195,8 @@ def _sync_directory(
     for name, value in reversed(given):
         if name in ("sync", "no_sync"):
             return None if name == "no_sync" else "." if value is None else os.path.expanduser(value)  # noqa: PTH111
-    return "." if controller.session is not None and can_sync_by_default(chdir, warn) else None
+    is_default = controller.session is not None or "requirements" in dict(given)
+    return "." if is_default and can_sync_by_default(chdir, warn) else None
 
 
 def can_sync_by_default(chdir: str | None, warn: Callable[[str], object]) -> bool:

@@ -297,7 +297,8 @@ def _fetch_from_controller(job_id: int, controller: ControllerClient) -> list[wi
     The request includes array tasks cancelled while pending. A revoked federated record is replaced by that of the
     sibling that runs the job. Raises RpcError.
     """
-    request = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL | ShowFlag.STRUCK_OUT))
+    flags = int(ShowFlag.ALL | ShowFlag.STRUCK_OUT)
+    request = wire.JobIdRequest(job_id=job_id, step_id=wire.StepId(job_id=job_id), show_flags=flags)
     try:
         records = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, request).jobs
     except RpcError as error:

@@ -75,4 +75,5 @@ def to_job_info(job: wire.DbJob, session: AccountingClient) -> wire.JobInfo:
         tres_alloc_str=session.format_tres(job.tres_alloc_str), nodes=job.nodes if nodes else None, batch_flag=1,
         batch_host=nodes[0] if nodes else None, work_dir=job.work_dir, std_out=job.std_out or None,
         std_err=job.std_err or None, het_job_id=job.het_job_id, het_job_offset=job.het_job_offset,
+        submit_line=job.submit_line,
     )  # fmt: skip

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
+from flurm.node.venvs.store import Store
 from flurm.portable.files import list_mount_points
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
@@ -117,8 +118,8 @@ def copy_files(request: dict[str, Any], block_fd: int) -> None:
 
 
 def remove_tree(request: dict[str, Any], block_fd: int) -> None:
-    """Remove a job's directory, as its user. A link that has replaced it is left alone. Raises OSError."""
-    path = Path(request["path"])
+    """Remove a job's directory and Python environment, as its user. A link in its place stays. Raises OSError."""
+    Store(path := Path(request["path"])).remove_job()
     if path.is_symlink() or not path.is_dir():
         return
     prefix = os.fsencode(os.path.realpath(path)) + b"/"

@@ -1,6 +1,6 @@
-"""The events that keep purged jobs for `flurm show` and `flurm retry` (`job_retention`).
+"""The events that keep purged jobs for `flurm show`, `retry` and `rerun` (`job_retention`).
 
-A job's last record, and the script and environment of one that may be retried, become rows of the history's `texts`
+A job's last record, its script and its environment become rows of the history's `texts`
 table. They are derived when the job is purged, so they cost nothing at its submission or its end.
 `flurm.accounting.history.retained_jobs` reads and expires them.
 """
@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterable, Iterator
 from flurm.accounting.event_types import AccountingEvent, FlurmEventType, JobText
 from flurm.core.change_set import ChangeSet
 from flurm.core.records import encoding
-from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.storage.errors import StorageError
 
@@ -51,7 +50,5 @@ def retention_events(
 
 
 def retry_digests(job: Job) -> list[str]:
-    """Return the digests of the script and environment if `flurm retry` may need them, as for any array."""
-    if job.state is JobState.COMPLETED and job.array is None:
-        return []
+    """Return the digests of the script and environment, which `flurm retry` and `flurm rerun` need."""
     return [digest for digest in (job.script.digest, job.script.environment_digest) if digest]

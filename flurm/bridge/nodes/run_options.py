@@ -29,6 +29,9 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["grace_s"] = preempt_rules.grace_s(cluster, job)
     if job.spec.code is not None and job.script.job_dir:
         options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
+        if job.spec.code.venv:
+            options["code"]["venv"] = restore_text(job.spec.code.venv)
+            options["code"]["work_dir"] = restore_text(job.script.work_dir or job.script.job_dir)
     if job.spec.image_options is not None:
         options["image"] = restore_text(job.spec.image_options)
     if job.runs or awaits_output_start(job, cluster):

@@ -46,8 +46,9 @@ def command(
     """List the directories of your jobs on all nodes, or delete those of finished jobs.
 
     Each job with a snapshot (--sync) has a directory, which holds its results and output. Without JOB or --older-than,
-    the command only lists them. It never deletes the directory of a job that is running or waiting to run again. The
-    exit status is 1 if a node is off or a selected directory stays.
+    the command only lists them. It never deletes the directory of a job that is running or waiting to run again. A
+    Python environment is deleted with the last directory of a job that used it. The exit status is 1 if a node is off
+    or a selected directory stays.
 
     \b
     Examples:

@@ -23,7 +23,7 @@ from flurm.client.sbatch.request import Script
 from flurm.client.tunnels import openssh, targets, websocket
 from flurm.util.output_errors import INTERRUPTED
 from flurm.util.terminal_text import sanitize_text
-from protocol import fault_tolerance, tunnels
+from protocol import fault_tolerance, tunnels, venvs
 from protocol.constants import NO_VAL, MessageType
 from protocol.container_images import PULL_NOTICE, READY_NOTICE
 from protocol.messages import JobDescription, JobInfo, TopJob
@@ -137,23 +137,25 @@ def _wait_for_start(job_id: int, request: JobDescription, controller: Controller
 
     job = job_monitor.wait_for_start(str(job_id), controller, job_commands.print_notice, move_to_top)
     if has_image(request):
-        _wait_for_container(job, controller)
+        _wait_for_setup(job, controller, PULL_NOTICE, READY_NOTICE)
+    elif venvs.requested_venv(request.spank_job_env):
+        _wait_for_setup(job, controller, "", venvs.READY_NOTICE)
     return job
 
 
-def _wait_for_container(job: JobInfo, controller: ControllerClient) -> None:
-    """Show the progress of the job's pull until its container is ready. Raises CommandError if the job ends."""
+def _wait_for_setup(job: JobInfo, controller: ControllerClient, prefix: str, ready_notice: str) -> None:
+    """Show the job's lines with a prefix until its container or venv is ready. Raises CommandError if it ends."""
     reader = job_monitor.open_output(controller, job_commands.print_notice, job_streams(job)[-1:], follows=True)
     for delay_s in job_monitor.poll_delays():
         job = job_monitor.fetch_with_history(str(job.job_id), controller)[0]
-        if jobs.is_finished(job):
-            raise CommandError(targets.describe_state(job, controller))
         output = b"".join(chunk for _, chunk in reader.read_new(job, is_last=False)).decode(errors="replace")
         for line in output.splitlines():
-            if line.startswith(PULL_NOTICE):
+            if line.startswith(prefix):
                 click.echo(sanitize_text(line), err=True)
+        if jobs.is_finished(job):
+            raise CommandError(targets.describe_state(job, controller))
         # Without the output, the tunnel itself must do the waiting.
-        if READY_NOTICE in output or reader.unreachable_node or (job.std_err or job.std_out) == os.devnull:
+        if ready_notice in output or reader.unreachable_node or (job.std_err or job.std_out) == os.devnull:
             return
         time.sleep(delay_s)
 

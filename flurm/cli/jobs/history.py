@@ -20,6 +20,7 @@ from flurm.client.job_targets import array_task_ids
 from flurm.client.purged_jobs import to_job_info
 from flurm.client.squeue.gpu_column import count_job_gpus
 from flurm.client.users import current_uid
+from flurm.slurm.provenance import Provenance
 from flurm.slurm.state_names import format_job_state
 from protocol import hostlist
 from protocol.constants import DbdMessageType, JobState
@@ -48,6 +49,10 @@ class Entry(NamedTuple):
     end_s: int | None
     elapsed_s: int | None
     """The time from the start of the last run, or of an array's first task, to the end or to now."""
+    command: str | None = None
+    """The command that submitted the job."""
+    git: dict[str, object] | None = None
+    """The `commit`, `branch` and `is_modified` of the repository at that time."""
 
 
 @click.command("history")
@@ -90,7 +95,7 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
 
 def summarize(records: list[JobInfo], now_s: int) -> Entry:
     """Combine the record of a job, or those of an array's tasks."""
-    first, states = records[0], Counter[str]()
+    first, states, origin = records[0], Counter[str](), Provenance.parse(records[0].submit_line)
     for job in records:
         states[format_job_state(jobs.base_state(job))] += max(1, len(array_task_ids(job)))
     started = [job for job in records if job.nodes]
@@ -112,6 +117,8 @@ def summarize(records: list[JobInfo], now_s: int) -> Entry:
         submit_s=min(job.submit_time for job in records),
         end_s=end_s,
         elapsed_s=max(0, (end_s or now_s) - min(job.start_time for job in started)) if started else None,
+        command=origin.command or None,
+        git=origin.git._asdict() if origin.git else None,
     )
 
 

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import json
-import os
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -15,9 +12,10 @@ from flurm.client import fault_tolerance, job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids
+from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sync.upload import confirm_snapshot
 from protocol import messages as wire
-from protocol.constants import JobState, MessageType, ShowFlag
+from protocol.constants import JobState
 from protocol.errno import Errno
 
 
@@ -49,13 +47,10 @@ def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bo
         original_id = records[0].array_job_id or records[0].job_id
         submission = _fetch_submission(original_id, controller)
         known = {task for job in records for task in array_task_ids(job)}
-        if name == str(original_id) and (purged := submission["tasks"] - len(known)) > 0:
+        if name == str(original_id) and (purged := submission.tasks - len(known)) > 0:
             job_commands.print_notice(f"the results of {purged} tasks have been purged; those tasks are left out")
         tasks = sorted({task for job in _select_failed(name, records, cancelled) for task in array_task_ids(job)})
-        request = wire.JobDescription(**submission["description"], alloc_sid=os.getsid(0))
-        if tasks:
-            throttle = f"%{submission['max_running']}" if submission["max_running"] else ""
-            request.array_inx = jobs.format_id_ranges(tasks) + throttle
+        request = submission.build_request(tasks)
         confirm_snapshot(request, controller)
         job_id = job_commands.submit_job(request, controller)
     retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id
@@ -80,10 +75,7 @@ def _fetch_ended_records(name: str, controller: ControllerClient) -> list[wire.J
         raise CommandError(
             f"job {name} does not exist, or has been purged and its script is no longer stored"
         ) from None
-    if not all(map(jobs.is_finished, records)):
-        raise CommandError(f"job {name} has not ended yet; `flurm wait {name}` waits for it")
-    if not any(job.batch_flag or job.array_job_id for job in records):
-        raise CommandError(f"job {name} is not a batch job, so it has no script to submit")
+    job_commands.require_ended_batch_job(name, records)
     return records
 
 
@@ -94,22 +86,17 @@ def _select_failed(name: str, records: list[wire.JobInfo], with_cancelled: bool)
     if len(failed) < len(unsuccessful):
         job_commands.print_notice("cancelled jobs and tasks are left out; --cancelled includes them")
     if not failed:
-        raise CommandError(f"job {name} did not fail, so there is nothing to retry")
+        raise CommandError(f"job {name} did not fail, so there is nothing to retry; `flurm rerun {name}` runs it again")
     return failed
 
 
-def _fetch_submission(job_id: int, controller: ControllerClient) -> dict[str, Any]:
+def _fetch_submission(job_id: int, controller: ControllerClient) -> Submission:
     """Fetch what `flurm.bridge.jobs.resubmission` reports about a job. Raises CommandError or RpcError."""
     # Other controllers would ignore the flag and return the script, which could imitate the reply.
     fault_tolerance.require_support(controller, "`flurm retry`")
-    request = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.SUBMISSION))
-    try:
-        text = controller.fetch(wire.BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data or ""
-    except RpcError as error:
-        if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_SCRIPT_MISSING):
-            raise
+    if (text := fetch_submission_text(job_id, controller)) is None:
         raise CommandError(
             f"the script of job {job_id} is no longer stored, because the cluster keeps it only for job_retention "
-            f"or MinJobAge after the job ends; submit it again yourself (`flurm why {job_id}` shows what failed)"
-        ) from None
-    return dict(json.loads(text))
+            f"or MinJobAge after the job ends; `flurm rerun {job_id}` looks in its directory, if it had --sync"
+        )
+    return Submission.parse(text)

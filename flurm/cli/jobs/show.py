@@ -10,16 +10,20 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
-from flurm.client import job_monitor, jobs
+from flurm.client import job_monitor
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
 from flurm.client.purged_jobs import fetch_finished_history, fetch_retained_records
+from flurm.client.scontrol.show import choose_job_version
 from flurm.client.scontrol.show_job import format_job
-from flurm.client.sync.expiry import describe_directories, directory_of
+from flurm.client.sync.expiry import describe_directories
+from flurm.slurm.provenance import Provenance
+from flurm.util.terminal_text import sanitize_text
 from protocol.errno import Errno
 from protocol.messages import JobInfo
+from protocol.versions import Version
 
 _SINGLE_ID = re.compile(r"[1-9][0-9]{0,8}(?:[_+][0-9]{1,6})?")
 
@@ -31,18 +35,21 @@ def command(config_path: Path | None, job: str) -> int:
     """Show the details of a job, in the format of `scontrol show job`.
 
     Unlike scontrol, this command still knows a job for seven days after its end on a new cluster (job_retention).
-    For a job with --sync, it adds the job's directory and whether that expires (job_directory_days).
+    For your own jobs, it adds the command and the git commit. For a job with --sync, it adds the job's directory and
+    whether that expires (job_directory_days).
 
     \b
     Example:
       flurm show 12
     """
     # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
-    is_range, records, directories = "[" in job, [], {}
+    is_range, records, directories, origin = "[" in job, [], {}, ""
     if is_range or _SINGLE_ID.fullmatch(job):
         with job_commands.connect(config_path) as controller:
+            choose_job_version(controller)
             records = _fetch_records(job, controller, is_range=is_range)
             directories = describe_directories(records, controller)
+            origin = _describe_origin(records[0], controller) if records else ""
     if not records:
         return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
     if not (records := [record for record in records if record.job_id != PLACEHOLDER_JOB_ID]):
@@ -51,12 +58,12 @@ def command(config_path: Path | None, job: str) -> int:
         text = format_job(record, time.time(), one_line=False, details=False, threads={})
         if line := directories.get(record.job_id):
             text = text.replace("\n   WorkDir=", f"\n   {line}\n   WorkDir=", 1)
-        click.echo(text, nl=False)
+        click.echo(text.replace("\n   WorkDir=", f"{origin}\n   WorkDir=", 1), nl=False)
     return 0
 
 
 def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo]:
-    """Fetch the records of a finished job, one with a directory, or a task range. Return [] to leave it to scontrol."""
+    """Fetch the records of a job or a task range. Return [] to leave it to scontrol."""
     try:
         records = job_monitor.fetch_job_records(name, controller)
     except RpcError as error:
@@ -71,10 +78,23 @@ def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -
         if is_range and not records:
             raise
         return records
-    if any(map(directory_of, records)):
-        return records
-    # A finished job could be purged before scontrol asks again.
-    return records if is_range or (len(records) == 1 and jobs.is_finished(records[0])) else []
+    return records
+
+
+def _describe_origin(job: JobInfo, controller: ControllerClient) -> str:
+    """Return the lines with a job's command and commit, which only its owner gets, each after a line break."""
+    controller.prefer_version(Version.V25_11)  # Earlier versions of a job's record lack the submit line.
+    try:
+        records = job_monitor.fetch_with_history(str(job.array_job_id or job.job_id), controller)
+    except RpcError as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID:
+            raise
+        return ""
+    command, git = Provenance.parse(records[0].submit_line)
+    lines = [f"SubmitLine={command}"] if command else []
+    if git:
+        lines.append(f"GitCommit={git.commit} GitBranch={git.branch} GitModified={'Yes' if git.is_modified else 'No'}")
+    return "".join(f"\n   {sanitize_text(line)}" for line in lines)
 
 
 def _mention_directories(records: list[JobInfo], controller: ControllerClient) -> None:

@@ -79,10 +79,10 @@ def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> t
 
 
 def read_file(end: End, name: str, max_bytes: int) -> bytes:
-    """Return a file at the top of an end's directory, or as much of it as there is. Raises CommandError."""
-    content, cursor = b"", list[str | int]()
+    """Return a file below an end's directory, or as much of it as there is. Raises CommandError."""
+    content, cursor, (directory, _, name) = b"", list[str | int](), name.rpartition("/")
     while True:
-        page, data = call(end, "read", "", cursor=cursor, marker=_new_marker(), pattern=name, name=name)
+        page, data = call(end, "read", directory, cursor=cursor, marker=_new_marker(), pattern=name, name=name)
         content += data
         if page.cursor is None or not data or len(content) > max_bytes:
             return content

@@ -114,8 +114,7 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
     Raises RpcError.
     """
     options, flags = settings.options, _query_flags(settings)
-    if _may_have_blocks(controller):  # Older protocol versions lack SegmentSize. Other sites skip the extra ping.
-        controller.prefer_version(Version.V25_05)
+    choose_job_version(controller)
     all_copies = "sibling" in options or "SCONTROL_SIBLING" in os.environ
     if selector is not None:
         is_local = "local" in options or "clusters" in options or "SCONTROL_LOCAL" in os.environ
@@ -133,6 +132,12 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
         lambda client: client.fetch(JobInfoResponse, msg_type, request).jobs,
         all_copies=all_copies,
     )
+
+
+def choose_job_version(controller: ControllerClient) -> None:
+    """Prefer a protocol version whose job records have SegmentSize. Sites without blocks skip the extra ping."""
+    if _may_have_blocks(controller):
+        controller.prefer_version(Version.V25_05)
 
 
 def _may_have_blocks(controller: ControllerClient) -> bool:

@@ -2,5 +2,6 @@
 
 `upload` takes a snapshot at submission, and `scan` reads the entries that `selection` chooses with `git` and `ignore`.
 `unpack` is the program that a node runs as the job's user to fill the job's directory, if possible from an
-`earlier_copy`. `expiry` says how long that directory lasts.
+`earlier_copy`. `expiry` says how long that directory lasts. `origin` records the commit, and `venv` chooses the file
+that describes the job's Python environment.
 """

@@ -22,6 +22,18 @@ def find_top(directory: Path) -> Path | None:
     return next((path for path in (directory, *directory.parents) if os.path.lexists(path / ".git")), None)
 
 
+def run_git(
+    directory: Path, arguments: Iterable[str], stdin: str = "", timeout_s: float = TIMEOUT_S
+) -> subprocess.CompletedProcess[bytes]:
+    """Run git in a directory and capture its output. Raises OSError or TimeoutExpired."""
+    # In a hook, variables such as GIT_DIR would make git answer for another repository.
+    environment = {name: value for name, value in os.environ.items() if not re.match("GIT_(?!CONFIG)", name)}
+    return subprocess.run(
+        ["git", "-c", "core.fsmonitor=", *arguments], cwd=directory, env=environment | {"LC_ALL": "C"},  # noqa: S607
+        input=os.fsencode(stdin), capture_output=True, timeout=timeout_s, check=False,
+    )  # fmt: skip
+
+
 class Repository:
     """One work tree, without its submodules. All paths are absolute, and all methods raise CommandError."""
 
@@ -58,13 +70,8 @@ class Repository:
         return paths
 
     def _run(self, *arguments: str, stdin: str = "", max_status: int = 0) -> list[str]:
-        # In a hook, variables such as GIT_DIR would make git answer for another repository.
-        environment = {name: value for name, value in os.environ.items() if not re.match("GIT_(?!CONFIG)", name)}
         try:
-            result = subprocess.run(
-                ["git", "-c", "core.fsmonitor=", *arguments], cwd=self._top, env=environment | {"LC_ALL": "C"},  # noqa: S607
-                input=os.fsencode(stdin), capture_output=True, timeout=TIMEOUT_S, check=False,
-            )  # fmt: skip
+            result = run_git(self._top, arguments, stdin, TIMEOUT_S)
         except OSError as error:
             raise self._failure(f"cannot run git: {error.strerror}", "Install git") from None
         except subprocess.TimeoutExpired:

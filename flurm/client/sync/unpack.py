@@ -19,7 +19,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -27,6 +27,7 @@ import msgspec
 
 from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.rerun.submission import keep_submission
 from flurm.client.sync.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.util.output_errors import write_all
@@ -205,8 +206,11 @@ def _is_cut_off(root: bytes, file: File, mtimes_ns: dict[bytes, int]) -> bool:
 def main() -> int:
     """Unpack the snapshot that the arguments name. A failure is described on stderr."""
     digest, directory, run = sys.argv[1:]
+    connect = cache(client_from_config)
     try:
-        unpack(Source(lambda: client_from_config().gateway(), digest), digest, Path(directory), int(run))
+        unpack(Source(lambda: connect().gateway(), digest), digest, Path(directory), int(run))
+        with contextlib.suppress(RpcError):  # The job can do without, and `flurm rerun` says if it is missing.
+            keep_submission(Path(directory), connect())
     except OSError as error:
         print(f"{os.fsdecode(error.filename or directory)}: {error.strerror}", file=sys.stderr)
     except (CommandError, NotConfiguredError) as error:

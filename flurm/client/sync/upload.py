@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from pathlib import Path
 
@@ -13,8 +13,8 @@ import msgspec
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, describe_largest, scan
-from flurm.net.code_transfer import send_snapshot
+from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, Tree, describe_largest, scan
+from flurm.net.code_transfer import Progress, send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from protocol import code_snapshots as wire
 from protocol.errno import Errno
@@ -32,11 +32,15 @@ _RETRYABLE_STATUSES = (404, 409, 429, 503)
 Log = Callable[[str], object]
 
 
+class SnapshotGoneError(CommandError):
+    """No controller stores a job's snapshot any more."""
+
+
 def attach_snapshot(
     job: JobDescription, directory: str, options: Mapping[str, str | None], controller: ControllerClient,
     log: Log, warn: Log,
-) -> None:  # fmt: skip
-    """Upload a snapshot of a directory, and make the job run in it. Raises CommandError or RpcError.
+) -> Tree:  # fmt: skip
+    """Upload a snapshot of a directory, make the job run in it, and return it. Raises CommandError or RpcError.
 
     The job starts in the counterpart of --chdir or of the current directory. If the current directory lies outside, it
     starts at the top.
@@ -49,11 +53,12 @@ def attach_snapshot(
         if options.get("chdir"):
             raise CommandError(f"--chdir {work_dir} is outside {root}, which --sync sends; use --no-sync to run there")
         work_dir = root
-    digest = _upload(root, controller.gateway(), log, warn)
-    job.spank_job_env.append(f"{wire.SPANK_PREFIX}{digest}/{'/'.join(work_dir.relative_to(root).parts)}")
+    snapshot = _upload(root, controller.gateway(), log, warn)
+    job.spank_job_env.append(f"{wire.SPANK_PREFIX}{snapshot.digest}/{'/'.join(work_dir.relative_to(root).parts)}")
     for option, name in _STREAMS.items():
         if (path := options.get(option)) and path.lower() != "none":
             setattr(job, name, _relative_if_inside(path, root, work_dir))
+    return snapshot.tree
 
 
 def _relative_if_inside(path: str, root: Path, work_dir: Path) -> str:
@@ -67,18 +72,17 @@ def fetch_limits(gateway: GatewayClient) -> wire.Limits:
     return msgspec.json.decode(gateway.request("GET", wire.LIMITS_PATH), type=wire.Limits)
 
 
-def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log) -> str:
-    """Store a snapshot on a majority of the controllers, and return its digest. Raises CommandError or RpcError."""
+def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log) -> Snapshot:
+    """Store a snapshot on a majority of the controllers, and return it. Raises CommandError or RpcError."""
     snapshot, progress, attempt, sent = None, _Progress(log), 0, 0
     while True:
         attempt += 1
         try:
             snapshot = snapshot or Snapshot(scan(root, fetch_limits(gateway)))
             sizes = snapshot.manifest.chunk_sizes()
-            sent += send_snapshot(
-                gateway, snapshot.digest, snapshot.packed_manifest, sizes, snapshot.read_chunks, progress=progress.show
+            sent += store_snapshot(
+                gateway, snapshot.digest, snapshot.packed_manifest, sizes, snapshot.read_chunks, progress.show
             )
-            _commit_upload(gateway, snapshot.digest)
             break
         except FileChangedError:
             if attempt == MAX_ATTEMPTS:
@@ -99,7 +103,17 @@ def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log) -> str:
         warn(f"--sync leaves out symbolic links that lead out of {root}: {listed}")
     count, size = len(snapshot.manifest.files), format_size(snapshot.manifest.size)
     log(f"synced {root}: {count:,} file{'s' * (count != 1)}, {size}; uploaded {format_size(sent)}")
-    return snapshot.digest
+    return snapshot
+
+
+def store_snapshot(
+    gateway: GatewayClient, digest: str, packed_manifest: bytes, chunk_sizes: Mapping[bytes, int],
+    read_chunks: Callable[[list[bytes]], Iterable[bytes]], progress: Progress | None = None,
+) -> int:  # fmt: skip
+    """Try once to store a snapshot on a majority of the controllers. Return the bytes sent. Raises GatewayError."""
+    sent = send_snapshot(gateway, digest, packed_manifest, chunk_sizes, read_chunks, progress=progress)
+    _commit_upload(gateway, digest)
+    return sent
 
 
 def _commit_upload(gateway: GatewayClient, digest: str) -> None:
@@ -128,7 +142,7 @@ def confirm_snapshot(job: JobDescription, controller: ControllerClient) -> None:
         except GatewayError as error:
             failure = error if failure is None or failure.status == 404 else failure
     if failure is None or failure.status == 404:
-        raise CommandError("the job's code snapshot is no longer stored; submit the job again with --sync")
+        raise SnapshotGoneError("the job's code snapshot is no longer stored; `flurm rerun` looks in its directory")
     raise CommandError(f"cannot confirm that the job's code snapshot is stored: {failure}")
 
 

@@ -35,6 +35,11 @@ def supports_reported_end_times(cluster: Cluster) -> bool:
     return cluster.machine_version >= 8
 
 
+def supports_venvs(cluster: Cluster) -> bool:
+    """Return whether a job can have a Python environment."""
+    return cluster.machine_version >= 8
+
+
 def supports_output_start(cluster: Cluster) -> bool:
     """Return whether a job can record where the output of its first run begins."""
     return cluster.machine_version >= 8

@@ -55,6 +55,8 @@ class CodeSnapshot(Record, frozen=True):
     digest: str
     is_on_shared_storage: bool = False
     """Whether all nodes see the same job directory, so that a retry need not return to the nodes of its last run."""
+    venv: str | None = None
+    """The snapshot's file from which nodes build the job's Python environment. None before machine version 8."""
 
 
 class X11(Record, frozen=True):

@@ -47,12 +47,14 @@ from flurm.node.stepd.labels import start_labeller
 from flurm.node.stepd.task_files import SetupError, make_tmpdir, open_files, write_task_error
 from flurm.node.stepd.terminal import set_controlling_terminal
 from flurm.node.tunnels import terminals
+from flurm.node.venvs import activation
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.output_file import describe_file
 from flurm.portable.sockets import message_pair, receive_message, send_message
 from flurm.slurm.launch.multi_prog import multi_prog_command
 from protocol.container_images import READY_NOTICE, START_FAILED, START_FAILED_TEXT
 from protocol.job_directory import UNPACK_FAILED
+from protocol.venvs import BUILD_FAILED
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import SrunPlan, StepPlan, TaskPlan
@@ -262,6 +264,8 @@ class _TaskSetup:
             argv, environment = _wrap_in_container(plan, self.task_plan, argv, environment)
         elif "image" in plan:
             environment = _enter_image(plan, environment)
+        else:
+            environment = _activate_venv(plan, environment)
         self.program = find_program(argv[0], environment)
         limit_address_space(plan)
         # The user's program, as in Slurm.
@@ -316,6 +320,14 @@ def _enter_image(plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
     if reason:  # Otherwise another task has reported it.
         write_task_error(2, f"{START_FAILED_TEXT} on {plan['node']}: {reason}", message_prefix(plan))
     os._exit(START_FAILED)
+
+
+def _activate_venv(plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
+    """Return the task's variables in the job's Python environment, if it has one, or exit with an error."""
+    try:
+        return activation.activate(plan, environment)
+    except activation.VenvError as error:
+        _exit_with_error(plan, str(error), BUILD_FAILED)
 
 
 def _exit_with_error(plan: StepPlan, text: str, status: int = 1) -> NoReturn:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from flurm.config.plugstack import PluginLine
 
@@ -12,6 +12,10 @@ class CodeSection(TypedDict):
 
     digest: str
     directory: str
+    venv: NotRequired[str]
+    """The snapshot's file that describes the job's Python environment."""
+    work_dir: NotRequired[str]
+    """With `venv`, the working directory of the job, which that of a step need not be."""
 
 
 class RunOptions(TypedDict, total=False):

@@ -23,6 +23,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.wait_status import describe_signal
 from flurm.core.select.node_names import compress
 from flurm.rest.tables.common import format_step_id
+from flurm.slurm.provenance import Provenance
 from flurm.slurm.step_ids import to_wire
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import purged_jobs, rows, runs
@@ -110,6 +111,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "history": page.gathered["history"],
         "runs": runs.run_rows(page.gathered["history"]),
         "access": access,
+        "origin": Provenance.parse(job.script.submit_line),
         "script": (access.script or "")[:MAX_SCRIPT_LENGTH],
         "tail": page.gathered["tail"],
         "stream": _selected_stream(page),

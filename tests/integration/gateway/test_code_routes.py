@@ -202,7 +202,7 @@ def test_job_is_not_submitted_again_once_its_snapshot_is_gone(describe):
     job = describe[0](sync=None)
     confirm_snapshot(job, describe[1])
     job.spank_job_env, job.user_id = [f"{wire.SPANK_PREFIX}{'0' * 64}/"], os.getuid()
-    with pytest.raises(CommandError, match="no longer stored; submit the job again with --sync"):
+    with pytest.raises(CommandError, match="no longer stored; `flurm rerun` looks in its directory"):
         confirm_snapshot(job, describe[1])
 
 

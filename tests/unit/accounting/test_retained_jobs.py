@@ -101,9 +101,8 @@ def test_private_data_hides_the_job_from_other_users(site):
     assert (len(site.show(job_id, BOB)), len(site.show(job_id, ALICE))) == (0, 1)
 
 
-def test_environment_of_a_successful_job_is_not_stored(site):
-    assert site.show(site.run_and_purge(status=0))
-    assert b"KEY=secret" not in site.stored()
+def test_successful_job_can_be_submitted_again(site):
+    assert "KEY=secret" in site.ask(site.run_and_purge(status=0), wants_submission=True)[1].data
 
 
 def test_nothing_is_stored_without_retention(site):

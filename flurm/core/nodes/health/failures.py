@@ -12,14 +12,15 @@ from flurm.core.records.wait_status import split_wait_status
 MAX_FAILURES_PER_NODE = 16
 MAX_NODES_PER_FAILURE = 16
 """A wider run says little about any one node, so its failure is recorded for the first node only."""
-IMAGE_START_FAILED = 125
+IMAGE_START_FAILED, VENV_BUILD_FAILED = 125, 121
 FAILURE_CAUSES = frozenset(cause for cause in RunCause if cause.is_failure) - {RunCause.IDLE_GPUS, RunCause.GPU_MEMORY}
 
 
 def record_run(cluster: Cluster, job: Job, run: JobRun) -> Cluster:
     """Record a failed run on its nodes. After a success, mark the job's earlier failures on other nodes."""
     if run.cause in FAILURE_CAUSES:
-        return cluster if could_not_start_image(job, run) else _record_failure(cluster, job, run)
+        is_blameless = could_not_start_image(job, run) or could_not_build_venv(job, run)
+        return cluster if is_blameless else _record_failure(cluster, job, run)
     if run.cause is RunCause.COMPLETED:
         for name in {name for earlier in job.runs for name in recorded_nodes(earlier)}.difference(run.nodes):
             cluster = update_failures(
@@ -35,6 +36,12 @@ def could_not_start_image(job: Job, run: JobRun) -> bool:
     """Return whether a run failed to pull or start its image, which says nothing about its nodes."""
     has_status = run.cause is RunCause.EXIT and split_wait_status(run.exit_status) == (IMAGE_START_FAILED, 0)
     return has_status and job.spec.needs_runtime
+
+
+def could_not_build_venv(job: Job, run: JobRun) -> bool:
+    """Return whether a run failed to build its Python environment, as with a stale lock or an unreachable index."""
+    has_status = run.cause is RunCause.EXIT and split_wait_status(run.exit_status) == (VENV_BUILD_FAILED, 0)
+    return has_status and job.spec.code is not None and job.spec.code.venv is not None
 
 
 def _count_success(cluster: Cluster, name: str, user_id: int) -> Cluster:

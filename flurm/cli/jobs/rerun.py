@@ -1,0 +1,146 @@
+"""`flurm rerun`: submit a finished job again with its recorded code, environment, inputs and options."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+from collections.abc import Mapping
+from pathlib import Path
+
+import click
+
+from flurm.cli import job_commands
+from flurm.cli.group import config_option
+from flurm.client import batch_submit, fault_tolerance, job_monitor
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_targets import array_task_ids, parse_job_target
+from flurm.client.options import ParsedOptions
+from flurm.client.rerun.directories import Directories
+from flurm.client.rerun.overrides import apply_overrides, set_variables
+from flurm.client.rerun.submission import Submission, fetch_submission_text
+from flurm.client.sync import venv
+from flurm.client.sync.upload import SnapshotGoneError, confirm_snapshot
+from protocol import code_snapshots, venvs
+from protocol.errno import Errno
+from protocol.messages import JobDescription, JobInfo
+
+
+@click.command("rerun", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
+@config_option
+@click.option("--parsable", is_flag=True, help="Print only the new job ID.")
+@click.argument("words", metavar="JOB", nargs=-1, type=click.UNPROCESSED)
+def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) -> None:
+    """Submit a finished job, array or task again, as it was submitted then.
+
+    The new job has the same code snapshot, Python environment, variables, inputs and options, but no dependencies or
+    begin time. Job options override the recorded ones, and --sync replaces the code.
+
+    This works for as long as the job's directory exists. A job without a snapshot runs the files as they are now, and
+    can be submitted again for seven days on a new cluster (job_retention).
+
+    \b
+    Examples:
+      flurm rerun 12
+      flurm rerun --gpus 2 --time 8h 12_4
+    """
+    name, given = _parse_arguments(words, config_path)
+    config_path = Path(path) if (path := dict(given).get("config")) else config_path
+    with job_commands.connect(config_path) as controller:
+        # Other controllers would ignore the request's flag and return the script, which could imitate the reply.
+        fault_tolerance.require_support(controller, "`flurm rerun`")
+        records = _fetch_finished_records(name, controller)
+        directories = Directories(name, records, controller)
+        request = _rebuild_request(name, records, directories, controller)
+        given, variables = job_commands.split_variables(given)
+        options = apply_overrides(request, given)
+        set_variables(request, variables)
+        fault_tolerance.prefer_variables(request, variables)
+        if "sync" in options:
+            _replace_code(request, options, given, controller)
+        else:
+            _override_venv(request, given)
+            _provide_snapshot(request, directories, controller)
+        job_id = job_commands.submit_job(request, controller)
+    click.echo(job_id if parsable or "parsable" in options else f"Submitted job {job_id} to rerun {name}")
+
+
+def _parse_arguments(words: tuple[str, ...], config_path: Path | None) -> tuple[str, ParsedOptions]:
+    """Return the job and the options, which may also follow it."""
+    job_commands.resolve_config_option(words, config_path)
+    before, operands = job_commands.parse_job_args(words)
+    if not operands:
+        raise click.UsageError("Missing argument 'JOB'.")
+    job_commands.resolve_config_option(operands[1:], config_path)
+    after, rest = job_commands.parse_job_args(operands[1:])
+    if after[-1:] == [("sync", None)] and len(rest) == 1 and Path(rest[0]).is_dir():
+        after[-1] = ("sync", rest.pop())
+    if rest:
+        raise click.UsageError(f"`flurm rerun` takes one job and no command, but got {rest[0]!r}")
+    return operands[0], [*before, *after]
+
+
+def _fetch_finished_records(name: str, controller: ControllerClient) -> list[JobInfo]:
+    """Return a batch job's records, or [] if there are none any more. Raises CommandError or RpcError."""
+    parse_job_target(name)
+    try:
+        records = job_monitor.fetch_with_history(name, controller)
+    except RpcError as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID:
+            raise
+        return []
+    job_commands.require_ended_batch_job(name, records)
+    return records
+
+
+def _rebuild_request(
+    name: str, records: list[JobInfo], directories: Directories, controller: ControllerClient
+) -> JobDescription:
+    """Return the job's description from the controllers, or else from its directory."""
+    # A single task may have been updated apart from its array.
+    is_single = len(records) == 1 and not records[0].array_task_str
+    job_id = records and (records[0].job_id if is_single else records[0].array_job_id or records[0].job_id)
+    text = fetch_submission_text(job_id, controller) if job_id else None
+    submission = Submission.parse(text) if text else directories.read_submission()
+    if records:
+        tasks = {task for job in records for task in array_task_ids(job)}
+    else:
+        tasks = {int(task) for item in directories.found if (task := item.job.partition("_")[2])}
+    is_whole_array = name == str(records[0].array_job_id) if records else "_" not in name
+    if is_whole_array and (unknown := submission.tasks - len(tasks)) > 0:
+        job_commands.print_notice(f"nothing is left of {unknown} of the tasks, so they are left out")
+    return submission.build_request(sorted(tasks))
+
+
+def _provide_snapshot(request: JobDescription, directories: Directories, controller: ControllerClient) -> None:
+    if (snapshot := code_snapshots.requested_snapshot(request.spank_job_env)) is None:
+        job_commands.print_notice("the job had no snapshot (--sync), so it runs the files as they are now")
+        return
+    try:
+        confirm_snapshot(request, controller)
+    except SnapshotGoneError:
+        directories.restore_snapshot(snapshot[0], job_commands.print_notice)
+
+
+def _override_venv(request: JobDescription, given: ParsedOptions) -> None:
+    """Apply --no-venv, or --requirements with a file of the recorded snapshot."""
+    name, value = venv.last_option(given)
+    if name == "no_venv":
+        venv.set_venv(request, "")
+    elif name and not (snapshot := code_snapshots.requested_snapshot(request.spank_job_env)):
+        raise CommandError(f"the job had no snapshot, so --{name} needs --sync")
+    elif name and snapshot:
+        venv.set_venv(request, posixpath.normpath(posixpath.join(snapshot[1], value or venvs.LOCK_NAME)))
+
+
+def _replace_code(
+    request: JobDescription, options: Mapping[str, str | None], given: ParsedOptions, controller: ControllerClient
+) -> None:
+    """Give the job a new snapshot, in which it keeps its choice of a requirements file or of no environment."""
+    directory, earlier = os.path.expanduser(options["sync"] or "."), venvs.requested_venv(request.spank_job_env)  # noqa: PTH111
+    if earlier is not None and posixpath.basename(earlier) != venvs.LOCK_NAME:
+        given = [("requirements", f"{directory}/{earlier}") if earlier else ("no_venv", None), *given]
+    prefixes = code_snapshots.SPANK_PREFIX, venvs.SPANK_PREFIX
+    request.spank_job_env = [entry for entry in request.spank_job_env if entry and not entry.startswith(prefixes)]
+    notice = job_commands.print_notice
+    batch_submit.attach_project(request, directory, options, given, controller, notice, notice)

@@ -1,0 +1,150 @@
+"""Recovering a job's submission and snapshot from its directories.
+
+The job may have changed any file there, so each chunk is checked against the snapshot's manifest. What one directory
+lacks may be intact in that of another task or node, or in the current directory.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import posixpath
+from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
+from itertools import islice
+
+from flurm.client import jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.cp.job_directories import NodeEnd
+from flurm.client.cp.transfer import End, LocalEnd, read_file
+from flurm.client.directory_cleanup import Found, Nodes, select_named
+from flurm.client.errors import CommandError
+from flurm.client.nodes import load_nodes
+from flurm.client.rerun.submission import Submission
+from flurm.client.sync.expiry import directory_of
+from flurm.client.sync.upload import store_snapshot
+from flurm.net.gateway_client import GatewayError
+from flurm.util.terminal_text import sanitize_text
+from flurm.util.threads import create_thread_pool
+from protocol import code_snapshots as wire
+from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
+from protocol.job_directory import MANIFEST_NAME, SUBMISSION_NAME
+from protocol.messages import JobInfo
+
+MAX_DIRECTORIES = 8
+"""The number of a job's directories in which each file is looked for."""
+MAX_CONCURRENT_READS = 4
+MAX_SUBMISSION_BYTES = 256 << 20
+
+
+class Directories:
+    """The caller's directories of a job or of array tasks. Methods raise CommandError or RpcError."""
+
+    def __init__(self, name: str, records: Sequence[JobInfo], controller: ControllerClient) -> None:
+        """Prepare to look for a job, whose `records` are empty if even the history has dropped it."""
+        self._name, self._records, self._controller = name, records, controller
+        self._problems: list[str] = []
+
+    @cached_property
+    def found(self) -> list[Found]:
+        """The directories that exist on the nodes that answer."""
+        # Another user could have edited the submission in theirs, and root would then submit it.
+        names = [node.name or "" for node in load_nodes(self._controller)]
+        nodes = Nodes(self._controller, names, self._controller.uid, self._problems.append)
+        found = [item for item in nodes.find([self._name]) if item.exists]
+        if not self._records:
+            return select_named(found, self._name)
+        wanted = {posixpath.basename(directory_of(job) or "") for job in self._records}
+        return [item for item in found if item.directory.name in wanted]
+
+    def read_submission(self) -> Submission:
+        """Return the submission that the job's node has kept."""
+        for end in self._ends():
+            try:
+                return Submission.parse(read_file(end, SUBMISSION_NAME, MAX_SUBMISSION_BYTES))
+            except CommandError as error:
+                self._problems.append(str(error))
+            except ValueError:
+                self._problems.append(f"{SUBMISSION_NAME} is missing or damaged on {end.node}")
+        if not (self._records or self.found or self._problems):
+            raise CommandError(f"job {self._name} does not exist, or both its record and its directory are gone")
+        raise self._failure("script and options (job_retention)")
+
+    def restore_snapshot(self, digest: str, log: Callable[[str], object]) -> None:
+        """Store the job's snapshot on the controllers again."""
+        packed, manifest = self._read_manifest(digest)
+        log(f"the controllers no longer store the code of job {self._name}; restoring it from the job's directory")
+        reader = _ChunkReader([*self._ends(), LocalEnd()], manifest)
+        try:
+            store_snapshot(self._controller.gateway(), digest, packed, manifest.chunk_sizes(), reader.read)
+        except _ChangedFileError as error:
+            raise CommandError(
+                f"the code of job {self._name} is gone: {sanitize_text(str(error))} has been changed or deleted in its "
+                "directory; run this command at the top of a tree that has the original, or use --sync for other code"
+            ) from None
+        except GatewayError as error:
+            raise CommandError(f"cannot store the code of job {self._name} again: {error}") from None
+
+    def _read_manifest(self, digest: str) -> tuple[bytes, Manifest]:
+        for end in self._ends():
+            try:
+                packed = read_file(end, MANIFEST_NAME, wire.MAX_MANIFEST_BYTES)
+                return packed, wire.decode_manifest(digest, packed)
+            except CommandError as error:
+                self._problems.append(str(error))
+            except InvalidSnapshotError:
+                self._problems.append(f"{MANIFEST_NAME} is missing or damaged on {end.node}")
+        raise self._failure("code snapshot")
+
+    def _ends(self) -> Iterator[NodeEnd]:
+        for item in islice(self.found, MAX_DIRECTORIES):
+            yield NodeEnd(self._controller, item.nodes[0], item.directory.job_id, item.directory.name)
+
+    def _failure(self, what: str) -> CommandError:
+        if any(job.user_id != self._controller.uid for job in self._records):
+            reason = "only its owner can use its directory"
+        elif self._records and not any(map(directory_of, self._records)):
+            reason = "it has no directory of its own, because it had no snapshot or never started"
+        elif self._problems:
+            reason = f"its directory cannot supply that: {'; '.join(dict.fromkeys(self._problems))}"
+        else:
+            reason = "its directory has been deleted"
+        name = jobs.format_job_id(self._records[0]) if len(self._records) == 1 else self._name
+        return CommandError(f"the controllers no longer store the {what} of job {name}, and {reason}")
+
+
+class _ChangedFileError(Exception):
+    """No directory has the original content of the file that the message names."""
+
+
+class _ChunkReader:
+    """Reads a snapshot's chunks from directories. It keeps one batch's files, whose other chunks are asked for next."""
+
+    def __init__(self, ends: Sequence[End], manifest: Manifest) -> None:
+        self._ends, self._chunks = ends, dict[bytes, bytes]()
+        self._files: dict[bytes, list[File]] = {}
+        for file in manifest.files:
+            for digest in file.chunks:
+                self._files.setdefault(digest, []).append(file)
+
+    def read(self, digests: list[bytes]) -> list[bytes]:
+        """Return compressed chunks. Raises _ChangedFileError or CommandError."""
+        missing = {self._files[digest][0].path: digest for digest in digests if digest not in self._chunks}
+        kept = {digest: self._chunks[digest] for digest in digests if digest in self._chunks}
+        self._chunks = kept if missing else self._chunks
+        with create_thread_pool("reads a job's code", MAX_CONCURRENT_READS) as pool:
+            for chunks in pool.map(self._read_file_with, missing.values()):
+                self._chunks |= chunks
+        for digest in (digest for digest in digests if digest not in self._chunks):
+            self._chunks |= self._read_file_with(digest)
+        return [wire.compress(self._chunks[digest]) for digest in digests]
+
+    def _read_file_with(self, digest: bytes) -> dict[bytes, bytes]:
+        """Return the chunks of a file that still contains this one, by digest. The job may have appended to it."""
+        for end in self._ends:
+            for file in self._files[digest][:MAX_DIRECTORIES]:
+                data = read_file(end, os.fsdecode(file.path), file.size)[: file.size]
+                pieces = (data[start : start + wire.CHUNK_BYTES] for start in range(0, len(data), wire.CHUNK_BYTES))
+                if digest in (chunks := {hashlib.sha256(piece).digest(): piece for piece in pieces}):
+                    return chunks
+        raise _ChangedFileError(os.fsdecode(self._files[digest][0].path))

@@ -1,0 +1,64 @@
+"""A job's submission as `flurm.bridge.jobs.resubmission` reports it, and its copy in the job's directory."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from flurm.client import jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.util.atomic_write import replace_file
+from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno
+from protocol.job_directory import SUBMISSION_NAME, job_of_directory
+from protocol.messages.job_info import BatchScript, JobIdRequest
+from protocol.messages.job_submit import JobDescription
+
+
+class Submission(NamedTuple):
+    """The fields of a job's description that are set, and the size and throttle of its array."""
+
+    description: dict[str, Any]
+    tasks: int
+    max_running: int
+
+    @classmethod
+    def parse(cls, text: str | bytes) -> Submission:
+        """Decode the controller's reply. Raises ValueError."""
+        try:
+            fields = json.loads(text)
+            JobDescription(**fields["description"])
+            return cls(*(fields[name] for name in cls._fields))
+        except (KeyError, TypeError) as error:
+            raise ValueError(f"it is not the record of a submission: {error}") from None
+
+    def build_request(self, tasks: list[int]) -> JobDescription:
+        """Return the description that submits the job again, or these tasks of an array."""
+        request = JobDescription(**self.description)
+        request.alloc_sid = os.getsid(0)
+        if tasks:
+            request.array_inx = jobs.format_id_ranges(tasks) + (f"%{self.max_running}" if self.max_running else "")
+        return request
+
+
+def fetch_submission_text(job_id: int, controller: ControllerClient) -> str | None:
+    """Ask a FLURM controller for a job's submission. Return None if it is no longer stored. Raises RpcError."""
+    request = JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.SUBMISSION))
+    try:
+        return controller.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data
+    except RpcError as error:
+        if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_SCRIPT_MISSING):
+            raise
+        return None
+
+
+def keep_submission(directory: Path, controller: ControllerClient) -> None:
+    """Write a job's submission to its directory, where it outlasts `job_retention`. Raises OSError or RpcError."""
+    if (path := directory / SUBMISSION_NAME).exists() and path.stat().st_size:
+        return
+    job_id = int(job_of_directory(directory.name).partition("_")[0])
+    if text := fetch_submission_text(job_id, controller):
+        replace_file(path, text.encode(), mode=0o600)  # The job's variables may hold secrets.

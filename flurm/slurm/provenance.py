@@ -1,0 +1,47 @@
+"""Where a job came from: its command, and the state of the git repository at its submission.
+
+All of it is stored in the job's submit line, whose privacy and place in the history it thus shares:
+
+    flurm run python train.py  # commit=9fceb02d0ae598e95dc970b74767f19372d61af8 branch=main modified=no
+
+Nothing about the repository's remotes is recorded.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+COMMIT_VARIABLE = "FLURM_GIT_COMMIT"
+_COMMENT = re.compile(r"  # commit=([0-9a-f]{40,64}) branch=([^ ]*) modified=(yes|no)\Z")
+"""An argument cannot imitate this, because it would end with a quote."""
+
+
+class GitState(NamedTuple):
+    """The state of a work tree."""
+
+    commit: str
+    branch: str | None
+    """None if HEAD is detached."""
+    is_modified: bool
+
+
+class Provenance(NamedTuple):
+    """The command that submitted a job, and the repository that it ran in, if any."""
+
+    command: str
+    git: GitState | None = None
+
+    @classmethod
+    def parse(cls, submit_line: str | None) -> Provenance:
+        """Take a submit line apart."""
+        if match := _COMMENT.search(submit_line or ""):
+            return cls(match.string[: match.start()], GitState(match[1], match[2] or None, match[3] == "yes"))
+        return cls(submit_line or "")
+
+    def format(self) -> str:
+        """Return the submit line."""
+        if (git := self.git) is None:
+            return self.command
+        modified = "yes" if git.is_modified else "no"
+        return f"{self.command}  # commit={git.commit} branch={git.branch or ''} modified={modified}"

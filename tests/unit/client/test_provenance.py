@@ -1,0 +1,112 @@
+"""What a submission records about its git repository and its Python environment."""
+
+import shlex
+from types import SimpleNamespace
+
+import pytest
+
+from flurm.client.batch_submit import build_submission, wrap_command
+from flurm.client.errors import CommandError
+from flurm.client.sync.origin import record_origin
+from flurm.client.sync.scan import scan
+from flurm.client.sync.venv import attach_venv
+from flurm.slurm.provenance import GitState, Provenance
+from protocol.messages import JobDescription
+from protocol.venvs import requested_venv
+from tests.support.code_snapshots import LIMITS, git, needs_git, write_tree
+
+pytestmark = needs_git
+
+
+@pytest.fixture
+def repository(tmp_path):
+    write_tree(tmp_path, {"pyproject.toml": "", "src/a.py": ""})
+    git(tmp_path, "init", "-b", "topic/it's")
+    git(tmp_path, "remote", "add", "origin", "https://alice:secret@example.org/r.git")
+    git(tmp_path, "add", ".")
+    git(tmp_path, "commit", "-m", "first")
+    return tmp_path
+
+
+def record(directory, is_snapshot=True):
+    job = JobDescription(submit_line="flurm run x", environment=["A=1", "FLURM_GIT_COMMIT=inherited"])
+    record_origin(job, directory, is_snapshot=is_snapshot)
+    assert "secret" not in repr(job)
+    return Provenance.parse(job.submit_line), dict(entry.split("=") for entry in job.environment)
+
+
+def test_commit_and_branch_are_recorded(repository):
+    commit = git(repository, "rev-parse", "HEAD").strip()
+    origin = Provenance("flurm run x", GitState(commit, "topic/it's", False))
+    assert record(repository / "src") == (origin, {"A": "1", "FLURM_GIT_COMMIT": commit})
+    git(repository, "checkout", "--detach")
+    assert record(repository)[0].git == GitState(commit, None, False)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_snapshot", "expected"),
+    [("src/a.py", False, True), ("new.py", True, True), ("slurm-1.out", False, False)],
+)
+def test_changes_are_recorded(repository, name, is_snapshot, expected):
+    write_tree(repository, {name: "changed"})
+    assert record(repository, is_snapshot)[0].git.is_modified is expected
+
+
+def test_directory_that_no_commit_has_gets_none(repository):
+    nothing = Provenance("flurm run x"), {"A": "1"}
+    directory = write_tree(repository / "untracked", {"a": ""})
+    assert record(directory) == nothing
+    git(directory, "init")
+    assert record(directory) == nothing
+
+
+@pytest.mark.parametrize(
+    ("tag", "commits", "version"),
+    [("v1.2.3", 0, "1.2.3"), ("model-1.2", 2, "1.3.dev2+g"), ("2.0rc1", 1, "2.0rc2.dev1+g"), ("best", 1, "0.1.dev2+g")],
+)
+def test_version_follows_the_tags(repository, tag, commits, version):
+    git(repository, "tag", tag)
+    for _ in range(commits):
+        git(repository, "commit", "--allow-empty", "-m", "later")
+    commit = git(repository, "rev-parse", "HEAD")[:9] if commits else ""
+    assert record(repository)[1]["FLURM_GIT_VERSION"] == version + commit
+
+
+def test_argument_cannot_imitate_a_commit():
+    line = shlex.join(["flurm", "run", Provenance("x", GitState("0" * 40, "main", False)).format()])
+    assert Provenance.parse(line) == Provenance(line)
+
+
+def choose_venv(root, given=(), work_dir="", script=""):
+    job = JobDescription(script=script, spank_job_env=[f"_FLURM_CODE={'0' * 64}/{work_dir}"])
+    attach_venv(job, scan(root, LIMITS), list(given))
+    return requested_venv(job.spank_job_env)
+
+
+def test_nearest_lock_is_used_unless_an_option_or_an_image_says_otherwise(tmp_path):
+    write_tree(tmp_path, {"uv.lock": "", "a/uv.lock": "", "a/b/needs.txt": "", "c/d": ""})
+    assert [choose_venv(tmp_path, work_dir=name) for name in ("", "a/b", "c")] == ["uv.lock", "a/uv.lock", "uv.lock"]
+    assert choose_venv(tmp_path, [("requirements", f"{tmp_path}/a/b/needs.txt")]) == "a/b/needs.txt"
+    assert choose_venv(tmp_path, [("no_venv", None)]) == ""
+    assert choose_venv(tmp_path, script="#FLURM --container-image ubuntu") is None
+    assert choose_venv(tmp_path / "c") is None
+
+
+@pytest.mark.parametrize(
+    ("name", "script", "text"),
+    [
+        ("typo", "", "is not a file"),
+        ("ignored", "", "snapshot lacks it"),
+        ("a", "#FLURM --container-image x", "container"),
+    ],
+)
+def test_unusable_requirements_are_refused(tmp_path, name, script, text):
+    write_tree(tmp_path, {".flurmignore": "ignored", "ignored": "", "a": ""})
+    with pytest.raises(CommandError, match=text):
+        choose_venv(tmp_path, [("requirements", str(tmp_path / name))], script=script)
+
+
+def test_requirements_need_a_snapshot():
+    given = [("requirements", "a"), ("no_sync", None)]
+    with pytest.raises(CommandError, match="needs a snapshot"):
+        build_submission(wrap_command(["true"], is_shell_line=False), given, "", SimpleNamespace(session=None))
