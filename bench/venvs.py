@@ -39,10 +39,15 @@ def measure(project: Project, name: str, runs: int) -> bool:
     project.check("uv lock -q")
     first_s = time_start_s(project, "")
     pairs = [(time_start_s(project, "--no-venv"), time_start_s(project, "")) for _ in range(runs)]
+    edited = []
+    for run in range(runs):
+        project.write("train.py", f"print({run})")
+        edited.append((time_start_s(project, "--no-venv"), time_start_s(project, "")))
     without_s, with_s = map(statistics.median, zip(*pairs, strict=True))
     print(
         f"{name}: first job {first_s:.1f} s; then {with_s:.2f} s, and {without_s:.2f} s without an environment: "
-        f"{with_s / without_s:.2f} times, or {with_s - without_s:+.2f} s (target: {MAX_DELAY_S:g})"
+        f"{with_s / without_s:.2f} times, or {with_s - without_s:+.2f} s (target: {MAX_DELAY_S:g}); "
+        f"after an edit, {statistics.median(b - a for a, b in edited):+.2f} s"
     )
     return with_s - without_s <= MAX_DELAY_S
 

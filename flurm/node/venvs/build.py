@@ -18,9 +18,11 @@ import threading
 import time
 from functools import partial
 from pathlib import Path
+from urllib.parse import quote
 
 from uv import find_uv_bin
 
+from flurm.node.venvs.editables import install_once
 from flurm.node.venvs.recipe import Recipe, load_recipe
 from flurm.node.venvs.store import Store, lock, read_stamp, remove_layer, write_stamp
 from protocol.venvs import VERSION_VARIABLE
@@ -52,7 +54,7 @@ class Builder:
         version = environment.get(VERSION_VARIABLE)
         self._versions = dict.fromkeys(_VERSION_OVERRIDES, version) if version else {}
 
-    def build(self, run: int) -> None:
+    def build(self, digest: str, run: int) -> None:
         """Complete the job's layer for this run, unless another task has done so."""
         self._store.create()
         with lock(own := self._store.own):
@@ -63,7 +65,7 @@ class Builder:
                 if not shutil.which("uv", path=f"{own}/bin:{self._environment['PATH']}"):
                     (own / "bin/uv").symlink_to(find_uv_bin())
                 if arguments := self._recipe.own_command(shared):
-                    self._install_own_packages(arguments)
+                    self._add_own_packages(arguments, shared, digest, run)
                 write_stamp(own, str(run))
 
     def _provide_shared(self) -> Path:
@@ -78,6 +80,14 @@ class Builder:
                 subprocess.run(["/bin/sync", "-f", shared], check=True)  # The stamp must not outlive the files.
                 write_stamp(shared, "")
         return shared
+
+    def _add_own_packages(self, arguments: list[str], shared: Path, digest: str, run: int) -> None:
+        install = partial(self._install_own_packages, arguments)
+        if run:  # An earlier run may have changed the snapshot's files.
+            install()
+        else:
+            version = quote(self._environment.get(VERSION_VARIABLE, ""), safe="")
+            install_once(shared / f"editables-{digest}-{version}", self._recipe.job_dir, self._store.own, install)
 
     def _install_own_packages(self, arguments: list[str]) -> None:
         own = self._store.own
@@ -151,7 +161,7 @@ def main() -> int:
     threading.Thread(target=_show_progress, args=(node, environment.get(_HEARTBEAT_VARIABLE)), daemon=True).start()
     try:
         recipe = load_recipe(job_dir := Path(code["directory"]), code["venv"], Path(code["work_dir"]))
-        Builder(Store(job_dir), recipe, node, environment).build(request["run"])
+        Builder(Store(job_dir), recipe, node, environment).build(code["digest"], request["run"])
     except subprocess.CalledProcessError as error:
         _say(f"{Path(error.cmd[0]).name} {error.cmd[1]} ended with status {error.returncode}")
     except OSError as error:

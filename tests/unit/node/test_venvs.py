@@ -17,7 +17,7 @@ from flurm.node.venvs.store import Store
 from protocol.venvs import BUILD_FAILED
 from tests.support.code_snapshots import write_tree
 from tests.support.core.quarantine import QuarantineWorld
-from tests.support.venvs import UV_BUILD, pyproject, write_locked_project, write_wheel
+from tests.support.venvs import UV_BUILD, WHEELS, needs_wheels, pyproject, write_locked_project, write_wheel
 from tests.thorough import thorough_only
 
 BUILDING = "building the Python environment"
@@ -65,7 +65,21 @@ def test_jobs_share_dependencies_but_import_their_own_code(node, capfd):
     node.start(1)
     write_tree(node.project, {"src/model/__init__.py": "NAME = 'b'"})
     assert (node.run(2, SHOW), node.run(1, SHOW)) == ("1 b", "1 a")
+    assert len(list(node.shared_layers()[0].glob("editables-*"))) == 1  # The second job did not run the backend.
     assert capfd.readouterr().err.count(BUILDING) == 1
+
+
+@thorough_only
+@needs_wheels
+def test_build_that_writes_into_the_project_runs_for_every_job(node):
+    for wheel in WHEELS.glob("setuptools-*"):
+        shutil.copy(wheel, node.wheels)
+    setup = "import setuptools; open('src/model/built.py', 'w'); setuptools.setup()"
+    node.lock(extra='[build-system]\nrequires = ["setuptools"]\n', **{"setup.py": setup})
+    for job in (1, 2):
+        assert node.run(job, "python -c 'import model.built as m; print(m.__file__)'").startswith(
+            str(node.directory(job))
+        )
 
 
 @thorough_only
