@@ -45,6 +45,7 @@ nav:
   - User guide:
       - user-guide/batch-jobs.md
       - user-guide/laptop.md
+      - user-guide/experiments.md
       - user-guide/results.md
       - user-guide/interactive-jobs.md
       - user-guide/gpus.md

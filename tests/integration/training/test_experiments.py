@@ -1,0 +1,62 @@
+"""The tutorial on experiments runs as written, from a laptop, on three hosts with FLURM and simulated GPUs."""
+
+import re
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus
+from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
+from tests.support.hosts.machines import Machines
+from tests.support.hosts.network import Network, needs_hosts
+from tests.support.hosts.project import Project
+from tests.support.transcripts import ROOT
+from tests.support.venvs import WHEELS, needs_wheels, pyproject
+from tests.thorough import thorough_only
+
+pytestmark = [thorough_only, needs_hosts, needs_firewall, needs_wheels, pytest.mark.timeout(1500)]
+PAGE = (ROOT / "docs/user-guide/experiments.md").read_text()
+STEPS = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", PAGE, re.M)
+NAMES = ("gpu1", "gpu2", "gpu3")
+
+
+def normalize(output):
+    """Return the lines without what depends on the node and on the rounding of its CPU."""
+    return re.sub(r"(?<=on gpu)\d|(?<=\.\d{3})\d+", "", output).splitlines()
+
+
+def build_lab(network, disk):
+    def prepare(host):
+        install_gpus(host, 0)
+        host.check(f"mkdir -p {disk}/{host.name} /var/lib/homes; mount --bind {disk}/{host.name} /var/lib/homes")
+        host.check("echo GLOO_SOCKET_IFNAME=eth0 >> /etc/environment")  # A host's name leads to its loopback address.
+        return WITH_LIBRARIES
+
+    lab = Machines(network, *NAMES, prepare=prepare)
+    lab.wait_for_voters("gpu1", *NAMES)
+    lab["gpu1"].check("flurm remote enable")
+    return lab
+
+
+def test_tutorial_works_and_a_rerun_outlives_an_edit_and_the_leader():
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as disk, Network(Path(disk), has_slurm=False) as network:
+        Path(disk).chmod(0o755)
+        lab, laptop = build_lab(network, disk), add_laptop(network)
+        log_in(laptop, lab["gpu1"], "alice")
+        project = Project(laptop, "project", USER)
+        project.write("pyproject.toml", pyproject(WHEELS, "numpy", "torch"))
+        project.write("train.py", re.search(r"(?s)```python\n(.*?)```", PAGE)[1])
+        project.write("train.sh", re.search(r"(?s)```bash\n(.*?)```", PAGE)[1])
+        project.check("uv lock -q")
+
+        for command, shown in STEPS:
+            print(output := project.check(command))
+            expected = normalize(shown)
+            assert [line for line in normalize(output) if line in expected] == expected, output
+
+        first = project.check("flurm logs --tail 1 2_4")
+        project.write("train.py", "print('edited')")
+        lab["gpu2"].check("flurm cluster transfer-leadership gpu2")
+        lab["gpu2"].power_off()
+        assert project.check("flurm logs --follow $(flurm rerun --parsable --exclude gpu2 2_4)").endswith(first)
