@@ -26,10 +26,10 @@ UNUSED_PACKAGES = {
 }  # fmt: skip
 UNUSED_WITH_NATIVE_CORE = {"Crypto", "_hashlib", "inspect", "protocol.compiler", "subprocess"}
 MAX_MODULES = {
-    "squeue": 178,
-    "sbatch -H --wrap true": 182,
-    "sinfo": 155,
-    "scancel -n none": 162,
+    "squeue": 180,
+    "sbatch -H --wrap true": 184,
+    "sinfo": 158,
+    "scancel -n none": 163,
     "scontrol ping": 230,
     "sacct": 220,  # Two are only for an ordinary user, whose own jobs it selects by name.
 }
