@@ -112,6 +112,13 @@ class CopyFiles(msgspec.Struct, Request[bytes]):
     data: bytes = b""
 
 
+class StoredCopy(msgspec.Struct, Request[bytes]):
+    """One operation of `flurm.util.tree_copy.store` on a copy that the node holds."""
+
+    name: str
+    data: bytes = b""
+
+
 class CleanDirectories(msgspec.Struct, Request[directory_cleanup.Reply]):
     """A request to list or delete a user's job directories on a node."""
 
@@ -218,6 +225,9 @@ TO_NODE = _by_address(
     # Its handler checks the owner of each directory.
     Extension(ReadJobFiles, "gather", Callers.ANY_USER, "Read a small file from many of the caller's job directories",
         is_relayed=True, is_slow=True),
+    # Its handler checks the owner's name, because a holder may lack the account.
+    Extension(StoredCopy, "copy", Callers.ANY_USER, "Read the caller's copy of a directory, or as a daemon change one",
+        (Argument("name", "[a-z][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True, is_slow=True),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",
         (Argument("uid"),), is_relayed=True, is_slow=True),
 )  # fmt: skip

@@ -73,6 +73,7 @@ PARTS = {
     "gateway": SuitePart(
         "the gateway, personal credentials and work from a laptop", 6, "gateway compat/slurm/test_tunnels.py"
     ),
+    "copies": SuitePart("second copies of job directories and output", 15, "copies"),
     "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 4, "hosts"),
     "images": SuitePart("jobs in container images, with rootless Podman, Apptainer and a registry", 10, "images"),
     "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),

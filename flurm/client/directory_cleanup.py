@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from flurm.client import users
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.job_directories import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.errors import CommandError
 from flurm.client.job_targets import parse_job_target
 from flurm.util.terminal_text import sanitize_text

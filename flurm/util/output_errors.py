@@ -48,7 +48,7 @@ def run_and_flush(program: Callable[[], int]) -> int:
     return status
 
 
-def write_all(fd: int, data: bytes) -> None:
+def write_all(fd: int, data: bytes | memoryview) -> None:
     """Write all data to a file descriptor, unbuffered, waiting as long as necessary. Raises OSError."""
     remaining = memoryview(data)
     while remaining:

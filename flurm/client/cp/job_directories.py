@@ -8,7 +8,6 @@ from __future__ import annotations
 import errno
 import os
 import posixpath
-import time
 from collections.abc import Sequence
 from functools import cache, partial
 from pathlib import Path
@@ -16,85 +15,21 @@ from pathlib import Path
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.local_edits import EditGuard, Origin
+from flurm.client.cp.node_files import RETRY_S, NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.transfer import Copier, LocalEnd, Reply, Source, call
-from flurm.client.errors import CommandError, RpcError
+from flurm.client.errors import CommandError
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
 from flurm.client.job_targets import array_task_ids, is_task_range, parse_job_target
-from flurm.client.nodes import describe_unreachable
-from flurm.client.steps.node_client import NodeClient
 from flurm.client.sync.expiry import directory_of
 from flurm.util.file_copy import operations
 from flurm.util.file_copy.operations import Fields, Message
-from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
 from protocol import hostlist
-from protocol.constants import MessageType
-from protocol.errno import Errno
-from protocol.errors import DecodeError
-from protocol.extensions import SLOW_TIMEOUT_S, CopyFiles, decode_reply, encode_request
-from protocol.messages import ForwardData, JobInfo
-from protocol.request import Reply as NodeReply
-from protocol.request import Request
+from protocol.extensions import CopyFiles
+from protocol.messages import JobInfo
 
-RETRY_S, RETRY_DELAY_S = 60.0, 0.2
-"""How long a request is repeated while the gateways, or a node that has answered before, are busy or restarting."""
 MAX_CONCURRENT_NODES = 8
-_NODE_ERRORS: dict[int, str] = {
-    Errno.ESLURM_USER_ID_MISSING: "the job belongs to another user",
-    errno.ENOTDIR: "it runs Slurm's slurmd, which cannot copy files",
-    errno.EROFS: "under a slurm.conf, files can be copied only to a job with --sync",
-}
-
-
-class NodeOffError(CommandError):
-    """A node does not answer."""
-
-
-class NoDirectoryError(CommandError):
-    """A node does not have the job's directory."""
-
-
-class NodeFiles:
-    """The connection to a node for requests that work on a user's files."""
-
-    def __init__(self, controller: ControllerClient, node: str) -> None:
-        """Prepare to send requests to the node with this name."""
-        self.node, self._controller = node, controller
-        self._client = NodeClient(controller, [node], timeout_s=SLOW_TIMEOUT_S / 6)
-        self._has_answered = False
-
-    def ask(self, request: Request[NodeReply], retry_s: float = RETRY_S) -> NodeReply:
-        """Send a request that may be repeated, and return the reply. Raises CommandError."""
-        record, deadline_s = encode_request(request), time.monotonic() + retry_s
-        while True:
-            response = self._client.request(self.node, MessageType.REQUEST_FORWARD_DATA, record, SLOW_TIMEOUT_S)
-            if not (isinstance(response, RpcError) and self._may_recover(response) and time.monotonic() < deadline_s):
-                break
-            time.sleep(RETRY_DELAY_S)
-        if not isinstance(response, ForwardData):
-            raise self._explain(
-                response if isinstance(response, RpcError) else RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-            )
-        self._has_answered = True
-        try:
-            return decode_reply(request, response)
-        except DecodeError as error:
-            raise CommandError(f"node {self.node} sent invalid data: {sanitize_text(error.reason)}") from None
-
-    def _may_recover(self, error: RpcError) -> bool:
-        if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
-            return self._has_answered or bool(error.message)
-        return error.number in (Errno.ESLURMD_TOO_MANY_RPCS, errno.EAGAIN)
-
-    def _explain(self, error: RpcError) -> CommandError:
-        if error.message:  # No gateway has reached the node.
-            return CommandError(sanitize_text(error.message))
-        if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
-            return NodeOffError(describe_unreachable(self._controller, self.node))
-        if error.number in (Errno.ESLURM_INVALID_JOB_ID, errno.ENOENT):
-            return NoDirectoryError(f"node {self.node} no longer has the job's directory")
-        return CommandError(f"node {self.node}: {_NODE_ERRORS.get(error.number, error)}")
 
 
 class NodeEnd(NodeFiles):

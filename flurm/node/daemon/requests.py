@@ -21,6 +21,7 @@ from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDARD_TRES, Tres
 from flurm.net import rpc
 from flurm.node import inventory
+from flurm.node.copies import service as copy_service
 from flurm.node.daemon import (
     batch_launch,
     bcast,
@@ -60,6 +61,7 @@ from protocol.extensions import (
     Extension,
     OpenTunnel,
     PromptRenewal,
+    StoredCopy,
     decode_request,
     find_extension,
 )
@@ -331,6 +333,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     JobOutputRequest: lambda request, exchange, system: job_output.read_output(request, system),
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
+    StoredCopy: copy_service.serve,
     CleanDirectories: directory_cleanup.serve,
     ReadJobFiles: job_files.serve_many,
 }

@@ -69,6 +69,7 @@ ON_THE_WIRE = [
     (JobOutputRequest(7, "stdout", 0), "output/7/stdout/0", b""),
     (JobOutputRequest(7, "stderr", 9, True, True), "output/7/stderr/9/third-party/status", b""),
     (table.OpenTunnel(7, True, b"{}"), "tunnel/7/batch", b"{}"),
+    (table.StoredCopy("job-7-ab.0", b"x"), "copy/job-7-ab.0", b"x"),
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
     (table.ReadJobFiles(["job-7-ab"], "m"), "gather", b'{"directory_names":["job-7-ab"],"path":"m"}'),
@@ -118,7 +119,7 @@ def test_every_request_has_one_handler():
 
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
-    names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
+    names = "gpus runs retained tolerance quotas notify credentials output files gather copy clean"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -197,8 +198,11 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
+CHECKED_BY_HANDLER = ("tunnel", "gather", "copy")
+
+
 @pytest.mark.parametrize(
-    "row", [row for row in table.TO_NODE.values() if row.name not in ("tunnel", "gather")], ids=lambda r: r.name
+    "row", [row for row in table.TO_NODE.values() if row.name not in CHECKED_BY_HANDLER], ids=lambda r: r.name
 )
 def test_flurmd_refuses_other_users(row, monkeypatch):
     monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, caller, system: ALICE + 1)

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.jobs import clean
-from flurm.client.cp.job_directories import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.config.records import Config
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops

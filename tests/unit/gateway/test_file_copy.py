@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.cp import job_directories
+from flurm.client.cp import job_directories, node_files
 from flurm.client.cp.transfer import Copier, Source
 from flurm.client.errors import CommandError, RpcError
 from flurm.node import job_directory, output_records
@@ -216,8 +216,8 @@ def test_node_that_makes_no_progress_is_given_up(laptop):
 def test_request_is_repeated_after_an_outage_of_the_gateways(monkeypatch):
     outage = RpcError(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR, "no gateway is available")
     responses = iter([outage, RpcError(Errno.ESLURMD_TOO_MANY_RPCS), ForwardData(data=b"{}\npage")])
-    monkeypatch.setattr(job_directories.NodeClient, "request", lambda *_: next(responses))
-    monkeypatch.setattr(job_directories, "RETRY_DELAY_S", 0)
+    monkeypatch.setattr(node_files.NodeClient, "request", lambda *_: next(responses))
+    monkeypatch.setattr(node_files, "RETRY_DELAY_S", 0)
     assert job_directories.NodeEnd(None, "n1", 1, "").execute({"do": "read"}, b"") == ({}, b"page")
 
 

@@ -1,0 +1,57 @@
+"""Requests from this node's daemon to the daemons that hold its copies."""
+
+from __future__ import annotations
+
+import errno
+import threading
+import time
+
+from flurm.net import rpc
+from flurm.node.daemon.controllers import return_code
+from flurm.node.daemon.settings import PREFERRED_VERSION
+from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError, Exchange
+from protocol.auth import FrameSigner
+from protocol.constants import MessageType
+from protocol.errno import Errno, errno_text
+from protocol.errors import ProtocolError
+from protocol.extensions import SLOW_TIMEOUT_S, StoredCopy, encode_request
+from protocol.messages import ForwardData
+from protocol.request import Request
+
+CONNECT_TIMEOUT_S, BUSY_DELAY_S = 3.0, 0.05
+_slots = threading.BoundedSemaphore(8)
+"""The requests in flight for all copies together."""
+
+
+def ask_holder(address: tuple[str, int], signer: FrameSigner, request: Request[bytes], timeout_s: float) -> bytes:
+    """Send a request to a node, and return the data of its reply.
+
+    Raises CopyError, with EHOSTUNREACH if the node does not answer.
+    """
+    record, deadline_s = encode_request(request), time.monotonic() + timeout_s
+    while True:
+        try:
+            response = rpc.call(
+                address, MessageType.REQUEST_FORWARD_DATA, record, version=PREFERRED_VERSION, signer=signer,
+                timeout_s=timeout_s, connect_s=CONNECT_TIMEOUT_S, limit=2 * MAX_MESSAGE_BYTES,
+            )  # fmt: skip
+        except (rpc.UnreachableError, ProtocolError) as error:
+            raise CopyError(errno.EHOSTUNREACH, f"it does not answer ({error})") from None
+        if isinstance(response.body, ForwardData):
+            return response.body.data
+        if (code := return_code(response) or errno.EIO) != Errno.ESLURMD_TOO_MANY_RPCS:
+            is_old = code in (errno.ENOTDIR, Errno.ESLURM_INVALID_JOB_ID)
+            raise CopyError(code, "its daemon is too old to hold copies" if is_old else errno_text(code))
+        if time.monotonic() > deadline_s:
+            raise CopyError(errno.EHOSTUNREACH, "it is too busy")
+        time.sleep(BUSY_DELAY_S)
+
+
+def exchange_with(address: tuple[str, int], signer: FrameSigner, name: str) -> Exchange:
+    """Return the way to the copy of this name on the node at `address`."""
+
+    def exchange(request: bytes) -> bytes:
+        with _slots:
+            return ask_holder(address, signer, StoredCopy(name, request), SLOW_TIMEOUT_S)
+
+    return exchange

@@ -1,0 +1,148 @@
+"""Reads a generation, and writes it to a directory with the permissions of the calling process.
+
+No symbolic link is followed. A file gets its modification time last, so an interrupted restore can be repeated and then
+skips the files that are complete.
+"""
+
+# Making a Path costs more than most of the calls here.
+# ruff: noqa: PTH101, PTH102, PTH108, PTH211
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+
+from flurm.util.output_errors import write_all
+from flurm.util.threads import create_thread_pool
+from flurm.util.tree_copy import listing
+from flurm.util.tree_copy.calls import BLOB_BYTES, MAX_IN_FLIGHT, Call, CopyError
+from flurm.util.tree_copy.listing import DIRECTORY, FILE, LINK, LOG, ORIGINAL, Entry
+
+MAX_WAITING_ENTRIES = 5000
+
+Piece = tuple[Entry, int, memoryview]
+"""An entry, an offset in its file, and the data there."""
+
+
+def read_pieces(call: Call, entries: Iterable[Entry]) -> Iterator[Piece]:
+    """Yield at least one piece for each entry, while later blobs are fetched. `call` must be thread-safe.
+
+    Raises CopyError.
+    """
+    waiting: deque[tuple[Entry, int, Future[bytes] | None]] = deque()
+    recent: dict[str, Future[bytes]] = {}
+    started: deque[int] = deque()
+    """The numbers of the waiting pieces that have started a request."""
+    done = 0
+
+    def fetch(name: str) -> bytes:
+        return call({"do": "get", "blob": name}, b"")[1]
+
+    def finish_piece() -> Piece:
+        entry, offset, blob = waiting.popleft()
+        length = min(BLOB_BYTES, entry.size - offset) if entry.kind in (FILE, LOG) else 0
+        data = memoryview(blob.result() if blob else b"")[entry.offset : entry.offset + length]
+        if len(data) != length:
+            raise CopyError(errno.EBADMSG, f"the copy of {entry.path} is damaged")
+        return entry, offset, data
+
+    with create_thread_pool("reads a copy", MAX_IN_FLIGHT) as pool:
+        for entry in entries:
+            for index, name in enumerate(entry.blob_names() or [""]):
+                if name:
+                    if (blob := recent.pop(name, None)) is None:
+                        blob = pool.submit(fetch, name)
+                        started.append(done + len(waiting))
+                    recent[name] = blob
+                    if len(recent) > MAX_IN_FLIGHT:
+                        del recent[next(iter(recent))]
+                waiting.append((entry, index * BLOB_BYTES, recent.get(name)))
+                while len(started) > MAX_IN_FLIGHT or len(waiting) > MAX_WAITING_ENTRIES:
+                    yield finish_piece()
+                    if started and started[0] == done:
+                        started.popleft()
+                    done += 1
+        while waiting:
+            yield finish_piece()
+
+
+def restore_tree(
+    call: Call, pages: Sequence[str], root: str, *, left_out: Container[str] = (),
+    progress: Callable[[int], None] = lambda size: None,
+) -> None:  # fmt: skip
+    """Make an existing directory equal to a generation, which deletes what that lacks. Raises CopyError or OSError.
+
+    The paths in `left_out` and those of the generation's originals stay as they are.
+    """
+    if not pages:
+        return
+    for found, wanted in listing.pair_up(listing.walk(root, left_out), listing.read_entries(call, pages)):
+        if found and found.path and not (wanted and _may_stay(found, wanted)):
+            _remove(root, found)
+    entries = (entry for entry in listing.read_entries(call, pages) if entry.path not in left_out)
+    fd, directories = -1, list[Entry]()
+    try:
+        for entry, offset, data in read_pieces(call, (entry for entry in entries if _is_missing(root, entry))):
+            path = f"{root}/{entry.path}"
+            if entry.kind == DIRECTORY:
+                _finish_directories(root, directories, entry.path)
+                _make_directory(path)
+                directories.append(entry)
+            elif entry.kind == LINK:
+                os.symlink(entry.target, path)
+            else:
+                if not offset:
+                    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+                write_all(fd, data)
+                progress(len(data))
+                if offset + len(data) == entry.size:
+                    os.fchmod(fd, entry.mode & 0o777)
+                    os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
+                    fd, finished = -1, fd
+                    os.close(finished)
+        _finish_directories(root, directories, "")
+    finally:
+        if fd >= 0:
+            os.close(fd)
+
+
+def _may_stay(found: Entry, wanted: Entry) -> bool:
+    if wanted.kind in (FILE, LOG):
+        return (found.kind, found.size, found.mtime_ns, found.mode) == (FILE, wanted.size, wanted.mtime_ns, wanted.mode)
+    return found.kind == FILE if wanted.kind == ORIGINAL else (found.kind, found.target) == (wanted.kind, wanted.target)
+
+
+def _is_missing(root: str, entry: Entry) -> bool:
+    if entry.kind == DIRECTORY:
+        return bool(entry.path)
+    return entry.kind != ORIGINAL and not os.path.lexists(f"{root}/{entry.path}")
+
+
+def _remove(root: str, found: Entry) -> None:
+    path = f"{root}/{found.path}"
+    if found.kind == DIRECTORY:
+        shutil.rmtree(path)
+    elif found.kind in (FILE, LINK):
+        os.unlink(path)
+
+
+def _make_directory(path: str) -> None:
+    try:
+        os.mkdir(path, 0o700)
+    except FileExistsError:
+        if not stat.S_ISDIR(os.lstat(path).st_mode):
+            raise
+        os.chmod(path, 0o700)
+
+
+def _finish_directories(root: str, directories: list[Entry], next_path: str) -> None:
+    """Set the mode and time of the directories that do not contain `next_path`."""
+    while directories and not next_path.startswith(directories[-1].path + "/"):
+        entry = directories.pop()
+        os.chmod(f"{root}/{entry.path}", entry.mode & 0o777 | 0o700)
+        os.utime(f"{root}/{entry.path}", ns=(entry.mtime_ns, entry.mtime_ns))

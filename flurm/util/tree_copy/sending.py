@@ -1,0 +1,354 @@
+"""Makes a generation from a directory, with the permissions of the calling process.
+
+The tree is compared with the holder's latest listing, page by page. Changed small files are packed at once. Changed
+large files are only opened, and are sent after the walk, so that they may be renamed or deleted in the meantime. If a
+file changes before it has been read, there is no generation, and the next attempt finds the blobs of this one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import hashlib
+import os
+import re
+import time
+import zlib
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from flurm.util.file_copy.operations import Fields
+from flurm.util.tree_copy import listing
+from flurm.util.tree_copy.calls import BLOB_BYTES, Call, CopyError
+from flurm.util.tree_copy.listing import DIRECTORY, FILE, LOG, ORIGINAL, UNREADABLE, VANISHED, Entry, Head
+
+MEAN_PAGE_ENTRIES, MAX_PAGE_BYTES = 1024, 1 << 20
+MAX_OPEN_FILES, MAX_NAMES, MAX_UNREADABLE = 500, 2000, 100
+_BINARY = re.compile(rb"[\x00-\x06\x0e-\x1a]")
+_ENTRY_BYTES = 150
+
+
+class ChangedError(Exception):
+    """A file was being written, so no generation was made."""
+
+    def __init__(self, path: str) -> None:
+        """Store the file's path in the tree."""
+        super().__init__(f"{path or '.'} changed while it was being copied")
+        self.path = path
+
+
+class Moment(NamedTuple):
+    """The state of a tree that a generation stands for. The default suits a tree that nobody writes to."""
+
+    time_ns: int | None = None
+    """No entry may have changed since then, except those in `restless`."""
+    restless: Mapping[str, bool] = {}
+    """The paths that change all the time, each with whether it is held open and only grows.
+
+    Such a file is copied whole if it is closed, as far as it has got if it is a log, and otherwise not at all.
+    """
+    skips_changes: bool = False
+    """Whether a later change leaves that entry at its previous version, instead of preventing the generation."""
+    keeps_deleted: bool = False
+    is_after_kill: bool = False
+    """Whether the restless files may be half written although they are closed."""
+
+
+class Result(NamedTuple):
+    """The copy after a commit, and some of the paths that could not be read, each with the reason."""
+
+    head: Head
+    unreadable: dict[str, str]
+
+
+def is_open_for_writing(fd: int) -> bool:
+    """Return whether Linux says that a process has the file open or mapped for writing. Ignore SIGIO before this."""
+    try:
+        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+    except (OSError, AttributeError) as error:  # Only the owner of a local file can have a lease.
+        return isinstance(error, BlockingIOError)
+    fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+    return False
+
+
+def open_file(root: str, path: str) -> int:
+    """Open a file of a tree for reading, without waiting if it has become a pipe. Raises OSError."""
+    return os.open(f"{root}/{path}", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY)
+
+
+def send_tree(
+    root: str, call: Call, moment: Moment = Moment(), *, left_out: Container[str] = (),  # noqa: B008
+    originals: Mapping[str, Sequence[int]] | None = None, commit: Fields | None = None,
+    progress: Callable[[int], None] = lambda size: None,
+) -> Result:  # fmt: skip
+    """Make a generation of an opened copy. Raises ChangedError, CopyError or OSError.
+
+    `originals` has the `Entry.version` of files that need no content while they have that version. `commit` has further
+    arguments of that operation. `progress` gets the size of each blob that the holder now has.
+    """
+    started_s, head = time.monotonic(), listing.read_head(call)
+    with contextlib.closing(_Sender(root, call, moment, originals or {}, progress)) as sender:
+        pairs = listing.pair_up(listing.walk(root, left_out), listing.read_entries(call, head.pages))
+        try:
+            pages = [sender.send_page(page) for page in _paginate(sender.choose(pairs))]
+            sender.send_large_files()
+            request = {"do": "commit", "pages": pages, "age_s": time.monotonic() - started_s}
+            return Result(Head(**call(request | (commit or {}), b"")[0]), sender.unreadable)
+        except CopyError as error:
+            if error.number == errno.ENOSPC:
+                with contextlib.suppress(CopyError):
+                    call({"do": "discard"}, b"")
+            raise
+
+
+def mirror(source: Call, target: Call) -> Head:
+    """Give an opened copy the current generation of another. Raises CopyError."""
+    head = listing.read_head(source)
+    for page in head.pages:
+        names = [*listing.blobs_of_page(source({"do": "get", "blob": page}, b"")[1].partition(b"\n")[0]), page]
+        for name in _find_missing(target, names):
+            target({"do": "put", "blob": name}, source({"do": "get", "blob": name}, b"")[1])
+    return Head(**target({"do": "commit", "pages": head.pages, "epoch": head.epoch, "labels": head.labels}, b"")[0])
+
+
+class _Choice(NamedTuple):
+    entry: Entry
+    previous: Entry | None = None
+    needs_content: bool = False
+
+
+class _Sender:
+    def __init__(
+        self, root: str, call: Call, moment: Moment, originals: Mapping[str, Sequence[int]],
+        progress: Callable[[int], None],
+    ) -> None:  # fmt: skip
+        self._root, self._call, self._moment, self._originals, self._progress = root, call, moment, originals, progress
+        self._large_files: list[tuple[Entry, int]] = []
+        self.unreadable: dict[str, str] = {}
+
+    def close(self) -> None:
+        while self._large_files:
+            os.close(self._large_files.pop()[1])
+
+    def choose(self, pairs: Iterable[tuple[Entry | None, Entry | None]]) -> Iterator[_Choice]:
+        """Decide which version of each path the generation has."""
+        directories, kept_prefix = {""}, "\0"
+        for entry, previous in pairs:
+            if entry is not None:
+                choice = self._choose_version(entry, previous)
+                kept_prefix = f"{entry.path}/" if entry.kind in (UNREADABLE, VANISHED) else "\0"
+            elif previous and (self._moment.keeps_deleted or previous.path.startswith(kept_prefix)):
+                choice = _Choice(previous)
+            else:
+                continue
+            if choice and choice.entry.path.rpartition("/")[0] in directories:
+                if choice.entry.kind == DIRECTORY:
+                    directories.add(choice.entry.path)
+                yield choice
+
+    def _choose_version(self, entry: Entry, previous: Entry | None) -> _Choice | None:
+        moment = self._moment
+        if entry.kind == FILE:
+            if entry.path in self._originals and tuple(self._originals[entry.path]) == entry.version:
+                return _Choice(entry._replace(kind=ORIGINAL))
+            if previous and previous.kind == FILE and previous.version == entry.version:
+                return _Choice(previous)
+        is_late = entry.kind == VANISHED or (moment.time_ns is not None and entry.ctime_ns > moment.time_ns)
+        if entry.path in moment.restless and entry.kind == FILE:
+            if sent := self._send_restless(entry.path, previous):
+                return _Choice(sent)
+        elif entry.kind == UNREADABLE:
+            self._note_unreadable(entry.path, entry.target)
+        elif is_late and not (moment.skips_changes or entry.path in moment.restless):
+            raise ChangedError(entry.path)
+        elif not is_late or entry.kind not in (FILE, VANISHED):
+            return _Choice(entry, previous, entry.kind == FILE)
+        kept = self._previous_version(entry, previous)
+        return kept and _Choice(kept)
+
+    def _previous_version(self, entry: Entry, previous: Entry | None) -> Entry | None:
+        if previous and (previous.kind != DIRECTORY or entry.kind != FILE):
+            return previous
+        return Entry(ORIGINAL, entry.path) if entry.path in self._originals else None
+
+    def _note_unreadable(self, path: str, reason: str) -> None:
+        if len(self.unreadable) < MAX_UNREADABLE:
+            self.unreadable[path] = reason
+
+    def send_page(self, choices: list[_Choice]) -> str:
+        """Send the small files of a page and the page itself, and return its name."""
+        entries: list[Entry] = []
+        pack, packed, sparse = bytearray(), list[int](), self._find_sparse_packs(choices)
+
+        def send_pack() -> None:
+            name = _name(repr([entries[index][:7] for index in packed]).encode(), len(pack))
+            self._put(name, bytes(pack))
+            for index in packed:
+                entries[index] = entries[index]._replace(blobs=(name,))
+            pack.clear()
+            packed.clear()
+
+        for entry, previous, needs_content in choices:
+            if not needs_content:
+                content = self._try_to_repack(entry) if entry.blobs and entry.blobs[0] in sparse else None
+            else:
+                try:
+                    if entry.size > BLOB_BYTES:
+                        entries.append(self._open_large_file(entry))
+                        continue
+                    content = self._read_small_file(entry)
+                except PermissionError as error:
+                    self._note_unreadable(entry.path, error.strerror or "")
+                    entries += filter(None, [self._previous_version(entry, previous)])
+                    continue
+            if content:
+                if len(pack) + len(content) > BLOB_BYTES:
+                    send_pack()
+                packed.append(len(entries))
+                entry = Entry(*entry[:9], len(pack), zlib.crc32(content) if _is_text(content) else -1)
+                pack += content
+            entries.append(entry)
+        if packed:
+            send_pack()
+        page = listing.encode_page(entries)
+        self._put(name := _name(page), page)
+        return name
+
+    def _find_sparse_packs(self, choices: list[_Choice]) -> set[str]:
+        """Return the packs that are mostly taken up by files that have since been replaced."""
+        used = Counter[str]()
+        for entry, _, _ in choices:
+            if len(entry.blobs) == 1 and "." in entry.blobs[0]:
+                used[entry.blobs[0]] += entry.size
+        return {name for name, size in used.items() if 4 * size + 65536 < int(name.partition(".")[2])}
+
+    def _try_to_repack(self, entry: Entry) -> bytes | None:
+        try:
+            return self._read_small_file(entry)
+        except (ChangedError, PermissionError):  # It stays in its pack.
+            return None
+
+    def _open_unchanged(self, entry: Entry) -> int:
+        try:
+            fd = open_file(self._root, entry.path)
+        except OSError as error:
+            if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+                raise ChangedError(entry.path) from None
+            raise
+        if is_open_for_writing(fd):
+            os.close(fd)
+            raise ChangedError(entry.path)
+        return fd
+
+    def _read_small_file(self, entry: Entry) -> bytes:
+        fd = self._open_unchanged(entry)
+        try:
+            content, status = os.read(fd, entry.size), os.fstat(fd)
+        finally:
+            os.close(fd)
+        if (status.st_mtime_ns, len(content), status.st_ino, status.st_ctime_ns) != entry.version:
+            raise ChangedError(entry.path)
+        return content
+
+    def _open_large_file(self, entry: Entry) -> Entry:
+        if len(self._large_files) == MAX_OPEN_FILES:
+            self.send_large_files()
+        fd = self._open_unchanged(entry)
+        entry = entry._replace(blobs=(_name(repr(entry[:7]).encode()),))
+        self._large_files.append((entry, fd))
+        if listing.describe(entry.path, os.fstat(fd)).version != entry.version:
+            raise ChangedError(entry.path)
+        return entry._replace(crc=_crc_of(fd, entry.size)) if _is_text(os.pread(fd, 4096, 0)) else entry
+
+    def send_large_files(self) -> None:
+        """Send the chunks that the holder lacks of the files that have been opened."""
+        missing = set(_find_missing(self._call, [name for file, _ in self._large_files for name in file.blob_names()]))
+        if missing:
+            self._call({"do": "reserve", "size": (len(missing) - len(self._large_files)) * BLOB_BYTES}, b"")
+        for entry, fd in self._large_files:
+            for index, name in enumerate(entry.blob_names()):
+                if name in missing:
+                    chunk, status = os.pread(fd, BLOB_BYTES, index * BLOB_BYTES), os.fstat(fd)
+                    if (status.st_mtime_ns, status.st_size) != (entry.mtime_ns, entry.size):  # A rename alters ctime.
+                        self._call({"do": "discard", "prefix": entry.blobs[0]}, b"")
+                        raise ChangedError(entry.path)
+                    self._call({"do": "put", "blob": name}, chunk)
+                self._progress(min(BLOB_BYTES, entry.size - index * BLOB_BYTES))
+        self.close()
+
+    def _send_restless(self, path: str, previous: Entry | None) -> Entry | None:
+        """Send a file that may change at any time, and return its entry unless it may be torn."""
+        try:
+            fd = open_file(self._root, path)
+        except OSError:
+            return None
+        try:
+            entry = listing.describe(path, os.fstat(fd))
+            is_open, is_log = self._moment.is_after_kill or is_open_for_writing(fd), self._is_log(fd, entry, previous)
+            if is_open and not is_log:
+                return None
+            if is_open and previous and previous.version == entry.version:
+                return previous
+            blobs, crc, is_changed = [], 0, False
+            for offset in range(0, entry.size, BLOB_BYTES):
+                chunk = os.pread(fd, length := min(BLOB_BYTES, entry.size - offset), offset)
+                status = os.fstat(fd)
+                is_changed = (status.st_mtime_ns, status.st_size) != (entry.mtime_ns, entry.size)
+                if len(chunk) < length or (is_changed and not (is_log and status.st_size > entry.size)):
+                    return None
+                blobs.append(name := _name(chunk))
+                crc = zlib.crc32(chunk, crc)
+                if not (previous and name in previous.blobs):
+                    self._put(name, chunk)
+            return entry._replace(kind=LOG if is_open or is_changed else FILE, blobs=blobs, crc=crc)
+        finally:
+            os.close(fd)
+
+    def _is_log(self, fd: int, entry: Entry, previous: Entry | None) -> bool:
+        # A checkpoint under a new name only grows too, so binary files do not count. TensorBoard's are an exception.
+        if not (_is_text(os.pread(fd, 4096, 0)) or ".tfevents." in entry.path):
+            return False
+        if self._moment.restless[entry.path] and (previous is None or previous.kind in (LOG, ORIGINAL)):
+            return True
+        return previous is not None and 0 < previous.size <= entry.size and _crc_of(fd, previous.size) == previous.crc
+
+    def _put(self, name: str, data: bytes) -> None:
+        if _find_missing(self._call, [name]):
+            self._call({"do": "put", "blob": name}, data)
+        self._progress(len(data))
+
+
+def _paginate(choices: Iterable[_Choice]) -> Iterator[list[_Choice]]:
+    """Cut a listing at paths that do not depend on their position, so that a new file changes only one page."""
+    page, size = [], 0
+    for choice in choices:
+        entry = choice.entry
+        page.append(choice)
+        size += _ENTRY_BYTES + 6 * len(entry.path + entry.target) + 60 * len(entry.blobs[1:])
+        if size > MAX_PAGE_BYTES or zlib.crc32(os.fsencode(entry.path)) % MEAN_PAGE_ENTRIES == 1:
+            yield page
+            page, size = [], 0
+    if page:
+        yield page
+
+
+def _find_missing(call: Call, names: Sequence[str]) -> list[str]:
+    batches = (names[start : start + MAX_NAMES] for start in range(0, len(names), MAX_NAMES))
+    return [name for batch in batches for name in call({"do": "missing", "blobs": batch}, b"")[0]["blobs"]]
+
+
+def _name(identity: bytes, pack_bytes: int = 0) -> str:
+    return hashlib.sha256(identity).hexdigest()[:24] + (f".{pack_bytes}" if pack_bytes else "")
+
+
+def _is_text(content: bytes) -> bool:
+    return content.find(b"\n", 0, 4096) >= 0 and not _BINARY.search(content, 0, 512)
+
+
+def _crc_of(fd: int, size: int) -> int:
+    crc = 0
+    for offset in range(0, size, BLOB_BYTES):
+        crc = zlib.crc32(os.pread(fd, min(BLOB_BYTES, size - offset), offset), crc)
+    return crc
