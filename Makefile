@@ -151,6 +151,7 @@ bench: compiled slurm ## run the benchmarks of single operations, including comp
 	$(PY) -m bench.accounting
 	$(PY) -m bench.code_sync
 	$(PY) -m bench.sweeps
+	$(PY) -m bench.copies
 	$(PY) -m bench.sched_pass
 	$(VENV)/bin/pip install -q -e '.[bench]'
 	$(PY) -m bench.hyperqueue

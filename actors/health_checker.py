@@ -11,6 +11,7 @@ from typing import Any
 
 import structlog
 
+from flurm.bridge.jobs.copies import summarize_single_copies
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.health import describe_node_outage, with_stuck_actors
 from flurm.controller.mailbox_depth import overloaded_mailboxes
@@ -129,6 +130,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             "state_divergence": published.comparison.problem,
             "clocks": published.clocks.warning,
             "unconfined": count_unconfined_nodes(published.known_cluster),
+            "single_copies": _single_copies(published.known_cluster),
             "scheduler_failure": cycles.trouble if cycles is not None else None,
             "failing": failing,
         }
@@ -162,3 +164,8 @@ def _count_jobs(cluster: Cluster) -> dict[str, int]:
         if array_job.array is not None and array_job.array.waiting:
             pending += array_job.array.waiting.bit_count() - 1
     return {"running": running, "pending": pending}
+
+
+def _single_copies(cluster: Cluster | None) -> dict[str, object] | None:
+    single = summarize_single_copies(cluster) if cluster else None
+    return {"jobs": single.jobs, "reasons": single.reasons} if single and single.jobs else None

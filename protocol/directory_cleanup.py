@@ -23,6 +23,8 @@ class Request(msgspec.Struct, frozen=True):
     """Unless this is empty, only the directories of these jobs and arrays are listed, and measured."""
     user: str | msgspec.UnsetType = msgspec.UNSET
     """The name of the directories' owner, by which a node of a joined cluster finds its own uid."""
+    for_copies: bool = False
+    """Whether the request is about the copies that the node holds for others, instead of its own directories."""
 
 
 class Directory(msgspec.Struct, frozen=True):
@@ -40,6 +42,7 @@ class Directory(msgspec.Struct, frozen=True):
     """A text that is equal on nodes that share the directory, or "" if it does not exist."""
     error: str = ""
     """Why it was not deleted."""
+    is_copy: bool = False
 
 
 class Reply(msgspec.Struct, frozen=True):

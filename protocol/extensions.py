@@ -16,7 +16,7 @@ from typing import Annotated, Any, NamedTuple, cast, get_args
 
 import msgspec
 
-from protocol import directory_cleanup, notifications, personal_credentials
+from protocol import directory_cleanup, job_copies, notifications, personal_credentials
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
@@ -119,6 +119,13 @@ class StoredCopy(msgspec.Struct, Request[bytes]):
     data: bytes = b""
 
 
+class CopiedOutput(msgspec.Struct, Request[bytes]):
+    """A request to read or extend the copies of the output of another node's jobs (`flurm.node.copies.service`)."""
+
+    origin: str
+    data: bytes = b""
+
+
 class CleanDirectories(msgspec.Struct, Request[directory_cleanup.Reply]):
     """A request to list or delete a user's job directories on a node."""
 
@@ -194,6 +201,13 @@ TO_CONTROLLER = _by_address(
         (_JOB_ID, Argument("whole_array", "array", bool)), is_relayed=True),
     Extension(GetRetainedJob, "retained", Callers.JOB_VIEWERS, "Get the records of a purged job",
         (_JOB_ID,), is_relayed=True),
+    Extension(job_copies.FindHolders, "holders", Callers.NODE_VIEWERS, "List the nodes for a node's copies",
+        is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(job_copies.CopyReport, "copied", Callers.DAEMONS, "Report the copies of a node's jobs"),
+    Extension(job_copies.GetJobCopies, "copies", Callers.OWNER, "Get the places of a job's directories",
+        (_JOB_ID,), is_relayed=True),
+    Extension(job_copies.CountSingleCopies, "singlecopies", Callers.NODE_VIEWERS, "Count the jobs with only one copy",
+        is_relayed=True),
     Extension(ListQuotas, "quotas", Callers.ANY_USER, "Get quotas and their use", is_relayed=True),
     Extension(QuotaRequest, "setquota", Callers.ADMINISTRATORS, "Change a quota"),
     Extension(LoginAudit, "login", Callers.CONTROLLERS, "Audit an OpenID Connect login"),
@@ -225,9 +239,11 @@ TO_NODE = _by_address(
     # Its handler checks the owner of each directory.
     Extension(ReadJobFiles, "gather", Callers.ANY_USER, "Read a small file from many of the caller's job directories",
         is_relayed=True, is_slow=True),
-    # Its handler checks the owner's name, because a holder may lack the account.
+    # Their handlers check the owner's name, because a holder may lack the account.
     Extension(StoredCopy, "copy", Callers.ANY_USER, "Read the caller's copy of a directory, or as a daemon change one",
         (Argument("name", "[a-z][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True, is_slow=True),
+    Extension(CopiedOutput, "copiedoutput", Callers.ANY_USER, "Read the caller's copy of output; a daemon extends one",
+        (Argument("origin", "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",
         (Argument("uid"),), is_relayed=True, is_slow=True),
 )  # fmt: skip

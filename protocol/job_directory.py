@@ -9,8 +9,14 @@ MARKER_NAME = ".flurm-snapshot"
 """The file in a job directory that records which snapshot has been unpacked."""
 MANIFEST_NAME = ".flurm-manifest"
 """The snapshot's compressed manifest, which tells what the job has changed. The controllers' copy expires."""
-OWN_NAMES = (MARKER_NAME, MANIFEST_NAME)
-"""FLURM's own files in a job directory, which are left out of snapshots and copies."""
+ORIGINALS_NAME = ".flurm-originals"
+"""The versions of the files as they were put there before the job started. Those need no second copy."""
+EARLIER_NAME = ".flurm-earlier"
+"""The directory with the files that were here before those of a later run were restored."""
+OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, ORIGINALS_NAME, EARLIER_NAME)
+"""FLURM's own files in a job directory, which are left out of snapshots and of `flurm cp`."""
+UNPACKING, RESTORING = b"unpacking\n", b"restoring\n"
+"""The marker of a directory that is being filled from the snapshot alone, or also from a copy."""
 UNPACK_FAILED = 125
 """The exit code of a task without its snapshot or working directory. `env` and container runtimes use it likewise."""
 MISSING_DIRECTORY_TEXT = "cannot enter the working directory"
@@ -42,3 +48,17 @@ def digest_in_marker(text: bytes) -> str:
     """Return the digest in the result of `marker_text`, or "" for any other text."""
     match = re.match(rb"([0-9a-f]{64}) ", text)
     return match[1].decode() if match else ""
+
+
+def run_in_marker(text: bytes) -> int | None:
+    """Return the run in the result of `marker_text`, or None for any other text."""
+    match = re.fullmatch(rb"[0-9a-f]{64} ([0-9]{1,18})\n", text)
+    return int(match[1]) if match else None
+
+
+def rank_of(node: str, nodes: str | None) -> int | None:
+    """Return the position of a node in `CodeSection.nodes`, or None if its directory gets no copy."""
+    from protocol.hostlist import expand  # Only jobs with a snapshot need it.
+
+    names = expand(nodes)
+    return names.index(node) if node in names else None

@@ -12,6 +12,8 @@ SUPERVISION_FLAG = 0x0800
 """Registration flag: the daemon implements the options in `flurm.slurm.launch.run_options`."""
 CODE_FLAG = 0x0400
 """Registration flag: the daemon unpacks code snapshots."""
+COPIES_FLAG = 0x0010
+"""Registration flag: the daemon restores the copy of a job's directory."""
 IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100
 """Registration flags: the node has a working container runtime, and that runtime can pass GPUs to a container."""
 TLS_FLAG = 0x0080

@@ -17,6 +17,11 @@ SPEC = Supervisor(
             description="renews the leases of this node's fenced jobs",
         ),  # It starts first and stops last.
         Child(
+            "flurmd_copies",
+            "actors.flurmd.copies:Copier",
+            description="copies the directories and output of this node's jobs to another machine",
+        ),
+        Child(
             "flurmd_steps",
             "actors.flurmd.steps:StepTracker",
             shutdown_ms=10_000,

@@ -50,6 +50,7 @@ nav:
       - user-guide/gpus.md
       - user-guide/sharing-gpus.md
       - user-guide/code-snapshots.md
+      - user-guide/copies.md
       - user-guide/containers.md
       - user-guide/network-placement.md
       - user-guide/fault-tolerance.md
@@ -164,4 +165,5 @@ nav:
           - decisions/052-voter-placement.md
           - decisions/053-tls-between-hosts.md
           - decisions/055-cluster-upgrades.md
+          - decisions/056-second-copies.md
   - Changelog: changelog.md

@@ -85,7 +85,7 @@ def report(message: str) -> None:
 def main() -> None:
     """Parse the arguments, connect to the other ranks and train."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", type=Path, help="a shared directory for checkpoints and metrics")
+    parser.add_argument("directory", type=Path, help="the directory for checkpoints and metrics")
     parser.add_argument("--steps", type=int, default=200)
     parser.add_argument("--checkpoint-interval", type=int, default=10)
     args = parser.parse_args()

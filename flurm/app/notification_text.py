@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from flurm.bridge.jobs.copies import list_holders
 from flurm.bridge.jobs.run_history import to_job_runs
 from flurm.client.history.report import describe_cause
 from flurm.client.output.sources import NODE_UNREACHABLE, Sources
@@ -25,6 +26,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.notifications import Destination
 from flurm.util.terminal_text import sanitize_text
 from protocol.hostlist import fold
+from protocol.job_copies import FindHolders
 from protocol.schema import Record
 
 MAX_NAME_CHARS, MAX_FACT_CHARS = 60, 250
@@ -148,4 +150,4 @@ def _output_sources(env: BaseEnvironment, job: Job) -> Sources:
             return NODE_UNREACHABLE
         return query_node(env, name, msg_type, request, job, remaining_s)
 
-    return Sources(call_node)
+    return Sources(call_node, find_holders=lambda name: list_holders(env.published.cluster, FindHolders(name)))

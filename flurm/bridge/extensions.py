@@ -17,10 +17,10 @@ from flurm.bridge import (
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.jobs import retained_jobs, run_history
+from flurm.bridge.jobs import copies, retained_jobs, run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
-from protocol import extensions
+from protocol import extensions, job_copies
 from protocol.constants import MessageType
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
@@ -51,6 +51,10 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     RunReport: run_reports.handle_run_message,
     extensions.GetJobRuns: run_history.job_runs,
     extensions.GetRetainedJob: retained_jobs.handle_request,
+    job_copies.FindHolders: copies.find_holders,
+    job_copies.CopyReport: copies.handle_report,
+    job_copies.GetJobCopies: copies.job_copies,
+    job_copies.CountSingleCopies: copies.count_single_copies,
     extensions.ListQuotas: quotas.show_quotas,
     QuotaRequest: quotas.set_quota,
     extensions.LoginAudit: tokens.audit_login,

@@ -10,6 +10,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,8 @@ from flurm.cli import job_commands
 from flurm.cli.cluster import tolerance
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import RpcError
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.formatting import user_name
 from flurm.client.job_targets import array_task_ids
 from flurm.client.login_selection import selected_login
@@ -42,6 +44,7 @@ from protocol.constants import (
 )
 from protocol.errno import Errno
 from protocol.hostlist import expand
+from protocol.job_copies import CountSingleCopies
 
 __all__ = ["fetch_node_rows", "fetch_plan", "fetch_status", "format_status", "print_view"]
 
@@ -83,6 +86,9 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         down = sum(map(_is_down, nodes))
         result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
+        with suppress(CommandError, RpcError):  # The controller makes no copies.
+            if (single := ask(controller.request, CountSingleCopies())).jobs:
+                result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons}
     if controller.config.host_role or len(result["controllers"]) > 1:
         result["tolerance"] = tolerance.fetch(controller)
     return result

@@ -43,16 +43,20 @@ class Found(NamedTuple):
     @property
     def exists(self) -> bool:
         """Whether there is more than the nodes' record of it."""
-        return bool(self.directory.identity) or self.directory.is_partial
+        return bool(self.directory.identity) or self.directory.is_partial or self.directory.is_copy
 
 
 class Nodes:
     """A user's directories on some nodes. What fails is passed to `fail`, and the rest goes on."""
 
     def __init__(
-        self, controller: ControllerClient, names: Iterable[str], uid: int, fail: Callable[[str], None]
-    ) -> None:
-        """Prepare to ask the nodes with these names."""
+        self, controller: ControllerClient, names: Iterable[str], uid: int, fail: Callable[[str], None],
+        *, for_copies: bool = False,
+    ) -> None:  # fmt: skip
+        """Prepare to ask the nodes with these names, about their own directories or the copies that they hold."""
+        self._for_copies = for_copies
+        self.answering: list[str] = []
+        """The nodes that have listed all of their directories."""
         self._ends, self._uid, self._fail = {name: NodeFiles(controller, name) for name in names}, uid, fail
         self._user = users.find_name(uid) or UNSET
 
@@ -66,8 +70,10 @@ class Nodes:
         list_on = partial(self._list, job_ids if len(job_ids) <= MAX_DIRECTORIES else [])
         found: dict[tuple[str, str], Found] = {}
         for node, directory in self._on_each(self._ends, list_on):
-            found.setdefault((directory.name, directory.identity), Found(directory, [])).nodes.append(node)
-        return sorted(found.values(), key=lambda item: [(len(part), part) for part in item.job.split("_")])
+            found.setdefault(
+                (directory.name, node if directory.is_copy else directory.identity), Found(directory, [])
+            ).nodes.append(node)
+        return sort_by_job(found.values())
 
     def delete(self, chosen: Sequence[Found]) -> list[Found]:
         """Delete directories, and return those that are gone."""
@@ -80,10 +86,11 @@ class Nodes:
                     names[node].append(item.directory.name)
             outcomes = self._on_each(names, partial(self._delete, names))
             errors |= {(node, outcome.name): outcome.error for node, outcome in outcomes}
+        kind = "copy" if self._for_copies else "directory"
         for (node, name), error in errors.items():
             if error:
                 self._fail(
-                    sanitize_text(f"cannot delete the directory of job {job_of_directory(name)} on {node}: {error}")
+                    sanitize_text(f"cannot delete the {kind} of job {job_of_directory(name)} on {node}: {error}")
                 )
         return [item for item in chosen if all(errors.get((node, item.directory.name)) == "" for node in item.nodes)]
 
@@ -114,6 +121,7 @@ class Nodes:
             reply = self._ask(node, Request(after, job_ids=job_ids))
             yield from reply.directories
             if reply.is_last:
+                self.answering.append(node)
                 return
             if not reply.directories or (count := count + len(reply.directories)) > MAX_LISTED:
                 raise CommandError(f"node {node}: the listing stops after {count:,} directories")
@@ -131,10 +139,16 @@ class Nodes:
                 yield outcome
 
     def _ask(self, node: str, request: Request) -> Reply:
-        reply = self._ends[node].ask(CleanDirectories(self._uid, replace(request, user=self._user)))
+        request = replace(request, user=self._user, for_copies=self._for_copies)
+        reply = self._ends[node].ask(CleanDirectories(self._uid, request))
         if reply.error:
             raise CommandError(f"node {node}: {sanitize_text(reply.error[:1000])}")
         return reply
+
+
+def sort_by_job(found: Iterable[Found]) -> list[Found]:
+    """Return directories in the order of their jobs, and otherwise as they were."""
+    return sorted(found, key=lambda item: [(len(part), part) for part in item.job.split("_")])
 
 
 def select_named(found: Sequence[Found], name: str) -> list[Found]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from flurm.client.connection import ControllerClient
-from flurm.client.errors import RpcError
+from flurm.client.errors import CommandError, RpcError
 from flurm.config.records import NodeConfig
 from flurm.net.hosts import local_address_for
 from flurm.slurm.state_names import format_node_state, with_cpu_usage
@@ -13,7 +14,10 @@ from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages.nodes import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
 
-__all__ = ["describe_unreachable", "fetch_node", "load_nodes", "resolve_node_address"]
+if TYPE_CHECKING:
+    from protocol.job_copies import Holders
+
+__all__ = ["describe_unreachable", "fetch_node", "find_holders", "load_nodes", "resolve_node_address"]
 
 
 def load_nodes(controller: ControllerClient, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
@@ -49,6 +53,19 @@ def describe_unreachable(controller: ControllerClient, name: str) -> str:
     with suppress(RpcError):
         state = f" (state {format_node_state(fetch_node(controller, name).node_state).lower()})"
     return f"node {name}, which is off or unreachable{state}"
+
+
+def find_holders(controller: ControllerClient, node: str) -> Holders:
+    """Return the nodes that may have a node's copies. A cluster that makes none, or does not tell, has no such node."""
+    from flurm.client.extensions import ask  # Most commands that list nodes need none of this.
+    from protocol.job_copies import FindHolders, Holders
+
+    if controller.config.slurm_conf is not None:
+        return Holders()
+    try:
+        return ask(controller.request, FindHolders(node))
+    except (CommandError, RpcError):
+        return Holders()
 
 
 def fetch_node(controller: ControllerClient, name: str) -> NodeInfo:

@@ -67,7 +67,7 @@ def format_counts(status: dict[str, Any]) -> str:
 
 
 def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield (label, text) for each group of drained or down nodes in a status report, and then advice."""
+    """Yield (label, text) for each group of drained or down nodes and for the jobs with one copy, and then advice."""
     summary = status.get("unavailable_nodes", {})
     for group in summary.get("groups", ()):
         others = group["count"] - len(group["nodes"])
@@ -75,5 +75,8 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield group["state"], sanitize_text(f"node{'s' * (group['count'] > 1)} {names}: {group['reason']}")
     if omitted := summary.get("omitted"):
         yield "note", f"other drained or down nodes: {omitted}; `flurm nodes list` shows their reasons"
+    if single := status.get("single_copies"):
+        jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
+        yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])})")
     if summary.get("drained"):
         yield "note", "after the repair, an administrator runs `flurm scontrol update nodename=NODE state=resume`"

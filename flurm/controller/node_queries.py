@@ -6,12 +6,10 @@ permissions. The controller itself never opens a user's files.
 
 from __future__ import annotations
 
-import msgspec
-
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.core.records.jobs import Job
 from flurm.net import rpc
-from protocol.auth import ANY
+from protocol.auth import ANY, Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -30,7 +28,7 @@ def query_node(
     if msg_type == MessageType.REQUEST_FORWARD_DATA and not node.facts.is_flurm:
         return Errno.ESLURM_NOT_SUPPORTED  # Slurm's slurmd serves none of FLURM's own requests.
     if job is not None:
-        signer = msgspec.structs.replace(signer, uid=job.spec.user_id, gid=job.spec.group_id)
+        signer = env.authority.signer_as(Identity(job.spec.user_id, job.spec.group_id, name=job.spec.user_name))
     try:
         reply = env.call_node(
             (node.address or node.hostname or name, node.port), msg_type, request,

@@ -23,6 +23,7 @@ from flurm.core.fencing import rules as fencing
 from flurm.core.jobs import (
     accounts,
     cancel,
+    copies,
     dependents,
     fair_sharing,
     hetjob,
@@ -116,6 +117,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.BatchEnded: lifecycle.handle_batch_ended,
     c.RecordOutputStart: run_reports.record_output_start,
     c.RecordOutputEnd: run_reports.record_output_end,
+    c.RecordCopies: copies.record,
     c.PrologAccepted: lifecycle.handle_prolog_accepted,
     c.PrologDone: lifecycle.handle_prolog_done,
     c.EpilogDone: lifecycle.handle_epilog_done,

@@ -16,6 +16,7 @@ from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferPool
 from flurm.core.records.cluster import AccountingSettings, ConfigRevision, EnrolledHost, KeyRotation, Settings
+from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.fault_tolerance import IdleGpus, RunCause
@@ -464,6 +465,14 @@ class RecordOutputEnd(Command, frozen=True):
     run: int
     stdout_end: int | None
     stderr_end: int | None
+
+
+class RecordCopies(Command, frozen=True):
+    """Record a node's job directories with their copies, by job ID, and its count of copies. Reply: Done."""
+
+    node: str
+    directories: tuple[tuple[int, JobDirectory], ...]
+    count: CopyCount
 
 
 class PrologAccepted(Command, frozen=True, tag="PrologTaken"):
@@ -1095,7 +1104,7 @@ FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
-    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart
+    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart | RecordCopies
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys

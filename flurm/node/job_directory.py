@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import json
 import os
 import shutil
 import stat
@@ -15,7 +16,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node import spool
 from flurm.portable.files import list_mount_points
@@ -42,14 +43,25 @@ RECORDS_DIR = "directories"
 _UNPACK_MODULE = "flurm.client.sync"
 
 
-def unpack_code(plan: StepPlan) -> str:
-    """Fill the directory of a step's job if it has a snapshot, as the user. Return an error message, or ""."""
+class Unpacked(NamedTuple):
+    """Why a job's directory could not be filled, and what its user should know about where its files came from."""
+
+    error: str = ""
+    notice: str = ""
+
+
+def unpack_code(plan: StepPlan) -> Unpacked:
+    """Fill the directory of a step's job if it has a snapshot, as the user."""
     if (code := plan.get("run", {}).get("code")) is None:
-        return ""
+        return Unpacked()
     digest, directory, run = code["digest"], code["directory"], plan["run"]["number"]
     with contextlib.suppress(OSError), open(f"{directory}/{MARKER_NAME}", "rb") as marker:
         if marker.read(256) == marker_text(digest, run):
-            return ""
+            return Unpacked()
+    arguments = [digest, directory, str(run)]
+    if "nodes" in code:
+        outputs = [str(Path(plan["work_dir"], str(path))) for path in (plan.get("stdout"), plan.get("stderr")) if path]
+        arguments.append(json.dumps([plan["job_id"], plan["node"], code["nodes"], outputs]))
     # The job's own variables, such as PYTHONPATH, must not affect the program. It finds the cluster as srun would.
     if slurm_conf := plan["programs"].get("slurm_conf"):
         cluster = {"SLURM_CONF": slurm_conf}
@@ -57,7 +69,7 @@ def unpack_code(plan: StepPlan) -> str:
         cluster = {name: value for name, value in plan["environment"].items() if name == "FLURM_CONF"}
     try:
         result = subprocess.run(
-            [sys.executable, "-P", "-s", "-m", _UNPACK_MODULE, digest, directory, str(run)],
+            [sys.executable, "-P", "-s", "-m", _UNPACK_MODULE, *arguments],
             env=package_environment() | cluster | {"FLURM_CLUSTER": "local"},
             cwd="/", stdin=subprocess.DEVNULL, capture_output=True, check=False,
         )  # fmt: skip
@@ -65,10 +77,10 @@ def unpack_code(plan: StepPlan) -> str:
         reason = f"cannot run {sys.executable}: {error.strerror}"
     else:
         if not result.returncode:
-            return ""
+            return Unpacked(notice=os.fsdecode(result.stdout).strip())
         lines = os.fsdecode(result.stderr).splitlines()
         reason = lines[-1] if lines else f"the unpacker ended with status {result.returncode}; --mem may be too low"
-    return f"cannot unpack the code snapshot into {directory} on {plan['node']}: {reason}"
+    return Unpacked(f"cannot unpack the code snapshot into {directory} on {plan['node']}: {reason}")
 
 
 def record(spool_dir: Path, plan: StepPlan) -> None:

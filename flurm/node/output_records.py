@@ -11,13 +11,14 @@ import contextlib
 import errno
 import os
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from flurm.node import spool
 from flurm.node.stepd.task_files import enter_directory, output_open_flags, write_task_error
 from flurm.portable.files import make_parent_dirs
-from flurm.portable.output_file import describe_file, make_os_error, open_output
+from flurm.portable.output_file import OutputFile, describe_file, make_os_error, open_output
 from protocol.job_output import CHUNK_BYTES
 
 if TYPE_CHECKING:
@@ -26,7 +27,9 @@ if TYPE_CHECKING:
 __all__ = [
     "append_error",
     "build_append_error_request",
+    "build_read_request",
     "load_paths",
+    "open_recorded_output",
     "opened_file",
     "read_output_chunk",
     "record_opened",
@@ -103,23 +106,40 @@ def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:
     return 0
 
 
-def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
-    """Copy a chunk of a job's output file, or its modification time and size, to `block_fd`.
+def build_read_request(spool_dir: Path, paths: dict[str, Any], stream: str) -> dict[str, Any]:
+    """Return what `open_recorded_output` needs for a stream, given the job's spooled record of its output paths."""
+    opened, stale_ns = opened_file(spool_dir, paths, stream), stale_before_ns(spool_dir, paths)
+    return paths | {"path": paths[stream], "opened": opened, "stale_before_ns": stale_ns}
+
+
+@contextlib.contextmanager
+def open_recorded_output(request: dict[str, Any]) -> Iterator[OutputFile | None]:
+    """Open a job's output file, or yield None if it still has an earlier job's output.
 
     Raises OSError, also for a pipe or device, where reading would consume the data.
     """
     directory = Path.cwd() if enter_directory(request["work_dir"]) else request["work_dir"]
     with open_output(str(Path(directory, request["path"])), request["uid"]) as file:
-        if (status := os.fstat(file.fd)).st_mtime_ns < request["stale_before_ns"]:
-            return
-        initial_size, *identity = request.get("opened") or [0]
-        is_original, hidden_bytes = describe_file(file.fd)[1:] == identity, 0
-        if file.has_foreign_link and not is_original:
+        is_stale = os.fstat(file.fd).st_mtime_ns < request["stale_before_ns"]
+        if file.has_foreign_link and not (is_stale or _is_original(request, file)):
             raise make_os_error(errno.ELOOP)
+        yield None if is_stale else file
+
+
+def _is_original(request: dict[str, Any], file: OutputFile) -> bool:
+    return describe_file(file.fd)[1:] == (request.get("opened") or [0])[1:]
+
+
+def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
+    """Copy a chunk of a job's output file, or its modification time and size, to `block_fd`. Raises OSError."""
+    with open_recorded_output(request) as file:
+        if file is None:
+            return
+        status, hidden_bytes = os.fstat(file.fd), 0
         if request.get("for_third_party") and not file.is_public:
-            if not is_original:
+            if not _is_original(request, file):
                 raise make_os_error(errno.EPERM)
-            hidden_bytes = initial_size  # The job may have been made to append to a private file.
+            hidden_bytes = request["opened"][0]  # The job may have been made to append to a private file.
         if request.get("for_status"):
             os.write(block_fd, b"%d %d" % (status.st_mtime_ns, max(0, status.st_size - hidden_bytes)))
         else:

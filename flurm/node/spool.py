@@ -15,6 +15,7 @@
     n1_42.4294967291      the socket on which Slurm's programs query a running step (see `step_socket`)
     outputs/              output paths of recent jobs (see `output_records`)
     copies/               the copies that this node holds for others (see `copies.service`)
+    copied/               where the copies of this node's jobs are (see `copies.ledger`)
     prologs/              jobs whose prolog has run (see `prolog_state`)
     images/               each user's container images (see `images.cache`)
     leases/               the leases of fenced runs (see `lease_files`)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
+from flurm.node.copies.output_changes import read_changes
 from flurm.node.directory_cleanup import measure_trees, remove_trees
 from flurm.node.job_directory import copy_files, remove_tree
 from flurm.node.output_records import append_error, read_output_chunk
@@ -24,13 +25,16 @@ from flurm.portable.sockets import NO_SIGNAL
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import UserIdentity
 
-__all__ = ["TIMEOUT_S", "run_file_op"]
+__all__ = ["TIMEOUT_S", "WATCH_OP", "run_file_op"]
 
 TIMEOUT_S = 60
 """How long the file system may take for one block."""
+WATCH_OP = "watch"
+"""The request for a process of `flurm.node.copies.watcher`, which has no time limit."""
 _OPERATIONS = {
     "write": write_block,
     "read": read_output_chunk,
+    "read_changes": read_changes,
     "complain": append_error,
     "remove": remove_tree,
     "copy": copy_files,

@@ -17,13 +17,15 @@ import signal
 import socket
 import sys
 import traceback
+from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from flurm.node import file_limit
 from flurm.node.stepd.launch_reply_fallback import FALLBACK_REPLY_OP, run_reply_fallback
 from flurm.node.stepd.main import run_stepd
 from flurm.node.tunnels.tls_relay import RELAY_OP, run_relay
-from flurm.node.user_file_ops import run_file_op
+from flurm.node.user_file_ops import WATCH_OP, run_file_op
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
@@ -68,8 +70,7 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
             requests.close()
             if request.startswith("{"):
                 operation = json.loads(request)
-                handler = _HELPERS.get(operation["do"], run_file_op)
-                handler(operation, fds[0], socket.socket(fileno=fds[1]))
+                _find_handler(operation["do"])(operation, fds[0], socket.socket(fileno=fds[1]))
             else:
                 run_stepd(directory, request, socket.socket(fileno=fds[0]))
             status = 0
@@ -79,6 +80,14 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
             os._exit(status)
     for fd in fds:
         os.close(fd)
+
+
+def _find_handler(operation: str) -> Callable[[dict[str, Any], int, socket.socket], None]:
+    if operation == WATCH_OP:
+        from flurm.node.copies.watcher import run_watcher  # Imported late to keep the forks of stepds fast.
+
+        return run_watcher
+    return _HELPERS.get(operation, run_file_op)
 
 
 if __name__ == "__main__":

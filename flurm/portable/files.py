@@ -20,6 +20,7 @@ __all__ = [
     "chmod_socket",
     "chown",
     "drop_page_cache",
+    "is_on_network_file_system",
     "list_mount_points",
     "list_open_fds",
     "make_parent_dirs",
@@ -34,6 +35,7 @@ __all__ = [
 
 O_LOOKUP = os.O_PATH if IS_LINUX else os.O_RDONLY
 """The flag for opening a directory only to look up names. Only Linux allows this without read permission."""
+_NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "lustre", "ceph", "gpfs", "beegfs", "fuse.glusterfs")
 
 
 def sync(file: int) -> None:
@@ -94,7 +96,19 @@ def list_mount_points() -> set[bytes]:
     """Return Linux's mount points, which include the bind mounts that `os.path.ismount` misses."""
     table = Path("/proc/self/mounts")
     lines = table.read_bytes().splitlines() if table.exists() else []
-    return {re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), line.split(b" ")[1]) for line in lines}
+    return {_unescape(line.split(b" ")[1]) for line in lines}
+
+
+def is_on_network_file_system(path: str) -> bool:
+    """Return whether Linux has mounted a path's file system from a file server or a cluster of them."""
+    table, real = Path("/proc/self/mounts"), os.fsencode(os.path.realpath(path)) + b"/"
+    rows = (line.split(b" ") for line in (table.read_bytes().splitlines() if table.exists() else []))
+    types = {_unescape(row[1]).rstrip(b"/") + b"/": row[2].decode(errors="replace") for row in rows}
+    return types.get(max(filter(real.startswith, types), key=len, default=b"")) in _NETWORK_FILE_SYSTEMS
+
+
+def _unescape(mount_point: bytes) -> bytes:
+    return re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), mount_point)
 
 
 def list_open_fds() -> list[int]:

@@ -6,7 +6,8 @@ still takes other nodes first if they are free.
 
 A job with a code snapshot has its checkpoints in a directory on its nodes. It therefore keeps off all other nodes,
 unless its own were at fault or can no longer run it. If it has lost a node other than the first, it keeps that one as
-its first node, because rank 0 usually writes the checkpoints.
+its first node, because rank 0 usually writes the checkpoints. While a directory has no copy to restore, the job waits
+for its nodes even if they cannot run it.
 """
 
 from __future__ import annotations
@@ -16,11 +17,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from flurm.core.jobs.copies import unmovable_directories
 from flurm.core.nodes.health.avoidance import MAX_PERIOD_S, PROBATION_S
 from flurm.core.nodes.health.failures import FAILURE_CAUSES
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
+from flurm.core.records.state_cache import StateCache
 from flurm.core.records.wait_status import split_wait_status
 from flurm.sched.cache.idle_cluster import IdleCluster
 from flurm.sched.job_shapes import JobShape
@@ -28,6 +31,7 @@ from protocol.job_directory import UNPACK_FAILED
 
 RETRY_WAIT_S = 60
 """How long a retry waits for nodes on which it has not failed, counted from the end of its retry delay."""
+_OLD_DAEMONS: StateCache[None, int] = StateCache("nodes")
 
 
 class AvoidedNodes(NamedTuple):
@@ -49,9 +53,29 @@ def directory_nodes(cluster: Cluster, job: Job, now_s: int) -> int:
         return 0
     last = job.runs[-1]
     could_not_unpack = last.cause is RunCause.EXIT and split_wait_status(last.exit_status) == (UNPACK_FAILED, 0)
-    if could_not_unpack or last.cause in (RunCause.NODE_FAILURE, RunCause.LAUNCH_FAILURE):
+    is_lost = last.cause is RunCause.NODE_FAILURE and not cluster.settings.has_lab_defaults
+    if could_not_unpack or is_lost or last.cause is RunCause.LAUNCH_FAILURE:
         return 0
     return 0 if avoided_nodes(cluster, job, now_s).for_user.keys() & last.nodes else _mask_of(cluster, last.nodes)
+
+
+def required_directory_nodes(cluster: Cluster, job: Job) -> int | None:
+    """Return the mask of the only nodes on which a job finds its files, or None if it can have them anywhere."""
+    if not (job.directories and unmovable_directories(cluster, job)):
+        return None
+    newest = max(directory.run for directory in job.directories)
+    recorded = [directory.node for directory in job.directories]
+    return _mask_of(cluster, next((run.nodes for run in job.runs if run.number == newest), recorded))
+
+
+def nodes_without_restore(cluster: Cluster, job: Job) -> int:
+    """Return the mask of the nodes whose daemons would ignore the copies that a job has."""
+    if not any(directory.holder for directory in job.directories):
+        return 0
+    if None not in (cache := _OLD_DAEMONS.for_state(cluster)):
+        nodes = cluster.nodes.values()
+        cache[None] = sum(1 << node.index for node in nodes if node.facts and not node.facts.restores_copies)
+    return cache[None] & ~_mask_of(cluster, (directory.node for directory in job.directories))
 
 
 def surviving_first_node(cluster: Cluster, job: Job, now_s: int) -> str | None:
@@ -100,6 +124,8 @@ def avoided_nodes(cluster: Cluster, job: Job, now_s: int) -> AvoidedNodes:
 
 def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleCluster, now_s: int) -> tuple[int, int]:
     """Return the mask of the nodes to exclude from a job's shape, and the time at which it changes (0 for never)."""
+    if not job.het_components and (required := required_directory_nodes(cluster, job)) is not None:
+        return shape.eligible & ~required, 0
     for_job, for_user = avoided_nodes(cluster, job, now_s)
     previous = directory_nodes(cluster, job, now_s)
     # The components of a heterogeneous job could each fit without the nodes, and yet not fit together.

@@ -92,7 +92,7 @@ class EligibilityChecker:
         if job.runs or spec.user_id in self._cluster.avoided_nodes:
             shape = avoidance.with_first_node(self._cluster, job, shape, self._backfill.idle, self._now_s)
             nodes, change_s = avoidance.nodes_to_exclude(self._cluster, job, shape, self._backfill.idle, self._now_s)
-            shape = self.avoiding(shape, nodes)
+            shape = self.avoiding(shape, nodes | avoidance.nodes_without_restore(self._cluster, job) & shape.eligible)
             self.wakes_s.add(change_s)
         if not spec.reservation and self._outlasts_reservation(shape):  # Too long for a MAGNETIC one.
             return PendingReason(Reason.RESERVATION, reservation=reservation)

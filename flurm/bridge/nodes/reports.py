@@ -47,6 +47,7 @@ from protocol.flurm_extensions import BatchCompletionInfo, is_from_other_run, is
 from protocol.registration_flags import (
     CODE_FLAG,
     CONFINEMENT_FLAGS,
+    COPIES_FLAG,
     FLURMD_FLAG,
     GPU_IMAGES_FLAG,
     IMAGES_FLAG,
@@ -349,6 +350,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         helper_features=_changeable_features(record.features_avail, context.cluster),
         active_helper_features=_changeable_features(record.features_active, context.cluster),
         is_flurm=bool(record.flags & FLURMD_FLAG),
+        restores_copies=bool(record.flags & COPIES_FLAG) and context.cluster.settings.has_lab_defaults,
         supervises_runs=bool(record.flags & SUPERVISION_FLAG),
         unpacks_code=bool(record.flags & CODE_FLAG),
         runs_images=bool(record.flags & IMAGES_FLAG),

@@ -11,6 +11,7 @@ from flurm.core.records.registry import GPU_USAGE_TRES
 from flurm.slurm.launch.sections import RunOptions
 from flurm.slurm.sanitize import restore_text
 from protocol.constants import OpenMode
+from protocol.hostlist import fold
 
 
 def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
@@ -29,6 +30,8 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["grace_s"] = preempt_rules.grace_s(cluster, job)
     if job.spec.code is not None and job.script.job_dir:
         options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
+        if cluster.settings.has_lab_defaults and not job.spec.code.is_on_shared_storage:
+            options["code"]["nodes"] = fold(job.node_names)
     if job.spec.image_options is not None:
         options["image"] = restore_text(job.spec.image_options)
     if job.runs or awaits_output_start(job, cluster):

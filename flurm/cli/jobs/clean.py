@@ -14,7 +14,7 @@ from flurm.cli.common import format_table
 from flurm.cli.group import config_option
 from flurm.client import users
 from flurm.client.connection import ControllerClient
-from flurm.client.directory_cleanup import Found, Nodes, select_named
+from flurm.client.directory_cleanup import Found, Nodes, select_named, sort_by_job
 from flurm.client.errors import CommandError
 from flurm.client.nodes import fetch_node, load_nodes
 from protocol import hostlist
@@ -45,9 +45,10 @@ def command(
 ) -> int:  # fmt: skip
     """List the directories of your jobs on all nodes, or delete those of finished jobs.
 
-    Each job with a snapshot (--sync) has a directory, which holds its results and output. Without JOB or --older-than,
-    the command only lists them. It never deletes the directory of a job that is running or waiting to run again. The
-    exit status is 1 if a node is off or a selected directory stays.
+    Each job with a snapshot (--sync) has a directory, which holds its results and output. Another node has a copy of it
+    and of every job's output, which is deleted too. Without JOB or --older-than, the command only lists them. It never
+    deletes the files of a job that is running or waiting to run again. The exit status is 1 if a node is off or a
+    selected directory stays.
 
     \b
     Examples:
@@ -59,23 +60,35 @@ def command(
     is_selecting = bool(jobs) or age_s is not None
     with job_commands.connect(config_path) as controller:
         records = load_nodes(controller) if node is None else [fetch_node(controller, node)]
-        nodes = Nodes(controller, [item.name or "" for item in records], _find_uid(user, controller), failures.append)
+        uid = _find_uid(user, controller)
+        nodes = Nodes(controller, [item.name or "" for item in records], uid, failures.append)
         found = nodes.find(jobs)
+        holders = Nodes(controller, sorted(nodes.answering), uid, failures.append, for_copies=True)
+        found = sort_by_job([*found, *holders.find(jobs)])
         if is_selecting:
             found = _select(found, jobs, age_s, failures.append)
-            found = found if dry_run else nodes.delete(found)
+        if is_selecting and not dry_run:
+            deleted = nodes.delete([item for item in found if not item.directory.is_copy])
+            found = sort_by_job([*deleted, *holders.delete([item for item in found if item.directory.is_copy])])
     found = [item for item in found if item.exists]
     if as_json:
         click.echo(json.dumps([_to_json(item) for item in found], indent=2))
-    elif found:
-        click.echo(format_table([_format_row(item) for item in found]))
+    # Each batch job has a copy of its output, and a row for each would hide the directories.
+    elif rows := [_format_row(item) for item in found if not item.directory.name.endswith("-output")]:
+        click.echo(format_table(rows))
     for text in failures:
         job_commands.print_notice(text)
     verb = "found" if not is_selecting else "would delete" if dry_run else "deleted"
-    size = format_size(sum(item.directory.size for item in found))
+    own, copies = ([item for item in found if item.directory.is_copy == is_copy] for is_copy in (False, True))
+    amounts = _describe_amount(own, "director") + (f", and {_describe_amount(copies, 'cop')}" if copies else "")
     advice = "; `flurm clean JOB` or --older-than deletes some" if found and not is_selecting else ""
-    job_commands.print_notice(f"{verb} {len(found):,} director{'y' if len(found) == 1 else 'ies'}, {size}{advice}")
+    job_commands.print_notice(f"{verb} {amounts}{advice}")
     return int(bool(failures))
+
+
+def _describe_amount(found: list[Found], stem: str) -> str:
+    size = format_size(sum(item.directory.size for item in found))
+    return f"{len(found):,} {stem}{'y' if len(found) == 1 else 'ies'}, {size}"
 
 
 def _find_uid(user: str | None, controller: ControllerClient) -> int:
@@ -108,7 +121,7 @@ def _format_row(item: Found) -> dict[str, object]:
         "job": item.job,
         "size": "at least " * directory.is_partial + format_size(directory.size),
         "ended": "not yet" if end_s is None else time.strftime("%Y-%m-%d", time.localtime(end_s)),
-        "nodes": hostlist.fold_sorted(item.nodes),
+        "nodes": hostlist.fold_sorted(item.nodes) + " (copy)" * directory.is_copy,
         "directory": directory.name,
     }
 
@@ -121,5 +134,6 @@ def _to_json(item: Found) -> dict[str, object]:
         "is_size_partial": directory.is_partial,
         "end_s": None if directory.ended_s is None else int(directory.ended_s),
         "nodes": item.nodes,
+        "is_copy": directory.is_copy,
         "directory": directory.name,
     }

@@ -34,6 +34,7 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
 
     Either the sources or the destination have the form JOB:PATH, where PATH is relative to the job's working directory.
     The last component of a source may be a shell pattern. Each task of an array is copied into a directory of its own.
+    If the job's node is off, the files come from the second copy of its directory.
 
     A download keeps your edits. A file of the snapshot that the job has not changed replaces no local file. If both you
     and the job have changed a file, yours stays and the exit status is 1.

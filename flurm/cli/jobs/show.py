@@ -21,6 +21,8 @@ from flurm.client.sync.expiry import describe_directories, directory_of
 from protocol.errno import Errno
 from protocol.messages import JobInfo
 
+MAX_WITH_COPIES = 20
+"""The number of an array's tasks for whose copies the nodes are asked."""
 _SINGLE_ID = re.compile(r"[1-9][0-9]{0,8}(?:[_+][0-9]{1,6})?")
 
 
@@ -31,28 +33,42 @@ def command(config_path: Path | None, job: str) -> int:
     """Show the details of a job, in the format of `scontrol show job`.
 
     Unlike scontrol, this command still knows a job for seven days after its end on a new cluster (job_retention).
-    For a job with --sync, it adds the job's directory and whether that expires (job_directory_days).
+    For a job with --sync, it adds the job's directory and whether that expires (job_directory_days). It also says
+    which nodes have the second copies of the directory and of the output, and when they were made.
 
     \b
     Example:
       flurm show 12
     """
     # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
-    is_range, records, directories = "[" in job, [], {}
+    is_range, records, directories, copies = "[" in job, [], {}, {}
     if is_range or _SINGLE_ID.fullmatch(job):
         with job_commands.connect(config_path) as controller:
             records = _fetch_records(job, controller, is_range=is_range)
             directories = describe_directories(records, controller)
+            copies = {record.job_id: _describe_copies(record, controller) for record in records[:MAX_WITH_COPIES]}
     if not records:
         return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
     if not (records := [record for record in records if record.job_id != PLACEHOLDER_JOB_ID]):
         raise click.ClickException(f"job {job} was cancelled while pending, so no details were recorded")
     for record in sorted(records, key=array_task_ids):
         text = format_job(record, time.time(), one_line=False, details=False, threads={})
-        if line := directories.get(record.job_id):
+        for line in filter(None, [directories.get(record.job_id), *copies.get(record.job_id, ())]):
             text = text.replace("\n   WorkDir=", f"\n   {line}\n   WorkDir=", 1)
         click.echo(text, nl=False)
     return 0
+
+
+def _describe_copies(job: JobInfo, controller: ControllerClient) -> list[str]:
+    if not _may_have_copies(job, controller) or controller.uid not in (0, job.user_id):
+        return []
+    from flurm.client.copies import describe_copies  # Slow to import.
+
+    return describe_copies(job, controller)
+
+
+def _may_have_copies(job: JobInfo, controller: ControllerClient) -> bool:
+    return bool(job.batch_flag and (job.batch_host or job.restart_cnt)) and controller.config.slurm_conf is None
 
 
 def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo]:
@@ -71,7 +87,7 @@ def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -
         if is_range and not records:
             raise
         return records
-    if any(map(directory_of, records)):
+    if any(map(directory_of, records)) or (len(records) == 1 and _may_have_copies(records[0], controller)):
         return records
     # A finished job could be purged before scontrol asks again.
     return records if is_range or (len(records) == 1 and jobs.is_finished(records[0])) else []

@@ -11,9 +11,12 @@ import posixpath
 from collections.abc import Sequence
 from functools import cache, partial
 from pathlib import Path
+from typing import TypeVar
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.copies import find_directory_copies
+from flurm.client.cp.copy_end import CopyEnd
 from flurm.client.cp.local_edits import EditGuard, Origin
 from flurm.client.cp.node_files import RETRY_S, NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.transfer import Copier, LocalEnd, Reply, Source, call
@@ -30,6 +33,7 @@ from protocol.extensions import CopyFiles
 from protocol.messages import JobInfo
 
 MAX_CONCURRENT_NODES = 8
+_E = TypeVar("_E", bound="NodeEnd | CopyEnd")
 
 
 class NodeEnd(NodeFiles):
@@ -74,6 +78,7 @@ class JobDirectory:
             raise CommandError(f"job {self._name} has a directory on {hostlist.fold_sorted(names)}, not on {node}")
         directory_name = posixpath.basename(own or "")
         self._ends = [NodeEnd(controller, name, job.job_id, directory_name) for name in ([node] if node else names)]
+        self._controller, self._runs, self._is_node_chosen = controller, runs, node is not None
         self._latest = self._ends[: 1 if node else len(runs[0])]
 
     def download(self, text: str, destination: str, copier: Copier, guard: EditGuard, *, is_directory: bool) -> None:
@@ -83,18 +88,25 @@ class JobDirectory:
             source = Source(*posixpath.split(self._root), _names_contents(text))
         else:
             source = Source(*posixpath.split(path), _names_contents(text))
-        found = _find(self._ends, source)
+        ends: list[NodeEnd | CopyEnd] = [*self._ends]
+        found = _find(ends, source)
+        self._replace_with_copies(ends, found, source, copier)
         holders = {end: reply for end, reply in found.items() if isinstance(reply, Reply) and reply.identity}
         failures = {end: error for end, error in found.items() if isinstance(error, CommandError)}
-        first = next((end for end in self._ends if end in holders or end in failures), None)
+        first = next((end for end in ends if end in holders or end in failures), None)
         if first is None:
             if not found:
                 raise self._missing(self._ends)
             nodes = hostlist.fold_sorted(end.node for end in found)
-            raise CommandError(f"job {self._name} has no {text} in {self._work_dir} on {nodes}")
+            copies = "".join(
+                f"; {end.node} is off, so this is {end.describe()}" for end in found if isinstance(end, CopyEnd)
+            )
+            raise CommandError(f"job {self._name} has no {text} in {self._work_dir} on {nodes}{copies}")
         if first in failures:  # Another node's files may be older, so only the user can choose them.
             advice = "".join(f"; {end.node} has {text or 'one'} too: use --node {end.node}" for end in [*holders][:1])
             raise CommandError(self._describe(failures[first]) + advice)
+        if isinstance(first, CopyEnd):
+            copier.log(f"{first.node} is off or unreachable; copying from {first.describe()}")
         for error in failures.values():
             copier.log(self._describe(error, "may have more files"))
         if others := [end.node for end, reply in holders.items() if reply.identity != holders[first].identity]:
@@ -112,6 +124,25 @@ class JobDirectory:
             copier.copy(first, source, local, destination, is_directory=is_directory or not holders[first].is_literal)
         except NodeOffError as error:
             raise CommandError(self._describe(error)) from None
+
+    def _replace_with_copies(
+        self, ends: list[NodeEnd | CopyEnd], found: dict[NodeEnd | CopyEnd, Reply | CommandError], source: Source,
+        copier: Copier,
+    ) -> None:  # fmt: skip
+        """Look for the source in the copies of the nodes that are off."""
+        for index, end in enumerate(ends):
+            if not (self._has_snapshot and isinstance(found.get(end), NodeOffError)):
+                continue
+            nodes = next(nodes for nodes in self._runs if end.node in nodes)
+            copies = find_directory_copies(
+                self._controller, end.node, posixpath.basename(self._root), nodes.index(end.node)
+            )
+            # The latest run has started from the copy of an earlier one.
+            is_any = nodes is self._runs[0] and not self._is_node_chosen
+            if copy := next((copy for copy in copies if is_any or copy.head.labels["node"] == end.node), None):
+                del found[end]
+                ends[index] = CopyEnd(end.node, copy, self._root, copier.log)
+                found |= _find(ends[index : index + 1], source)
 
     def upload(self, text: str, destination: str, copier: Copier, *, is_directory: bool) -> None:
         """Copy a local path to the job. Raises CommandError."""
@@ -173,10 +204,10 @@ def _nodes_of_runs(job: JobInfo, controller: ControllerClient) -> list[list[str]
     return runs
 
 
-def _find(ends: Sequence[NodeEnd], source: Source) -> dict[NodeEnd, Reply | CommandError]:
+def _find(ends: Sequence[_E], source: Source) -> dict[_E, Reply | CommandError]:
     """Look for a source on several nodes. Those without the job's directory are left out."""
 
-    def find(end: NodeEnd) -> Reply | CommandError:
+    def find(end: _E) -> Reply | CommandError:
         try:
             return call(end, "find", source.directory, pattern=source.pattern)[0]
         except CommandError as error:

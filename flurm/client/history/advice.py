@@ -64,7 +64,9 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
         case RunCause.GPU_MEMORY:
             return "The job took GPU memory that other jobs on its GPU had asked for. Raise --gpus or --gpu-mem."
         case RunCause.NODE_FAILURE if not job.retries:
-            return "The job lost a node. With checkpoints on shared storage and --retries, it can continue elsewhere."
+            return (
+                "The job lost a node. With --retries, it continues elsewhere from checkpoints in its --sync directory."
+            )
         case RunCause.LAUNCH_FAILURE:
             return "The node could not start the job. Ask an administrator to check the node's log and its Prolog."
         case RunCause.EXIT if job.runs[-1].exit_status == Errno.ESLURMD_IO_ERROR:
@@ -82,7 +84,7 @@ def _advise_on_moved_directory(job: JobRuns) -> str:
     if not (earlier := [name for name in first_nodes if name != first_nodes[-1]]):
         return ""
     return (
-        f"The job moved from {earlier[-1]} to {first_nodes[-1]}. Unless they share its directory, the earlier files "
+        f"The job moved from {earlier[-1]} to {first_nodes[-1]}. Files that were not in its copy or on shared storage "
         f"stayed behind: `flurm cp --node {earlier[-1]} {job.display_id}:FILE .` fetches one."
     )
 

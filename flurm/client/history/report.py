@@ -42,7 +42,7 @@ class RunInfo:
         gpu_percent: The average utilization of the run's GPUs, or `None` if it was not measured.
         gpu_mem_mib: The highest GPU memory use, in MiB, or `None` if it was not measured.
         output: A tuple of the run's last lines of output, without control characters.
-        output_note: The reason why `output` is empty, or an empty string.
+        output_note: The reason why `output` is empty, the age of the copy that it is from, or an empty string.
     """
 
     job: str

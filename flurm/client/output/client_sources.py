@@ -13,11 +13,12 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.nodes import find_holders
 from flurm.client.output.parts import Part
 from flurm.client.output.sources import NODE_UNREACHABLE, Chunk, SourceError, Sources
 from flurm.client.steps.node_client import NodeClient
@@ -51,7 +52,7 @@ def client_sources(controller: ControllerClient, timeout_s: float | None = None)
         return reply.number
 
     local = _LocalSource(controller.is_remote_login, lambda name: client_of(name).first_host, timeout_s)
-    return Sources(call_node, local, retries=timeout_s is None)
+    return Sources(call_node, local, retries=timeout_s is None, find_holders=partial(find_holders, controller))
 
 
 class _LocalSource:

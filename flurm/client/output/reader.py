@@ -77,6 +77,7 @@ class OutputReader:
         """Where the output of a job that was submitted to append begins, by stream."""
         self._announced_run: int | None = None
         self._requeues_seen = 0
+        self._runs_from_copies: set[int] = set()
 
     def skip_existing_content(self, submission: JobDescription) -> None:
         """Skip what is already in the output files of a job that is about to be submitted, if it will append.
@@ -245,12 +246,23 @@ class OutputReader:
         if self._is_split and part.run != self._announced_run:
             self._announce(f"run {part.run + 1} on {part.host}:")
         self._announced_run = part.run
-        return ((part.stream, chunk) for chunk in span.read_new(confirm, final_errors))
+        yield from ((part.stream, chunk) for chunk in span.read_new(confirm, final_errors))
+        if span.file.copy and part.run not in self._runs_from_copies:
+            self._runs_from_copies.add(part.run)
+            self._log(
+                f"{part.host} does not serve the output of run {part.run + 1}; this was {span.file.copy.describe()}"
+            )
 
     def _report_unreachable_node(self, job: JobInfo) -> None:
         node = job.batch_host if any(span.file.is_host_unreachable for span in self._latest.values()) else None
         # A site has a shared file system, and may well keep its login hosts from reaching the nodes.
-        if node is not None and node != self.unreachable_node and self._controller.config.slurm_conf is None:
+        is_missing = not all(span.file.copy and span.file.copy.header.is_final for span in self._latest.values())
+        if (
+            node is not None
+            and node != self.unreachable_node
+            and is_missing
+            and self._controller.config.slurm_conf is None
+        ):
             place = describe_unreachable(self._controller, node)
             self._log(f"the output of job {jobs.format_job_id(job)} may be incomplete: it is written on {place}")
         self.unreachable_node = node

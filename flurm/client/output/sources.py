@@ -9,20 +9,26 @@ from __future__ import annotations
 
 import errno
 import re
+import time
 from collections.abc import Callable, Container, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol, TypeVar
 
+from flurm.client.output.copy_source import AskHolder, OutputCopy, find_copy, read_copy
 from flurm.client.output.parts import Part
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.extensions import encode_request
+from protocol.extensions import CopiedOutput, encode_request
+from protocol.job_copies import Holders
 from protocol.job_output import FileStatus, JobOutputRequest, parse_file_status
 from protocol.messages.launch import ForwardData
 from protocol.schema import Record
 
 NODE_UNREACHABLE = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
 _SLOW_ERRORS = (NODE_UNREACHABLE, Errno.ESLURMD_TOO_MANY_RPCS, errno.ETIMEDOUT)
+_LOST_ERRORS = (NODE_UNREACHABLE, Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_INVALID_NODE_NAME)
+HOLDERS_TTL_S = 2.0
 
 T = TypeVar("T")
 CallNode = Callable[[str, MessageType, Record], Record | int]
@@ -64,6 +70,8 @@ class OutputFile:
         self.failures: list[SourceError] = []
         """The errors of the sources that did not answer the latest request."""
         self._fewest_failures = len(sources)
+        self.copy: OutputCopy | None = None
+        """The second copy, if the latest answer came from it."""
 
     @property
     def may_lag(self) -> bool:
@@ -99,10 +107,12 @@ class OutputFile:
                 answer = ask(source)
             except SourceError as failure:
                 self.failures.append(failure)
-                if failure.number in final_errors:
+                # That this host lacks the file says nothing about whether the run has created it.
+                if failure.number in final_errors and (failure.node, failure.number) != (None, errno.ENOENT):
                     break
             else:
                 self._fewest_failures = min(self._fewest_failures, len(self.failures))
+                self.copy = source.found if isinstance(source, _CopySource) else None
                 return answer
         raise self.failures[0]
 
@@ -111,16 +121,22 @@ class Sources:
     """The sources of job output that one user can reach from this process."""
 
     def __init__(
-        self, call_node: CallNode, local: Source | None = None, *, for_third_party: bool = False, retries: bool = False
-    ) -> None:
+        self, call_node: CallNode, local: Source | None = None, *, for_third_party: bool = False, retries: bool = False,
+        find_holders: Callable[[str], Holders] = lambda node: Holders(),
+    ) -> None:  # fmt: skip
         """Prepare to read from nodes, and from the `local` file system if there is one.
 
         `for_third_party` means that the output is for someone other than the job's owner and root. Unless `retries` is
-        set, a node that has not answered in time is not asked again.
+        set, a node that has not answered in time is not asked again. `find_holders` names the nodes that may have a
+        node's copies.
         """
         self._call_node, self._local = call_node, local
         self._for_third_party, self._retries = for_third_party, retries
         self._slow_nodes: dict[str, int] = {}
+        self._find_holders = find_holders
+        self._holders: dict[str, tuple[Holders, float]] = {}
+        self._lost_nodes: dict[str, int] = {}
+        """The errors of the nodes that did not answer their latest request, or do not know the job."""
 
     def open(self, part: Part) -> OutputFile:
         """Return the file of a run, without any request yet."""
@@ -131,24 +147,52 @@ class Sources:
         if self._local is not None:
             substitutes.append(self._local)
         is_host_suspect = part.has_lost_host and not part.is_latest
-        return OutputFile(part, [*substitutes, own_node] if is_host_suspect else [own_node, *substitutes])
+        originals = [*substitutes, own_node] if is_host_suspect else [own_node, *substitutes]
+        return OutputFile(part, [*originals, _CopySource(self._ask_holder, self._stand_ins)])
 
     def status_on_host(self, part: Part) -> FileStatus | None:
-        """Return the status of a run's file on its own node, or None if the node does not provide it."""
+        """Return the status of a run's file on its own node, or None if neither that nor a copy provides it."""
         try:
             return _NodeSource(part.host, self._ask_node).status(part)
         except SourceError:
-            return None
+            copy = find_copy(self._ask_holder, self._stand_ins(part), part)
+            return copy and FileStatus(copy.header.mtime_ns, copy.header.size)
+
+    def find_copy(self, part: Part) -> OutputCopy | None:
+        """Return the newest copy of a run's file that can be reached."""
+        return find_copy(self._ask_holder, self._holders_up(part.host), part)
+
+    def _stand_ins(self, part: Part) -> list[str]:
+        """Return the holders to ask. A file that its own node has lost, or withholds, is not read from a copy."""
+        return self._holders_up(part.host) if part.host in self._lost_nodes and not self._for_third_party else []
+
+    def _holders_up(self, name: str) -> list[str]:
+        return [holder.name for holder in self._holders_of(name).nodes if holder.is_up]
+
+    def _holders_of(self, name: str) -> Holders:
+        if name not in self._holders or self._holders[name][1] < time.monotonic():
+            self._holders[name] = self._find_holders(name), time.monotonic() + HOLDERS_TTL_S
+        return self._holders[name][0]
+
+    def _ask_holder(self, name: str, request: CopiedOutput) -> bytes | None:
+        reply = self._call_node(name, MessageType.REQUEST_FORWARD_DATA, encode_request(request))
+        return reply.data if isinstance(reply, ForwardData) else None
 
     def _ask_node(self, name: str, request: JobOutputRequest) -> ForwardData:
         """Send a request for output to a node. Raises SourceError."""
         if name in self._slow_nodes:
             raise SourceError(self._slow_nodes[name], name)
+        was_unreachable = self._lost_nodes.get(name) == NODE_UNREACHABLE
+        if was_unreachable and (holders := self._holders_of(name)).nodes and not holders.is_origin_up:
+            raise SourceError(NODE_UNREACHABLE, name)  # Each chunk would wait for a timeout.
+        self._lost_nodes.pop(name, None)
         request = request._replace(for_third_party=self._for_third_party)
         reply = self._call_node(name, MessageType.REQUEST_FORWARD_DATA, encode_request(request))
         if isinstance(reply, ForwardData):
             return reply
         number = reply if isinstance(reply, int) else Errno.SLURM_UNEXPECTED_MSG_ERROR
+        if number in _LOST_ERRORS:
+            self._lost_nodes[name] = number
         if number in _SLOW_ERRORS and not self._retries:
             self._slow_nodes[name] = number
         raise SourceError(number, name)
@@ -162,7 +206,7 @@ class _NodeSource:
 
     def read(self, part: Part, offset: int) -> Chunk:
         reply = self._ask_node(self._name, JobOutputRequest(part.job.job_id, part.stream, offset))
-        return Chunk(reply.data, self._served_path(part, reply))
+        return Chunk(reply.data, _path_of_run(part, reply.address, self._name))
 
     def size(self, part: Part) -> int | None:
         status = self.status(part)
@@ -170,13 +214,38 @@ class _NodeSource:
 
     def status(self, part: Part) -> FileStatus | None:
         reply = self._ask_node(self._name, JobOutputRequest(part.job.job_id, part.stream, 0, for_status=True))
-        self._served_path(part, reply)
+        _path_of_run(part, reply.address, self._name)
         return parse_file_status(reply.data)
 
-    def _served_path(self, part: Part, reply: ForwardData) -> Path:
-        """Return the path in a reply. Raises SourceError if it belongs to a later run."""
-        path = Path(part.job.work_dir or "", reply.address or "")
-        has_file_per_run = re.search("%[0-9]*r", part.pattern or "")
-        if has_file_per_run and not part.is_latest and path != part.path:
-            raise SourceError(errno.ENOENT, self._name)
-        return path
+
+class _CopySource:
+    """The second copy of the file, on another node."""
+
+    def __init__(self, ask: AskHolder, list_holders: Callable[[Part], list[str]]) -> None:
+        self._ask, self._list_holders = ask, list_holders
+        self.found: OutputCopy | None = None
+
+    def read(self, part: Part, offset: int) -> Chunk:
+        return self._read(part, offset)[1]
+
+    def size(self, part: Part) -> int:
+        return self._read(part, None)[0].header.size
+
+    def _read(self, part: Part, offset: int | None) -> tuple[OutputCopy, Chunk]:
+        holders = self._list_holders(part)
+        known = self.found if self.found and self.found.holder in holders else find_copy(self._ask, holders, part)
+        self.found = None
+        with suppress(OSError):
+            if known is not None:
+                self.found, data = read_copy(self._ask, known.holder, part, offset)
+                return self.found, Chunk(data, _path_of_run(part, self.found.header.path, known.holder))
+        raise SourceError(errno.ENOENT, part.host)
+
+
+def _path_of_run(part: Part, served: str | None, node: str) -> Path:
+    """Return the path that a node has served. Raises SourceError if it belongs to a later run."""
+    path = Path(part.job.work_dir or "", served or "")
+    has_file_per_run = re.search("%[0-9]*r", part.pattern or "")
+    if has_file_per_run and not part.is_latest and path != part.path:
+        raise SourceError(errno.ENOENT, node)
+    return path

@@ -31,7 +31,7 @@ class Tail(NamedTuple):
 
 
 class RunOutput(NamedTuple):
-    """The last lines of a run's output, or a sentence that says why there are none."""
+    """The last lines of a run's output, and a sentence that says why there are none or that they are a copy."""
 
     lines: tuple[str, ...] = ()
     note: str = ""
@@ -114,7 +114,8 @@ def _read_stream(sources: Sources, job: JobRuns, run: JobRun, stream: str) -> Ru
             cause = ": its file system does not respond"
         return RunOutput(note=f"The output file {_format_line(str(part.path))} cannot be read{cause}.")
     lines = to_display_lines(data.decode(errors="replace").rstrip())[-MAX_LINES:]
-    return RunOutput(tuple(map(_format_line, lines)), "" if lines else "The run wrote no output.")
+    note = f"This output is from {file.copy.describe()}." if file.copy else ""
+    return RunOutput(tuple(map(_format_line, lines)), note if lines else "The run wrote no output.")
 
 
 def _read_last_bytes(file: OutputFile, start: int, end: int | None) -> bytes:

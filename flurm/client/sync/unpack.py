@@ -1,9 +1,12 @@
 """The program that downloads a snapshot into a job's directory. A node runs it as the job's user.
 
-    python -m flurm.client.sync DIGEST DIRECTORY RUN
+    python -m flurm.client.sync DIGEST DIRECTORY RUN [PLACE]
 
 The directory's marker file serves as a lock between the tasks and nodes that share the directory, and says whether the
 unpacking is complete. If it is, a later run finds the directory as the last one left it.
+
+PLACE says in JSON which part this node plays in a job whose directories have copies. A later run then gets the newest
+files from `restore`, and a notice about that goes to stdout.
 
 Only the marker is synced, so a power failure can lose the content of files. Such a file is too short but still has the
 snapshot's modification time, which a change by the job would have replaced. It alone is unpacked again.
@@ -14,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
+import json
 import os
 import stat
 import sys
@@ -21,7 +25,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -31,14 +35,25 @@ from flurm.client.sync.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.util.output_errors import write_all
 from flurm.util.threads import create_thread_pool
+from flurm.util.tree_copy.listing import describe
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
-from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, marker_text
+from protocol.job_directory import (
+    MANIFEST_NAME,
+    MARKER_NAME,
+    ORIGINALS_NAME,
+    RESTORING,
+    UNPACKING,
+    marker_text,
+    rank_of,
+)
+
+if TYPE_CHECKING:
+    from flurm.client.sync.restore import Restorer
 
 UNAVAILABLE_TIMEOUT_S = 600.0
 """How long one request is repeated while the controllers that may have the snapshot are down or busy."""
 MAX_RETRY_DELAY_S = 5.0
-_INCOMPLETE = b"unpacking\n"
 _BLOCK_BYTES = 512
 
 _T = TypeVar("_T")
@@ -101,8 +116,13 @@ def _download_chunks(digests: list[bytes], gateway: GatewayClient) -> list[bytes
         raise InvalidSnapshotError(f"the download is corrupt: {error}") from None
 
 
-def unpack(source: Source, digest: str, directory: Path, run: int) -> None:
-    """Fill a job's directory for one run, unless another task has done so. Raises CommandError or OSError."""
+def unpack(
+    source: Source, digest: str, directory: Path, run: int, open_restorer: Callable[[], Restorer] | None = None
+) -> str:
+    """Fill a job's directory for one run, unless another task has done so. Raises CommandError or OSError.
+
+    `open_restorer` is given if the directory has copies. The result is a notice for the job's output, or "".
+    """
     directory.parent.mkdir(parents=True, exist_ok=True)
     directory.mkdir(0o700, exist_ok=True)
     marker = os.open(directory / MARKER_NAME, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
@@ -110,26 +130,52 @@ def unpack(source: Source, digest: str, directory: Path, run: int) -> None:
         with contextlib.suppress(OSError):  # Some parallel file systems are mounted without locks.
             fcntl.flock(marker, fcntl.LOCK_EX)
         previous, wanted = os.read(marker, 256), marker_text(digest, run)
-        if previous != wanted:
-            _fill(source, os.fsencode(directory), marker, previous)
-            _write_marker(marker, wanted)
+        if previous == wanted:
+            return ""
+        root, notice = os.fsencode(directory), ""
+        if open_restorer and run and (restorer := open_restorer()).is_needed(previous):
+            aside = restorer.set_aside(previous)
+            _write_marker(marker, RESTORING)
+            _fill(source, root, marker, RESTORING, records_originals=True)
+            notice = restorer.restore() + aside
+        else:
+            _fill(source, root, marker, previous, records_originals=open_restorer is not None)
+        _write_marker(marker, wanted)
+        return notice
     finally:
         os.close(marker)
 
 
-def _fill(source: Source, root: bytes, marker: int, previous: bytes) -> None:
+def _fill(source: Source, root: bytes, marker: int, previous: bytes, *, records_originals: bool) -> None:
     packed, manifest = source.manifest()
     mtimes_ns = manifest.mtimes_by_path()
-    if previous == _INCOMPLETE:
-        _write_tree(source, root, manifest, manifest.files)
     # Without a marker, either the job has removed it, or the directory is new and has at most a failed launch's output.
-    elif previous or any(_is_intact(root, file) for file in manifest.files):
+    if previous not in (UNPACKING, RESTORING) and (previous or any(_is_intact(root, file) for file in manifest.files)):
         _write_files(source, root, [file for file in manifest.files if _is_cut_off(root, file, mtimes_ns)], mtimes_ns)
     else:
-        _write_marker(marker, _INCOMPLETE)
-        _write_tree(source, root, manifest, [file for file in manifest.files if _status(root, file) is None])
+        files = [file for file in manifest.files if previous or _status(root, file) is None]
+        if not previous:
+            _write_marker(marker, UNPACKING)
+        originals = _write_inputs(source, root, manifest, files)
+        if records_originals:
+            _record_originals(root, originals)
     if not _is_intact(root, copy := File(MANIFEST_NAME.encode(), len(packed), False, ())):
         _create(root, copy, lambda _, fd: write_all(fd, packed), {})
+
+
+def _write_inputs(source: Source, root: bytes, manifest: Manifest, files: list[File]) -> list[bytes]:
+    """Put everything that a job starts with into its new directory. A restore comes after this.
+
+    Return the paths of the files that every later run can get in the same way, and that therefore need no copy.
+    """
+    _write_tree(source, root, manifest, files)
+    return [file.path for file in files]
+
+
+def _record_originals(root: bytes, paths: list[bytes]) -> None:
+    statuses = ((os.fsdecode(path), os.lstat(root + b"/" + path)) for path in paths)
+    data = json.dumps({path: describe(path, status).version for path, status in statuses}).encode()
+    _create(root, File(ORIGINALS_NAME.encode(), len(data), False, ()), lambda _, fd: write_all(fd, data), {})
 
 
 def _write_marker(marker: int, text: bytes) -> None:
@@ -202,14 +248,23 @@ def _is_cut_off(root: bytes, file: File, mtimes_ns: dict[bytes, int]) -> bool:
     return info.st_mtime_ns == mtimes_ns.get(file.path) and info.st_size % _BLOCK_BYTES == 0
 
 
+def _open_restorer(text: str, directory: Path) -> Restorer:
+    from flurm.client.sync.restore import Place, Restorer  # A first run need not wait for these imports.
+
+    job_id, node, nodes, outputs = json.loads(text)
+    return Restorer(client_from_config(), Place(job_id, node, rank_of(node, nodes) or 0, outputs), directory)
+
+
 def main() -> int:
     """Unpack the snapshot that the arguments name. A failure is described on stderr."""
-    digest, directory, run = sys.argv[1:]
+    digest, directory, run, *place = sys.argv[1:]
+    source = Source(lambda: client_from_config().gateway(), digest)
+    open_restorer = partial(_open_restorer, place[0], Path(directory)) if place else None
     try:
-        unpack(Source(lambda: client_from_config().gateway(), digest), digest, Path(directory), int(run))
+        print(unpack(source, digest, Path(directory), int(run), open_restorer), flush=True)
     except OSError as error:
         print(f"{os.fsdecode(error.filename or directory)}: {error.strerror}", file=sys.stderr)
-    except (CommandError, NotConfiguredError) as error:
+    except (CommandError, NotConfiguredError, RpcError) as error:
         print(error, file=sys.stderr)
     else:
         return 0

@@ -16,6 +16,7 @@ from flurm.core.effects import Reply
 from flurm.core.records.array_index import ArrayIndex
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.burst_buffer import BufferPools, BurstBufferSettings
+from flurm.core.records.copies import CopyCount
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.dependency_index import DependencyTarget
 from flurm.core.records.fault_tolerance import RunLease
@@ -412,6 +413,8 @@ class Cluster(Record, frozen=True):
     """The nodes that each uid's jobs avoid or have recently avoided."""
     quarantines: Map[str, Quarantine] = Map()
     """The latest quarantine by node name."""
+    copy_counts: Map[str, CopyCount] = Map()
+    """How many jobs of each node have a second copy of their files (`flurm.core.jobs.copies`)."""
     rollout: Rollout | None = None
     """The latest upgrade of all hosts with a package (`flurm.core.nodes.rollout`)."""
     directory: UserDirectory | None = None

@@ -6,6 +6,7 @@ import msgspec
 
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
+from flurm.core.records.copies import JobDirectory
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
@@ -552,6 +553,8 @@ class Job(Record, frozen=True):
     """When a finished job's end was recorded, if that was later than `end_s`. MinJobAge counts from then."""
     lost_nodes: tuple[str, ...] = ()
     """The nodes that the latest run has left without their cleanup (`flurm.core.fencing.lost_runs`)."""
+    directories: tuple[JobDirectory, ...] = ()
+    """Where the files of a job with a snapshot are, in the order of their ranks (`flurm.core.jobs.copies`)."""
     output_start: tuple[int, int] | None = None
     """The sizes of stdout and stderr when the first run opened them to append. Later starts are in `runs`."""
 

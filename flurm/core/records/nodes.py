@@ -46,6 +46,8 @@ class NodeFacts(Record, frozen=True):
     """Whether the daemon implements fencing, stall detection and time limits. slurmd and older flurmd do not."""
     unpacks_code: bool = False
     """Whether the daemon implements --sync. False before machine version 7."""
+    restores_copies: bool = False
+    """Whether the daemon restores the copy of a job's directory. False without `Settings.has_lab_defaults`."""
     helper_features: tuple[str, ...] = ()
     active_helper_features: tuple[str, ...] = ()
     """The changeable features that the node's helper programs offer, and those that they report as active."""

@@ -1,4 +1,4 @@
-"""The handler for requests about the copies that this node holds (`protocol.extensions.StoredCopy`).
+"""The handler for requests about the copies that this node holds (`StoredCopy` and `CopiedOutput`).
 
 The store is private to the daemon's user. A copy's owner is a name, so a holder needs no account for it. The owner may
 read the copy, and only daemons may change it.
@@ -9,8 +9,14 @@ from __future__ import annotations
 import errno
 import threading
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
+import msgspec
+
+from flurm.node.copies.cleanup import CopyCleaner
+from flurm.node.copies.output_store import OutputStore
+from flurm.node.daemon.allocation_check import query_job_phase
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.settings import FlurmdSettings
@@ -20,8 +26,9 @@ from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError
 from flurm.util.tree_copy.store import READ_OPERATIONS, Store
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
+from protocol.directory_cleanup import Reply, Request
 from protocol.errno import Errno
-from protocol.extensions import StoredCopy
+from protocol.extensions import CopiedOutput, StoredCopy
 from protocol.messages.launch import ForwardData
 
 STORE_DIR = "copies"
@@ -32,6 +39,17 @@ _daemon_slots = threading.BoundedSemaphore(16)
 def open_store(settings: FlurmdSettings) -> Store:
     """Return this node's store."""
     return Store(Path(settings.spool_dir, STORE_DIR))
+
+
+def open_output_store(settings: FlurmdSettings) -> OutputStore:
+    """Return this node's store of output. No copy of a directory can have its name."""
+    return OutputStore(Path(settings.spool_dir, STORE_DIR, "_output"))
+
+
+def open_cleaner(system: NodeSystem) -> CopyCleaner:
+    """Return the object that lists and deletes the copies on this node."""
+    settings = system.env.settings
+    return CopyCleaner(open_store(settings), open_output_store(settings), partial(query_job_phase, system=system))
 
 
 def is_owner(caller: Identity, owner: str) -> bool:
@@ -55,6 +73,40 @@ def serve(request: StoredCopy, exchange: RpcExchange, system: NodeSystem) -> Res
         return store.execute(request.name, fields, data)
 
     return in_background(execute, is_daemon=caller.uid in settings.trusted_uids)
+
+
+def serve_output(request: CopiedOutput, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """Read the copy of an output file from an `offset`, or append to the copies of several `files`."""
+    settings, caller = system.env.settings, exchange.identity
+    is_daemon = caller.uid in settings.trusted_uids
+
+    def execute() -> bytes:
+        store, (fields, data) = open_output_store(settings), operations.decode(request.data)
+        try:
+            if fields["do"] == "append" and is_daemon:
+                return operations.encode({"stored": store.append(fields["files"], data)})
+            if fields["do"] != "read":
+                raise CopyError(errno.EACCES, "only a node's daemon may change a copy")
+            header = store.header(fields["job_id"], request.origin, fields["stream"])
+            if header is None or not (is_daemon or is_owner(caller, header.owner)):
+                raise CopyError(errno.ENOENT, "there is no such copy")
+            chunk = b"" if fields["offset"] is None else store.read(header, fields["offset"])
+            return operations.encode({"header": msgspec.to_builtins(header)}, chunk)
+        except CopyError as error:
+            return error.encode()
+        except (KeyError, TypeError, OverflowError) as error:
+            raise ValueError(str(error)) from None
+
+    return in_background(execute, is_daemon=is_daemon)
+
+
+def serve_cleanup(request: Request, caller: Identity, system: NodeSystem) -> Reply:
+    """List or delete the caller's copies, or for root those of the user whom the request names."""
+    owner = Identity(0, 0, name=request.user or None) if caller.uid in system.env.settings.trusted_uids else caller
+    try:
+        return open_cleaner(system).answer(request, partial(is_owner, owner))
+    except OSError as error:
+        return Reply(error=f"cannot use the copies: {error.strerror}")
 
 
 def in_background(work: Callable[[], bytes], *, is_daemon: bool) -> DeferredResponse:

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flurm.node import job_directory
+from flurm.node.copies.service import serve_cleanup
 from flurm.node.daemon import job_user
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.allocation_check import JobPhase, query_job_phase
@@ -56,6 +57,11 @@ def serve(request: CleanDirectories, exchange: RpcExchange, system: NodeSystem) 
     """List or delete a user's job directories in the background."""
 
     def clean() -> Response:
+        reply = serve_cleanup(request.data, exchange.identity, system) if request.data.for_copies else clean_own()
+        data = msgspec.json.encode(reply)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
+
+    def clean_own() -> Reply:
         cleaner = Cleaner(
             spool_dir=Path(system.env.settings.spool_dir),
             uid=directories_owner(request, system),
@@ -64,8 +70,7 @@ def serve(request: CleanDirectories, exchange: RpcExchange, system: NodeSystem) 
             run_as_user=lambda operation, block: request_file_op(operation, system, block),
             caller=exchange.identity,
         )
-        data = msgspec.json.encode(cleaner.answer(request.data))
-        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
+        return cleaner.answer(request.data)
 
     return DeferredResponse(clean, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
 

@@ -13,7 +13,7 @@ from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, rc_response
 from flurm.node.daemon.user_file_ops import request_file_op
-from flurm.node.output_records import load_paths, opened_file, stale_before_ns
+from flurm.node.output_records import build_read_request, load_paths
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -46,15 +46,9 @@ def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | Def
 
     def read_as_owner() -> Response:
         """Read the requested chunk as the job's owner and return the response."""
-        operation = {"do": "read", "path": paths[request.stream], "offset": request.offset}
-        operation |= {
-            "opened": opened_file(spool_dir, paths, request.stream),
-            "for_third_party": request.for_third_party,
-            "for_status": request.for_status,
-        }
-        error_number, data = request_file_op(
-            paths | operation | {"stale_before_ns": stale_before_ns(spool_dir, paths)}, system
-        )
+        operation = build_read_request(spool_dir, paths, request.stream) | {"do": "read", "offset": request.offset}
+        operation |= {"for_third_party": request.for_third_party, "for_status": request.for_status}
+        error_number, data = request_file_op(operation, system)
         if error_number:
             return rc_response(error_number)
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(paths[request.stream], len(data), data))

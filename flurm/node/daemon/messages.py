@@ -14,7 +14,7 @@ from flurm.slurm.launch.spec import NO_VAL, LaunchSpec, SignalTarget, StepKey
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
-LEASES = "flurmd_leases"
+LEASES, COPIES = "flurmd_leases", "flurmd_copies"
 
 REGISTER = "register"
 """A cast that makes the registrar register the node again."""
@@ -29,6 +29,30 @@ srun would give up on a later reply, so it then gets a success and learns of any
 
 class RenewLeases(msgspec.Struct, frozen=True):
     """A cast that makes the node renew the leases of its fenced runs now."""
+
+
+class StepLaunched(msgspec.Struct, frozen=True):
+    """A cast that a step of a job now writes the output of its script, or uses its directory."""
+
+    job_id: int
+    run: int
+    is_batch: bool
+    uid: int
+    display_id: str
+    directory_name: str = ""
+    digest: str = ""
+    rank: int | None = None
+    """The position of this node in the run, or None if the job has no directory to copy."""
+
+
+class JobStopped(msgspec.Struct, frozen=True):
+    """A cast that a job's last step on this node has ended. `ended_s` is 0 if the time is unknown."""
+
+    job_id: int
+    restart_count: int
+    ended_s: float
+    is_clean: bool
+    is_lost: bool
 
 
 class ReplyFallback(msgspec.Struct, frozen=True):

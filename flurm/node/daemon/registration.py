@@ -25,6 +25,7 @@ from protocol.messages.nodes import NodeRegistration, PingResponse, SlurmdStatus
 from protocol.registration_flags import (
     CODE_FLAG,
     CONFINEMENT_FLAGS,
+    COPIES_FLAG,
     FLURMD_FLAG,
     GPU_IMAGES_FLAG,
     IMAGES_FLAG,
@@ -108,6 +109,7 @@ def build_registration(
         free_mem=host_status.free_memory_mib,
         step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.component) for key in steps],
         flags=FLURMD_FLAG
+        | COPIES_FLAG
         | SUPERVISION_FLAG
         | CODE_FLAG
         | (TLS_FLAG if settings.serves_tls else 0)

@@ -57,6 +57,7 @@ from protocol.extensions import (
     TO_NODE,
     Callers,
     CleanDirectories,
+    CopiedOutput,
     CopyFiles,
     Extension,
     OpenTunnel,
@@ -334,6 +335,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,
+    CopiedOutput: copy_service.serve_output,
     CleanDirectories: directory_cleanup.serve,
     ReadJobFiles: job_files.serve_many,
 }

@@ -17,8 +17,8 @@ import structlog
 from msgspec import structs
 
 from flurm.node import private_dirs, spool
+from flurm.node.daemon import copy_events, reports
 from flurm.node.daemon import messages as m
-from flurm.node.daemon import reports
 from flurm.node.daemon.job_state import NodeJob, State, StepsActor, current_settings, job_owner_uid
 from flurm.node.daemon.prolog_epilog import EpilogFinished, put_bounded
 from flurm.node.login_env import LOGIN_STAGE
@@ -265,6 +265,7 @@ def _report_end(steps: StepsActor, result: m.StepResult, state: State) -> None:
     If the controller already considers the step lost, nothing is sent and the result counts as acknowledged.
     """
     key = result.event.key
+    copy_events.announce_end(steps, result.event, state.jobs[key.job_id])
     if key in state.jobs[key.job_id].disowned:
         steps.cast(m.STEPS, m.Acknowledged(key, nothing_left=True))
     elif not key.is_batch:

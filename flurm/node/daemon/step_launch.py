@@ -11,7 +11,7 @@ import structlog
 from msgspec import Struct, structs
 
 from flurm.node import spool
-from flurm.node.daemon import allocation_check, reports, step_completion
+from flurm.node.daemon import allocation_check, copy_events, reports, step_completion
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.job_state import NodeJob, State, StepsActor, current_settings
 from flurm.node.daemon.prolog_epilog import PrologFinished
@@ -84,6 +84,7 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
         await_prolog(spec.key, prolog, job, state)
     else:
         state.scripts.skip_prolog((spec.job_id, spec.restart_count), request.prolog, persist=spec.key.is_srun_step)
+    copy_events.announce_launch(steps, spec)
     log.info("job launched", job=spec.job_id, step=spec.key.step, uid=spec.uid, restarts=spec.restart_count)
     return 0
 

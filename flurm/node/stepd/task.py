@@ -183,7 +183,8 @@ class _TaskSetup:
         if is_script:
             _wait_for_release(self.channel)
         environment: dict[str, str] = plan["environment"] | task_plan.get("environment", {})
-        if unpack_error := job_directory.unpack_code(plan):
+        unpack_error, unpack_notice = job_directory.unpack_code(plan)
+        if unpack_error:
             _send_to_stepd(self.channel, {"log": unpack_error})  # The output may be on the same full disk.
         fallback = missing_directory.find_fallback(plan, task_plan)
         if fallback and fallback.is_fatal:
@@ -207,6 +208,8 @@ class _TaskSetup:
             _wait_for_release(self.channel)
         if unpack_error:
             _exit_with_error(plan, unpack_error, UNPACK_FAILED)
+        if unpack_notice:
+            os.write(2, os.fsencode(f"flurm: {unpack_notice}\n"))
         if fallback and fallback.is_fatal:
             _exit_with_error(plan, fallback.message, UNPACK_FAILED)
         if fallback:

@@ -65,7 +65,9 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
     if text is None:
         pending = reasons.get(job.id) or PendingReason(job.reason, job.reason_text, job.start_s)
         text = _describe_queued(cluster, job, pending, reasons, now_s)
-        if pending.avoided and (avoided := describe_avoidance(cluster, job, pending.avoided, now_s)):
+        if (pending.avoided or job.directories) and (
+            avoided := describe_avoidance(cluster, job, pending.avoided, now_s)
+        ):
             lacks_nodes = pending.reason is Reason.RESOURCES and job.spec.code is None
             text = f"is waiting for other nodes: {avoided}" if lacks_nodes else f"{text}; {avoided}"
         if pending.reason in _WAITS_FOR_NODES and (first_node := describe_first_node(cluster, job, now_s)):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from flurm.config.plugstack import PluginLine
 
@@ -12,6 +12,8 @@ class CodeSection(TypedDict):
 
     digest: str
     directory: str
+    nodes: NotRequired[str]
+    """The run's nodes in the order of their ranks, if their directories are copied and restored."""
 
 
 class RunOptions(TypedDict, total=False):

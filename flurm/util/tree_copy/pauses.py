@@ -41,7 +41,7 @@ class Look(NamedTuple):
 
     time_s: float
     digest: int
-    """A number that changes with any entry."""
+    """A number that changes with any entry, and when a file is closed."""
     sightings: list[Sighting]
 
 
@@ -53,7 +53,7 @@ def look(root: str, left_out: Container[str], since_s: float, watched: Container
         is_recent = entry.ctime_ns >= since_ns or entry.kind == VANISHED
         if (is_recent and len(sightings) < MAX_BUSY) or entry.path in watched:
             sightings.append(Sighting(entry, entry.kind == FILE and _is_open(root, entry.path)))
-    return Look(now_s, digest, sightings)
+    return Look(now_s, hash((digest, *(entry.path for entry, is_open in sightings if is_open))), sightings)
 
 
 def _is_open(root: str, path: str) -> bool:

@@ -56,6 +56,12 @@ def require_room(directory: Path, size: int) -> None:
         raise CopyError(errno.ENOSPC, f"no room: the file system of {directory} is short of inodes")
 
 
+def make_private(directory: Path) -> None:
+    """Create a directory that only this user can enter. It may be the mount point of a new file system."""
+    directory.mkdir(0o700, exist_ok=True)
+    directory.chmod(0o700)
+
+
 class Store:
     """The copies on this host. Thread-safe. The caller decides who may perform an operation."""
 
@@ -94,7 +100,7 @@ class Store:
     def _open(self, name: str, request: Fields, data: bytes) -> Message:
         with self._lock(name):
             if (head := self.head(name)) is None:
-                self.root.mkdir(0o700, exist_ok=True)
+                make_private(self.root)
                 require_room(self.root, 0)
             elif head.owner != request["owner"]:
                 raise CopyError(errno.EEXIST, "another user has a copy of this name")

@@ -18,6 +18,7 @@ from weakref import WeakValueDictionary
 import anyio
 import anyio.to_thread
 
+from flurm.bridge.jobs.copies import list_holders
 from flurm.bridge.jobs.run_history import to_job_runs
 from flurm.client.output.parts import Part
 from flurm.client.output.sources import NODE_UNREACHABLE, OutputFile, SourceError, Sources
@@ -30,6 +31,7 @@ from flurm.portable.output_file import FOREIGN_LINK
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
 from protocol.extensions import encode_request
+from protocol.job_copies import FindHolders, Holders
 from protocol.job_output import JobOutputRequest
 from protocol.schema import Record
 
@@ -194,14 +196,20 @@ class NodeProbes:
         """Do the same as `call_node`, but return the error number of a failure."""
         return await self._run_for_node(name, lambda: query_node(self._env, name, msg_type, record, job, RPC_TIMEOUT_S))
 
+    def find_holders(self, name: str) -> Holders:
+        """Return the nodes that may have a node's copies."""
+        return list_holders(self._env.published.cluster, FindHolders(name))
+
     async def _read_output(self, job: Job, stream: str, for_third_party: bool, read: Callable[[OutputFile], T]) -> T:
         """Apply `read` to the file of a job's latest run. Raises NodeQueryError."""
 
         def call_node(name: str, msg_type: int, request: Record) -> Record | int:
+            if name == job.batch_host and (holders := self.find_holders(name)).nodes and not holders.is_origin_up:
+                return NODE_UNREACHABLE
             return query_node(self._env, name, msg_type, request, job, RPC_TIMEOUT_S)
 
         part = Part(to_job_runs(job), stream, job.restarts, job.batch_host or "", is_latest=True)
-        file = Sources(call_node, for_third_party=for_third_party).open(part)
+        file = Sources(call_node, for_third_party=for_third_party, find_holders=self.find_holders).open(part)
         try:
             return await self._run_for_node(part.host, lambda: read(file))
         except SourceError as error:
@@ -218,4 +226,9 @@ def _read_lines(file: OutputFile, known_size: int) -> OutputTail:
     data, size, path = read_tail(file, known_size=known_size)
     lines, is_cut = to_display_lines(data.decode(errors="replace")), len(data) < size
     whole_lines = lines[1:] if is_cut and len(lines) > 1 else lines
-    return OutputTail("\n".join(whole_lines[-MAX_LINES:]), str(path), size, not is_cut and len(lines) <= MAX_LINES)
+    tail = OutputTail("\n".join(whole_lines[-MAX_LINES:]), str(path), size, not is_cut and len(lines) <= MAX_LINES)
+    return (
+        tail._replace(failure=f"Node {file.part.host} is not responding. This is {file.copy.describe()}.")
+        if file.copy
+        else tail
+    )

@@ -73,7 +73,7 @@ class _WebSource:
     def __init__(self, user: HttpUser, probes: NodeProbes, job: Job) -> None:
         self.uid, self._user, self._probes, self._job = user.uid, user, probes, job
         self.tres_ids = {name: row.id for name, row in user.system.env.published.cluster.registry.tres.items()}
-        self.output = Sources(self._call_node)
+        self.output = Sources(self._call_node, find_holders=probes.find_holders)
 
     def ask_controller(self, request: wire.ForwardData) -> str | None:
         try:

@@ -28,7 +28,16 @@ def cluster():
 
 
 @pytest.mark.parametrize(
-    "name", ["flurmd_steps", "flurmd_reporter", "flurmd_sruns", "flurmd_registrar", "flurmd_leases", "flurmd_gpus"]
+    "name",
+    [
+        "flurmd_steps",
+        "flurmd_reporter",
+        "flurmd_sruns",
+        "flurmd_registrar",
+        "flurmd_leases",
+        "flurmd_gpus",
+        "flurmd_copies",
+    ],
 )
 def test_job_is_reported_after_crash_of_any_actor(cluster, name):
     ready, gate = cluster.fifo("up"), cluster.fifo("go")

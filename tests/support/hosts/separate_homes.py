@@ -27,13 +27,16 @@ class SeparateHomes:
 
     def add_host(self, name: str) -> Host:
         """Boot a host with empty home directories."""
-        host = self.network.add(name)
-        base = self._disk / name if self._disk else "/var/lib/homes"
+        self.mount_disks(host := self.network.add(name))
+        return host
+
+    def mount_disks(self, host: Host) -> None:
+        """Mount the home directories of a host that has booted."""
+        base = self._disk / host.name if self._disk else "/var/lib/homes"
         if self._disk:
             host.check(f"mkdir -p {base}/lib; mount --bind {base}/lib /var/lib")
         for user in ("alice", "bob"):
             host.check(f"install -d -o {user} -g {user} {base}/{user}; mount --bind {base}/{user} /mnt/{user}")
-        return host
 
     def add_controller(self, name: str) -> Host:
         """Join another controller."""

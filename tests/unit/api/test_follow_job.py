@@ -18,6 +18,7 @@ from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
 from protocol.errno import Errno
+from protocol.job_copies import Holders
 
 UNREACHABLE = RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
 COMPLETED = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.COMPLETE)
@@ -42,6 +43,7 @@ def scripted_controller(monkeypatch):
         monkeypatch.setattr(job_monitor, "fetch_with_history", next_response)
         return ControllerClient([], NoneSigner(0, 0, "here"))
 
+    monkeypatch.setattr(client_sources, "find_holders", lambda *_: Holders())
     monkeypatch.setattr(query, "fetch_runs", lambda *_: {})
     monkeypatch.setattr(job_monitor, "PENDING_NOTICE_DELAY_S", -1)
     monkeypatch.setattr(job_monitor, "INITIAL_POLL_DELAY_S", 0)

@@ -26,6 +26,7 @@ from protocol.directory_cleanup import Request
 from protocol.errno import Errno
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
+from protocol.job_copies import CopyReport, CountSingleCopies, FindHolders, GetJobCopies
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
@@ -50,6 +51,10 @@ ON_THE_WIRE = [
     (table.GetJobRuns(7), "runs/7", b""),
     (table.GetJobRuns(7, whole_array=True), "runs/7/array", b""),
     (table.GetRetainedJob(7), "retained/7", b""),
+    (FindHolders("n1"), "holders", b'{"node":"n1","in_use":[]}'),
+    (CopyReport("n1", [], 1, 0, ""), "copied", b'{"node":"n1","directories":[],"jobs":1,"single":0,"reason":""}'),
+    (GetJobCopies(7), "copies/7", b""),
+    (CountSingleCopies(), "singlecopies", b""),
     (table.ListQuotas(), "quotas", b""),
     (QuotaRequest("user", "a", {}), "setquota",
         b'{"scope":"user","name":"a","amounts":{},"force":false,"dry_run":false}'),
@@ -70,10 +75,12 @@ ON_THE_WIRE = [
     (JobOutputRequest(7, "stderr", 9, True, True), "output/7/stderr/9/third-party/status", b""),
     (table.OpenTunnel(7, True, b"{}"), "tunnel/7/batch", b"{}"),
     (table.StoredCopy("job-7-ab.0", b"x"), "copy/job-7-ab.0", b"x"),
+    (table.CopiedOutput("n1", b"x"), "copiedoutput/n1", b"x"),
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
     (table.ReadJobFiles(["job-7-ab"], "m"), "gather", b'{"directory_names":["job-7-ab"],"path":"m"}'),
-    (table.CleanDirectories(5, Request()), "clean/5", b'{"after":"","delete":[],"job_ids":[]}'),
+    (table.CleanDirectories(5, Request()), "clean/5",
+        b'{"after":"","delete":[],"job_ids":[],"for_copies":false}'),
 ]  # fmt: skip
 """Each request with the address and data that running daemons and clients of the previous release use."""
 ROWS = [*table.TO_CONTROLLER.values(), *table.TO_NODE.values()]
@@ -119,7 +126,8 @@ def test_every_request_has_one_handler():
 
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
-    names = "gpus runs retained tolerance quotas notify credentials output files gather copy clean"
+    names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
+    names += " copy copiedoutput holders copies singlecopies"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -133,6 +141,9 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-logout/",
         "/dev/null/flurm-runs/",
         "/dev/null/flurm-retained/",
+        "/dev/null/flurm-holders",
+        "/dev/null/flurm-copies/",
+        "/dev/null/flurm-singlecopies",
         "/dev/null/flurm-gpus",
         "/dev/null/flurm-quotas",
         "/dev/null/flurm-notify",
@@ -198,7 +209,7 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-CHECKED_BY_HANDLER = ("tunnel", "gather", "copy")
+CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput")
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,7 @@ from flurm.bridge.info.response_cache import ListingFilter, ResponseCache
 from flurm.config.records import Config
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.copies import JobDirectory
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.fault_tolerance import IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
@@ -98,6 +99,7 @@ JOB_FIELD_VALUES = {
     "federation": (None, JobFederationState(1), JobFederationState(3, active=1), JobFederationState(3, active=2)),
     "ending_steps": ((),),
     "lost_nodes": ((), ("n1",)),
+    "directories": ((), (JobDirectory(0, 0, "n1"),)),
     "output_start": (None, (4, 0)),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),

@@ -16,6 +16,11 @@ from flurm.client.output.sources import NODE_UNREACHABLE, Chunk, OutputFile, Sou
 from flurm.client.steps.node_client import NodeClient
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.slurm.run_records import JobRuns
+from flurm.client.output import client_sources, reader
+from flurm.util.file_copy.operations import decode, encode
+from msgspec import to_builtins
+from protocol.extensions import CopiedOutput
+from protocol.job_copies import Holder, Holders, OutputHeader
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState, OpenMode
 from protocol.extensions import TO_NODE, decode_request, find_extension
@@ -35,6 +40,8 @@ class FakeCluster:
         self.recorded = {}
         self.files = {}
         """By node: the content, None before the run has opened the file, or an error number."""
+        self.holders, self.copies = Holders(), {}
+        """The copies are the content by the node whose file it is."""
         self.controller = ControllerClient([], NoneSigner(0, 0, "here"))
 
     def start_run(self, host, start):
@@ -45,6 +52,10 @@ class FakeCluster:
 
     def serve(self, node, message):
         self.requests.append(request := decode_request(find_extension(TO_NODE, message), message))
+        if isinstance(request, CopiedOutput):
+            content, offset = self.copies[request.origin], decode(request.data)[0]["offset"] or 0
+            header = OutputHeader(7, request.origin, "stdout", "alice", "", 9, "out", 0, len(content), False, time.time())
+            return ForwardData(data=encode({"header": to_builtins(header)}, content[offset:]))
         if isinstance(content := self.files[node], int):
             return RpcError(content)
         if content is None:
@@ -72,6 +83,8 @@ class FakeCluster:
 def cluster(monkeypatch, tmp_path):
     cluster = FakeCluster(tmp_path)
     monkeypatch.setattr(NodeClient, "request", lambda _, node, kind, message: cluster.serve(node, message))
+    monkeypatch.setattr(client_sources, "find_holders", lambda controller, node: cluster.holders)
+    monkeypatch.setattr(reader, "describe_unreachable", lambda controller, node: node)
     cluster.open()
     return cluster
 
@@ -126,6 +139,25 @@ def test_lagging_local_file_is_not_taken_for_a_truncation(cluster, tmp_path):
     (tmp_path / "out").write_bytes(b"a")
     outputs = [cluster.poll(n0=content) for content in (b"abc", NODE_UNREACHABLE, b"abcd")]
     assert outputs == [b"abc", b"", b"d"]
+
+
+def test_follower_continues_in_the_copy_when_the_node_is_lost(cluster):
+    cluster.holders, cluster.copies = Holders([Holder("n1", "", 0, True)]), {"n0": b"a"}
+    outputs = [cluster.poll(n0=b"ab"), cluster.poll(n0=NODE_UNREACHABLE)]
+    cluster.copies["n0"] = b"abc"
+    assert [*outputs, cluster.poll(), cluster.poll(n0=b"abcd")] == [b"ab", b"", b"c", b"d"]
+    assert any("this was the copy on n1, made" in text for text in cluster.messages)
+
+
+def test_runs_on_two_lost_nodes_are_both_read_from_their_copies(cluster):
+    cluster.holders, cluster.copies = Holders([Holder("n2", "", 0, True)], False), {"n0": b"first\n", "n1": b"next\n"}
+    cluster.start_run("n1", 0)
+    assert cluster.poll(n0=NODE_UNREACHABLE, n1=NODE_UNREACHABLE) == b"first\nnext\n"
+
+
+def test_deleted_output_is_not_read_from_the_copy(cluster):
+    cluster.holders, cluster.copies = Holders([Holder("n1", "", 0, True)]), {"n0": b"deleted"}
+    assert cluster.poll(n0=errno.ENOENT) == b""
 
 
 def test_local_file_of_an_earlier_job_is_not_read_before_the_run_has_created_its_own(cluster, tmp_path):

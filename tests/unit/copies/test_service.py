@@ -2,14 +2,18 @@
 
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from flurm.node.copies import service
+from flurm.node.output_records import MAX_RECORDS
 from flurm.util.tree_copy.calls import CopyError, direct
 from protocol.auth.identity import Identity
-from protocol.extensions import StoredCopy
+from protocol.extensions import CopiedOutput, StoredCopy
+from protocol.job_copies import OutputHeader
 
 ROOT, ALICE = Identity(0, 0), Identity(2001, 2001, name="alice")
+READ = {"do": "read", "job_id": 7, "stream": "stdout", "offset": 0}
 
 
 @pytest.fixture
@@ -45,3 +49,42 @@ def test_copy_does_not_exist_for_another_user(call_as, name, operation):
 def test_owner_cannot_change_a_copy(call_as, operation):
     with pytest.raises(CopyError, match="only a node's daemon"):
         call_as(ALICE, {"do": operation})
+
+
+@pytest.fixture
+def output_call_as(tmp_path):
+    system = SimpleNamespace(env=SimpleNamespace(settings=SimpleNamespace(spool_dir=tmp_path, trusted_uids={0})))
+
+    def call_as(caller, request, data=b""):
+        def exchange(message):
+            deferred = service.serve_output(CopiedOutput("n1", message), SimpleNamespace(identity=caller), system)
+            return deferred.wait().body.data
+
+        return direct(exchange)(request, data)
+
+    call_as(ROOT, append(0, 3), b"one")
+    return call_as
+
+
+def append(offset, size, job_id=7):
+    header = OutputHeader(job_id, "n1", "stdout", "alice", "job-7-output", 0, "out", 0, size, False)
+    return {"do": "append", "files": [(msgspec.to_builtins(header), offset)]}
+
+
+@pytest.mark.parametrize(("offset", "expected"), [(3, b"onetwo"), (0, b"two"), (4, b"one")])
+def test_output_grows_or_starts_over_but_gets_no_gap(output_call_as, offset, expected):
+    assert output_call_as(ROOT, append(offset, offset + 3), b"two")[0] == {"stored": [offset != 4]}
+    assert output_call_as(ALICE, READ)[1] == expected
+
+
+def test_output_of_a_job_that_has_taken_the_place_is_not_served_as_the_earlier_one(output_call_as):
+    output_call_as(ROOT, append(0, 3, job_id=7 + MAX_RECORDS), b"new")
+    with pytest.raises(CopyError, match="no such copy"):
+        output_call_as(ALICE, READ)
+
+
+def test_only_the_owner_reads_output_and_only_a_daemon_writes_it(output_call_as):
+    with pytest.raises(CopyError, match="no such copy"):
+        output_call_as(Identity(2001, 2001, name="bob"), READ)
+    with pytest.raises(CopyError, match="only a node's daemon"):
+        output_call_as(ALICE, append(0, 3), b"new")

@@ -22,7 +22,7 @@ from flurm.node.daemon.allocation_check import JobPhase
 from flurm.node.daemon.directory_cleanup import Cleaner
 from flurm.portable.files import open_anonymous_file
 from protocol.auth.identity import Identity
-from protocol.directory_cleanup import Request
+from protocol.directory_cleanup import Reply, Request
 from protocol.messages import ForwardData
 from tests.support.code_snapshots import write_tree
 
@@ -66,7 +66,7 @@ class Lab:
     def ask(self, end, request):
         if end.node in self.faults:
             raise self.faults[end.node]
-        return self.cleaner(end.node, request.uid).answer(request.data)
+        return Reply() if request.data.for_copies else self.cleaner(end.node, request.uid).answer(request.data)
 
     def clean(self, line=""):
         result = CliRunner().invoke(clean.command, line.split(), standalone_mode=False)

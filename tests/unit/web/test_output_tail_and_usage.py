@@ -19,7 +19,7 @@ from flurm.slurm.step_usage import to_wire
 from flurm.web.pages import probes, usage_sampler
 from flurm.web.pages.probes import NodeProbes
 from flurm.web.pages.usage_sampler import UsageSample, merge_shortest_pair, parse_usage_history
-from protocol.auth import NoneSigner
+from protocol.auth import Authenticator, NoneSigner
 from protocol.extensions import TO_NODE, decode_request, find_extension
 from protocol.job_output import CHUNK_BYTES
 from protocol.messages import ForwardData, StepStat
@@ -38,8 +38,8 @@ class FakeNodes:
         self.size, self.request_uids, self.hung_node, self.release = size, [], None, threading.Event()
         self.hidden_bytes = 0
         self.env = SimpleNamespace(
-            published=SimpleNamespace(cluster=SimpleNamespace(nodes=nodes)), node_uids={}, call_node=self.call,
-            authority=SimpleNamespace(signer=NoneSigner(0, 0, "")),
+            published=SimpleNamespace(cluster=world.cluster.with_(nodes=nodes)), node_uids={}, call_node=self.call,
+            authority=Authenticator(NoneSigner(0, 0, "")),
         )  # fmt: skip
 
     def call(self, address, msg_type, record, *, signer, **_):

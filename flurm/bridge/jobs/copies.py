@@ -1,0 +1,81 @@
+"""The controller's handlers of the requests in `protocol.job_copies`."""
+
+from __future__ import annotations
+
+from flurm.bridge.authorization import may_see_job
+from flurm.bridge.context import Context
+from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
+from flurm.bridge.replies import rc_response
+from flurm.core.commands import RecordCopies
+from flurm.core.effects import Done
+from flurm.core.jobs import copies
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.copies import CopyCount, JobDirectory
+from protocol import job_copies as wire
+from protocol.errno import Errno
+from protocol.extensions import encode_reply
+
+MAX_REASONS = 3
+
+
+def list_holders(cluster: Cluster, request: wire.FindHolders) -> wire.Holders:
+    """Return the nodes that hold, or should hold, a node's copies."""
+    nodes = copies.find_holders(cluster, request.node, wire.MAX_HOLDERS, set(request.in_use))
+    holders = [
+        wire.Holder(node.name, node.address or node.hostname or node.name, node.port, node.is_up) for node in nodes
+    ]
+    return wire.Holders(holders, copies.is_up(cluster, request.node))
+
+
+def find_holders(request: wire.FindHolders, context: Context) -> RpcResponse:
+    """Answer with `list_holders`."""
+    return encode_reply(list_holders(context.cluster, request))
+
+
+def handle_report(report: wire.CopyReport, context: Context) -> RpcResponse | Action:
+    """Record what a node reports about its jobs' copies."""
+    cluster = context.cluster
+    if not cluster.settings.has_lab_defaults or report.node not in cluster.nodes:
+        return Done()
+    directories = tuple(
+        (item.job_id, JobDirectory(
+            item.rank, item.run, report.node, item.holder, item.generation, item.made_s, item.is_final, item.is_shared,
+            item.problem,
+        ))
+        for item in report.directories
+        # The cluster may have given the ID to another job.
+        if (job := cluster.jobs.get(item.job_id)) and (job.script.job_dir or "").endswith(f"/{item.name}")
+    )  # fmt: skip
+    count = CopyCount(report.jobs, report.single, report.reason)
+    if not directories and count == cluster.copy_counts.get(report.node, CopyCount()):
+        return Done()
+    return to_job_manager(RecordCopies(report.node, directories, count, now_s=context.now_s))
+
+
+def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:
+    """Return the places of a job's directories to its owner, a coordinator or an operator."""
+    cluster = context.cluster
+    if (job := cluster.jobs.get(request.job_id)) is None or not may_see_job(context, job):
+        return encode_reply(wire.JobCopies())
+    if not context.may_modify(job):
+        return rc_response(Errno.ESLURM_ACCESS_DENIED)
+    places = [
+        wire.DirectoryPlace(
+            item.rank, item.run, item.node, item.holder, item.made_s, copies.is_up(cluster, item.holder),
+            copies.is_given_up(cluster, job, item), item.is_shared, item.problem,
+        )
+        for item in job.directories
+    ]  # fmt: skip
+    return encode_reply(wire.JobCopies(places, {run.number: list(run.nodes) for run in job.runs}))
+
+
+def summarize_single_copies(cluster: Cluster) -> wire.SingleCopies:
+    """Return the number of jobs with only one copy, for `flurm status`."""
+    counts = copies.count_single_copies(cluster)
+    reasons = [f"{count.single} from {name}: {count.reason}" for name, count in counts.items()]
+    return wire.SingleCopies(sum(count.single for count in counts.values()), reasons[:MAX_REASONS])
+
+
+def count_single_copies(request: wire.CountSingleCopies, context: Context) -> RpcResponse:
+    """Answer with `summarize_single_copies`."""
+    return encode_reply(summarize_single_copies(context.cluster))

@@ -1,0 +1,58 @@
+"""The second copy of a job's output, which another node holds (`flurm.node.copies.output_store`)."""
+
+from __future__ import annotations
+
+import errno
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from flurm.client.output.parts import Part
+from flurm.util.file_copy.operations import decode, encode
+from protocol.extensions import CopiedOutput
+from protocol.job_copies import OutputHeader
+
+AskHolder = Callable[[str, CopiedOutput], bytes | None]
+"""A function that sends a request to the named node, and returns the data of its reply, if any."""
+
+
+class OutputCopy(NamedTuple):
+    """The copy of an output file on a holder."""
+
+    holder: str
+    header: OutputHeader
+
+    def describe(self) -> str:
+        """Say where the copy is and how old."""
+        state = "after the run had ended" if self.header.is_final else "while the job was running"
+        return f"the copy on {self.holder}, made {describe_age(self.header.updated_s)} {state}"
+
+
+def describe_age(time_s: float) -> str:
+    """Say how long ago a time was, as in "5 minutes ago"."""
+    age_s = max(0, int(time.time() - time_s))
+    units = (("day", 86400), ("hour", 3600), ("minute", 60))
+    unit, unit_s = next((item for item in units if age_s >= 2 * item[1]), ("second", 1))
+    return f"{age_s // unit_s} {unit}{'s' * (age_s != 1)} ago"
+
+
+def read_copy(ask: AskHolder, holder: str, part: Part, offset: int | None) -> tuple[OutputCopy, bytes]:
+    """Return a holder's copy of a run's file, and the chunk at an offset unless that is None. Raises OSError."""
+    request = {"do": "read", "job_id": part.job.job_id, "stream": part.stream, "offset": offset}
+    with suppress(ValueError, KeyError, msgspec.ValidationError):
+        fields, data = decode(ask(holder, CopiedOutput(part.host, encode(request))) or b"")
+        if (header := msgspec.convert(fields["header"], OutputHeader)).run >= part.run:
+            return OutputCopy(holder, header), data
+    raise OSError(errno.ENOENT, "it has no copy")
+
+
+def find_copy(ask: AskHolder, holders: list[str], part: Part) -> OutputCopy | None:
+    """Return the newest copy of a run's file that one of these nodes has."""
+    found = []
+    for holder in holders:
+        with suppress(OSError):
+            found.append(read_copy(ask, holder, part, None)[0])
+    return max(found, key=lambda copy: (copy.header.run, copy.header.is_final, copy.header.mtime_ns), default=None)

@@ -1,0 +1,149 @@
+"""The part of the unpacker that gives a later run of a job the newest files of its directory.
+
+A directory belongs to a rank of the job. If this node's is the newest of its rank, it stays. Otherwise it is moved into
+`EARLIER_NAME`, so that no file of an older run is mistaken for a newer one or lost, and the copy is restored.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import posixpath
+import time
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import NamedTuple, TypeVar
+
+from flurm.client.connection import ControllerClient
+from flurm.client.copies import exchange_with
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.extensions import ask
+from flurm.client.output.copy_source import describe_age
+from flurm.util.tree_copy import listing
+from flurm.util.tree_copy.calls import Call, CopyError, direct
+from flurm.util.tree_copy.restoring import restore_tree
+from protocol import job_directory as names
+from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies, directory_copy_name
+
+CONTROLLER_TIMEOUT_S, HOLDER_TIMEOUT_S, RETRY_DELAY_S = 600.0, 60.0, 1.0
+_TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN)
+_T = TypeVar("_T")
+
+
+class Place(NamedTuple):
+    """The part that this node plays in a job."""
+
+    job_id: int
+    node: str
+    rank: int
+    outputs: Collection[str] = ()
+    """The absolute paths of the job's output, which each node keeps for the runs that it had."""
+
+
+def is_newest(copies: JobCopies, place: Place, marker: bytes) -> bool:
+    """Return whether the directory on this node, which has this marker, has the newest files of its rank."""
+    if (newest := _find_rank(copies, place)) is None or newest.is_shared:
+        return marker != names.RESTORING
+    if (run := names.run_in_marker(marker)) is None:  # The job may have deleted or overwritten the marker.
+        return newest.node == place.node and marker not in (names.UNPACKING, names.RESTORING)
+    nodes = copies.nodes_of_runs.get(run)
+    if nodes is None:
+        return run >= newest.run and newest.node == place.node
+    # If that run did not use this node, the directory is on shared storage.
+    return run >= newest.run and (place.node not in nodes or nodes.index(place.node) == place.rank)
+
+
+def _find_rank(copies: JobCopies, place: Place) -> DirectoryPlace | None:
+    return next((item for item in copies.directories if item.rank == place.rank), None)
+
+
+class Restorer:
+    """The restore of one directory. Methods raise CommandError or OSError."""
+
+    def __init__(self, controller: ControllerClient, place: Place, directory: Path) -> None:
+        """Ask the controller where the job's files are."""
+        self._controller, self._place, self._directory = controller, place, directory
+        self._has_begun = False
+        self._copies = _retry(lambda: ask(controller.request, GetJobCopies(place.job_id)), CONTROLLER_TIMEOUT_S)
+
+    def is_needed(self, marker: bytes) -> bool:
+        """Return whether the directory, which has this marker, is new or not the newest."""
+        return not (is_newest(self._copies, self._place, marker) and (marker or self._list_files()))
+
+    def set_aside(self, marker: bytes) -> str:
+        """Move an earlier run's files out of the way, and return the notice about that, if there are any."""
+        if not (found := self._list_files()):
+            return ""
+        run = names.run_in_marker(marker)
+        earlier = self._directory / names.EARLIER_NAME / ("partial" if run is None else f"run-{run + 1}")
+        target, number = earlier, 1
+        while target.exists():
+            target = Path(f"{earlier}.{(number := number + 1)}")
+        target.mkdir(0o700, parents=True)
+        for name in found:
+            (self._directory / name).rename(target / name)
+        for output in self._own_outputs():
+            if (target / output).is_file():
+                (self._directory / output).parent.mkdir(parents=True, exist_ok=True)
+                (target / output).rename(self._directory / output)
+        return "" if run is None else f"; the files of run {run + 1} on this node are in {target}"
+
+    def restore(self) -> str:
+        """Bring the freshly unpacked snapshot up to date, and return the notice for the job's output."""
+        newest, node = _find_rank(self._copies, self._place), self._place.node
+        afresh = f"this run starts from the snapshot on {node}"
+        if newest is None or newest.is_shared:
+            return f"{afresh}, because the directory of the earlier runs has no copy"
+        lost = f"the directory of run {newest.run + 1} on {newest.node}"
+        if not newest.holder or (newest.is_given_up and not newest.is_holder_up):
+            if newest.is_given_up or newest.node == node:
+                return f"{afresh}, because no copy of {lost} can be reached"
+            raise CommandError(f"{lost} has no copy")
+        name = directory_copy_name(self._directory.name, self._place.rank)
+        call = direct(exchange_with(self._controller, newest.holder, name))
+        try:
+            head = _retry(lambda: self._restore_from(call), HOLDER_TIMEOUT_S)
+        except CopyError as error:
+            if error.number == errno.ENOENT and newest.is_given_up and not self._has_begun:
+                return f"{afresh}, because {newest.holder} no longer has the copy of {lost}"
+            advice = f"to start afresh, submit the job again with `flurm retry {self._place.job_id}`"
+            raise CommandError(f"cannot restore {lost} from {newest.holder}: {error}; {advice}") from None
+        if not head.pages:
+            return f"{afresh}, because {lost} was lost before any file was copied"
+        return (
+            f"restored the job's directory on {node} from the copy on {newest.holder}, made {describe_age(head.made_s)}"
+        )
+
+    def _restore_from(self, call: Call) -> listing.Head:
+        head = listing.read_head(call)
+        if not head.generation:
+            raise CopyError(errno.ENOENT, "there is no such copy")
+        self._has_begun = True
+        left_out = {*names.OWN_NAMES, *self._own_outputs(), *head.labels.get("outputs", ())}
+        try:
+            restore_tree(call, head.pages, str(self._directory), left_out=left_out)
+        except CopyError as error:
+            if error.number == errno.ENOENT:  # The earlier run's node has just sent its last generation.
+                raise CopyError(errno.EAGAIN, str(error)) from None
+            raise
+        return head
+
+    def _list_files(self) -> list[str]:
+        return [name for name in os.listdir(self._directory) if name not in names.OWN_NAMES]  # noqa: PTH208
+
+    def _own_outputs(self) -> list[str]:
+        relative = (posixpath.relpath(path, self._directory) for path in self._place.outputs)
+        return [path for path in relative if not path.startswith("..")]
+
+
+def _retry(work: Callable[[], _T], timeout_s: float) -> _T:
+    deadline_s = None
+    while True:
+        try:
+            return work()
+        except (RpcError, CopyError) as error:
+            deadline_s = deadline_s or time.monotonic() + timeout_s
+            is_transient = error.is_transient if isinstance(error, RpcError) else error.number in _TRANSIENT
+            if not is_transient or time.monotonic() > deadline_s:
+                raise
+        time.sleep(RETRY_DELAY_S)

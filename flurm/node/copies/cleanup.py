@@ -1,0 +1,95 @@
+"""Listing and deleting the copies of jobs' files that this node holds, for `flurm clean` and `job_directory_days`.
+
+A copy is deleted only after the leader has confirmed that its job has finished.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from flurm.node.copies.output_store import OutputStore
+from flurm.node.daemon.allocation_check import JobPhase
+from flurm.util.tree_copy.store import Store
+from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request
+from protocol.job_directory import job_of_directory
+
+TIME_LIMIT_S = 10.0
+_NO_CONTROLLER = Reply(error="no controller tells it which jobs have finished")
+
+
+class _Part(NamedTuple):
+    """The copy of one directory or output file."""
+
+    job_id: int
+    size: int
+    updated_s: float
+    is_final: bool
+    remove: Callable[[], None]
+
+
+class CopyCleaner(NamedTuple):
+    """The copies on this node. Methods raise OSError."""
+
+    directories: Store
+    outputs: OutputStore
+    query_phase: Callable[[int], JobPhase | None]
+
+    def answer(self, request: Request, is_owner: Callable[[str], bool]) -> Reply:
+        """Do as much of a request as the time allows, on the copies for whose owners `is_owner` is true."""
+        found = self._find(is_owner)
+        return self._delete(request.delete, found) if request.delete else self._list(request, found)
+
+    def remove_expired(self, keep_s: int, now_s: float) -> None:
+        """Delete the copies that have not changed for `keep_s`, if the controllers have purged their jobs."""
+        for parts in self._find(lambda owner: True).values():
+            has_expired = now_s - max(part.updated_s for part in parts) >= keep_s
+            if has_expired and self.query_phase(parts[0].job_id) is JobPhase.PURGED:
+                for part in parts:
+                    part.remove()
+
+    def _find(self, is_owner: Callable[[str], bool]) -> dict[str, list[_Part]]:
+        found = defaultdict[str, list[_Part]](list)
+        for name in self.directories.names():
+            if name.startswith("job-") and (head := self.directories.head(name)) and is_owner(head.owner):
+                job_id, is_final = head.labels["job_id"], head.labels.get("is_final", False)
+                remove = partial(self.directories.remove, name)
+                found[name.rpartition(".")[0]].append(_Part(job_id, head.size, head.updated_s, is_final, remove))
+        for header in self.outputs.headers():
+            if is_owner(header.owner):
+                remove = partial(self.outputs.remove, header)
+                found[header.name].append(_Part(header.job_id, header.size, header.updated_s, header.is_final, remove))
+        return found
+
+    def _list(self, request: Request, found: dict[str, list[_Part]]) -> Reply:
+        job_ids, listed, deadline_s = set(map(str, request.job_ids)), list[Directory](), time.monotonic() + TIME_LIMIT_S
+        for name in sorted(name for name in found if name > request.after):
+            parts = found[name]
+            if job_ids and not job_ids & {str(parts[0].job_id), job_of_directory(name).partition("_")[0]}:
+                continue
+            if len(listed) == MAX_DIRECTORIES or (listed and time.monotonic() > deadline_s):
+                return Reply(listed, is_last=False)
+            # A job with a directory may be waiting for its next run, which must show.
+            is_known = name.endswith("-output") and all(part.is_final for part in parts)
+            if (phase := JobPhase.FINISHED if is_known else self.query_phase(parts[0].job_id)) is None:
+                return _NO_CONTROLLER
+            ended_s = None if phase is JobPhase.ACTIVE else max(part.updated_s for part in parts)
+            size = sum(part.size for part in parts)
+            listed.append(Directory(name, parts[0].job_id, ended_s, size, is_copy=True))
+        return Reply(listed)
+
+    def _delete(self, names: list[str], found: dict[str, list[_Part]]) -> Reply:
+        outcomes, deadline_s = [], time.monotonic() + TIME_LIMIT_S
+        for name in names:
+            parts = found.get(name, [])
+            if (phase := self.query_phase(parts[0].job_id) if parts else JobPhase.PURGED) is None:
+                return _NO_CONTROLLER
+            for part in () if phase is JobPhase.ACTIVE else parts:
+                part.remove()
+            outcomes.append(Directory(name, 0, error="the job has not finished" * (phase is JobPhase.ACTIVE)))
+            if time.monotonic() > deadline_s:
+                break
+        return Reply(outcomes)

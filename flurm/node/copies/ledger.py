@@ -1,0 +1,307 @@
+"""What this node has to copy, where each copy is, and the decisions when and where to send it.
+
+The spool has a record of each copy, which outlives the job so that a lost holder can be replaced. Times are those of
+the wall clock. `Ledger` does no I/O except on these records, and belongs to one thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from flurm.node import output_records, spool
+from flurm.node.daemon.messages import StepLaunched
+from protocol import job_copies as wire
+
+RECORDS_DIR = "copied"
+UNREACHABLE_S, REFUSED_S, AWAY_S = 15.0, 30.0, 600.0
+"""How long a holder may fail to answer, how long it is then passed over, and when an ended job gets another."""
+RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S = 2.0, 30.0, 30.0
+
+
+class Ending(msgspec.Struct, frozen=True):
+    """When a job stopped on this node, and whether it may have been interrupted while it wrote."""
+
+    time_s: float
+    is_clean: bool = False
+    is_torn: bool = False
+    """Whether its files are known or must be assumed to be half written."""
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """How much of an output file its holder has, and what identifies that content."""
+
+    path: str = ""
+    inode: int = 0
+    offset: int = 0
+    crc: int = 0
+
+
+class Copy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The second copy of one job's directory or output."""
+
+    job_id: int
+    run: int
+    name: str
+    """The name of the job's directory, or the one under which `flurm clean` lists the output of a job without any."""
+    started_s: float
+    holder: str = ""
+    ending: Ending | None = None
+    is_done: bool = False
+    problem: str = ""
+
+
+class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
+    """The copy of a job's directory."""
+
+    rank: int
+    digest: str
+    is_filled: bool = False
+    is_shared: bool = False
+    generation: int = 0
+    """The holder's number of the latest whole generation from this node, or 0."""
+    made_s: float = 0
+    earlier: DirectoryCopy | None = None
+    """The unfinished copy of an earlier run, until this one has taken over the directory."""
+
+    @property
+    def key(self) -> str:
+        """The name of the record."""
+        return self.name
+
+    def report(self) -> wire.DirectoryReport:
+        """Return what the controller has to know."""
+        return wire.DirectoryReport(
+            self.job_id, self.name, self.rank, self.run, self.holder if self.generation else "", self.generation,
+            int(self.made_s), self.is_done, self.is_shared, self.problem[: wire.MAX_TEXT_CHARS],
+        )  # fmt: skip
+
+
+class OutputCopy(Copy, frozen=True, kw_only=True, tag="output"):
+    """The copy of a batch script's output."""
+
+    uid: int
+    """The owner on this node."""
+    positions: dict[str, Position] = {}
+
+    @property
+    def key(self) -> str:
+        """The name of the record. As in `output_records`, a newer job's replaces it."""
+        return _output_key(self.job_id)
+
+
+AnyCopy = DirectoryCopy | OutputCopy
+
+
+class Round(msgspec.Struct, frozen=True):
+    """The result of an attempt on the copy `before`. `after` is None if there is nothing left to copy."""
+
+    before: AnyCopy
+    after: AnyCopy | None
+    delay_s: float = 0
+    failed_holder: str = ""
+    error_number: int = 0
+
+
+@dataclass
+class _Progress:
+    due_s: float = 0
+    is_busy: bool = False
+    failing_since_s: float | None = None
+    refused_until_s: dict[str, float] = field(default_factory=dict)
+
+
+class Ledger:
+    """The copies of this node's jobs."""
+
+    def __init__(self, spool_dir: Path) -> None:
+        """Load the records in a spool directory."""
+        self._directory = spool_dir / RECORDS_DIR
+        self.copies: dict[str, AnyCopy] = {copy.key: copy for copy in self._load()}
+        self._open = {key: _Progress() for key, copy in self.copies.items() if not copy.is_done}
+        self.holders: dict[str, wire.Holder] | None = None
+        """The controller's latest list, or None before the first."""
+        self._away_since_s: dict[str, float] = {}
+        self._directory_keys = {
+            copy.job_id: key for key, copy in self.copies.items() if isinstance(copy, DirectoryCopy)
+        }
+        self._reported: dict[str, tuple[wire.DirectoryReport, float]] = {}
+        self._unreported = set(self._directory_keys.values())
+
+    @property
+    def has_work(self) -> bool:
+        """Whether any copy is unfinished."""
+        return bool(self._open)
+
+    def note_launch(self, launch: StepLaunched, now_s: float) -> None:
+        """Start or continue the copies of a job whose step has been launched."""
+        job_id, run, name = launch.job_id, launch.run, launch.directory_name
+        if launch.is_batch:
+            label = name or f"job-{launch.display_id}-output"
+            output = OutputCopy(job_id=job_id, run=run, name=label, started_s=now_s, uid=launch.uid)
+            if isinstance(before := self.copies.get(output.key), OutputCopy) and before.job_id == job_id:
+                output = replace(output, holder=before.holder, positions=before.positions)
+            self._put(output)
+        if launch.rank is None:
+            return
+        known = self.copies.get(name)
+        copy = DirectoryCopy(job_id=job_id, run=run, name=name, started_s=now_s, rank=launch.rank, digest=launch.digest)
+        if isinstance(known, DirectoryCopy) and known.run >= launch.run:
+            if known.run > launch.run or known.ending is None:
+                return
+            copy = replace(known, ending=None, is_done=False, started_s=now_s)
+        elif isinstance(known, DirectoryCopy):
+            earlier = known.earlier or (None if known.is_done else known)
+            copy = replace(copy, holder=known.holder, earlier=earlier)
+        self._put(copy)
+
+    def note_end(self, job_id: int, run: int | None, ending: Ending) -> None:
+        """Make the last copies of a job that has no step left. `run` is its restart count as Slurm sends it."""
+        for key in (_output_key(job_id), self._directory_keys.get(job_id, "")):
+            copy = self.copies.get(key)
+            if copy and copy.job_id == job_id and copy.ending is None and run in (None, copy.run & 0xFFFF):
+                self._put(None if self.holders == {} else replace(copy, ending=ending), key)
+
+    def note_steps(self, job_ids: Collection[int], listed_s: float) -> None:
+        """End the jobs that were not running at some time, and whose end this daemon has missed."""
+        for copy in [self.copies[key] for key in self._open]:
+            if copy.ending is None and copy.job_id not in job_ids and copy.started_s < listed_s:
+                self.note_end(copy.job_id, None, Ending(listed_s, is_torn=True))
+
+    def note_holders(self, holders: list[wire.Holder], now_s: float) -> None:
+        """Take in the controller's list, and copy again what was on a holder that is gone or has stayed away."""
+        self.holders = {holder.name: holder for holder in holders}
+        self._away_since_s = {item.name: self._away_since_s.get(item.name, now_s) for item in holders if not item.is_up}
+        for key, copy in list(self.copies.items()):
+            is_lost = copy.holder not in self.holders or now_s - self._away_since_s.get(copy.holder, now_s) >= AWAY_S
+            if not holders and copy.ending and not copy.holder:
+                self._put(None, key)
+            elif holders and copy.is_done and copy.holder and is_lost:
+                self._put(replace(copy, is_done=False))
+
+    def holders_in_use(self) -> list[str]:
+        """Return the nodes that have copies from this one."""
+        return sorted({copy.holder for copy in self.copies.values() if copy.holder})[: wire.MAX_REPORTED]
+
+    def due(self, now_s: float) -> Iterator[tuple[AnyCopy, wire.Holder | None]]:
+        """Yield the copies that need a round, each with its holder if any node can be that."""
+        for key, progress in self._open.items() if self.holders else ():
+            if progress.is_busy or now_s < progress.due_s < now_s + AWAY_S:  # The clock may be set back.
+                continue
+            copy = self.copies[key]
+            if (holder := self._choose_holder(copy, progress, now_s)) is None and copy.ending and copy.problem:
+                progress.due_s = now_s + RETRY_DELAY_S  # There may be thousands, and a round would find nothing new.
+            else:
+                yield copy, holder
+
+    def count_ended(self, keys: Iterable[str]) -> int:
+        """Return how many of these copies belong to jobs that have stopped."""
+        return sum(self.copies[key].ending is not None for key in keys)
+
+    def begin(self, copy: AnyCopy) -> None:
+        """Note that a round has begun."""
+        self._open[copy.key].is_busy = True
+
+    def finish(self, result: Round, now_s: float) -> None:
+        """Take in the result of a round, during which the job may have ended or started again."""
+        key, after = result.before.key, result.after
+        if (progress := self._open.get(key)) is None:
+            return
+        current, progress.is_busy = self.copies[key], False
+        if (current.job_id, current.run) != (result.before.job_id, result.before.run):
+            return
+        if current.ending != result.before.ending:
+            if after and after.run == current.run:
+                self._put(replace(after, ending=current.ending, started_s=current.started_s, is_done=False))
+            return
+        self._put(after, key)
+        progress.due_s = now_s + result.delay_s
+        if not result.failed_holder:
+            progress.failing_since_s = None
+            return
+        progress.failing_since_s = progress.failing_since_s or now_s
+        may_return = result.error_number == errno.EHOSTUNREACH and result.failed_holder == current.holder
+        if not may_return or now_s - progress.failing_since_s >= UNREACHABLE_S:
+            progress.refused_until_s[result.failed_holder] = now_s + REFUSED_S
+
+    def build_report(self, node: str, now_s: float) -> wire.CopyReport:
+        """Return the report for the controller. A new generation alone is reported only now and then."""
+        directories = []
+        for key in list(self._unreported):
+            copy = self.copies.get(key)
+            if not (isinstance(copy, DirectoryCopy) and copy.is_filled):
+                self._unreported.discard(key)
+                continue
+            report, (last, last_s) = copy.report(), self._reported.get(key, (None, 0.0))
+            is_routine = last and last == replace(report, generation=last.generation, made_s=last.made_s)
+            if report == last:
+                self._unreported.discard(key)
+            elif not is_routine or abs(now_s - last_s) >= REPORT_INTERVAL_S:
+                directories.append(report)
+        jobs = {copy.job_id for copy in self.copies.values()}
+        reasons = {copy.job_id: text for copy in self.copies.values() if (text := self._why_single(copy, now_s))}
+        reason = max(reasons.items(), default=(0, ""))[1][: wire.MAX_TEXT_CHARS]
+        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], len(jobs), len(reasons), reason)
+
+    def note_reported(self, report: wire.CopyReport, now_s: float) -> None:
+        """Note that a controller has a report."""
+        self._reported |= {item.name: (item, now_s) for item in report.directories if item.name in self.copies}
+
+    def _why_single(self, copy: AnyCopy, now_s: float) -> str:
+        if copy.problem:
+            return copy.problem
+        if copy.holder and not (self.holders and copy.holder in self.holders and self.holders[copy.holder].is_up):
+            return f"the copy is on {copy.holder}, which is down"
+        is_late = not (copy.holder or copy.is_done) and now_s - copy.started_s > LATE_S
+        return "the first copy is not complete" if is_late and getattr(copy, "is_filled", True) else ""
+
+    def _choose_holder(self, copy: AnyCopy, progress: _Progress, now_s: float) -> wire.Holder | None:
+        up = [holder for holder in (self.holders or {}).values() if holder.is_up]
+        usable = [holder for holder in up if progress.refused_until_s.get(holder.name, 0) <= now_s]
+        return min(usable, key=lambda holder: holder.name != copy.holder, default=None)
+
+    def _put(self, copy: AnyCopy | None, key: str = "") -> None:
+        key = copy.key if copy else key
+        if copy == (known := self.copies.get(key)):
+            return
+        if copy is None:
+            assert known is not None
+            del self.copies[key]
+            self._open.pop(key, None)
+            self._reported.pop(key, None)
+            if self._directory_keys.get(known.job_id) == key:
+                del self._directory_keys[known.job_id]
+        else:
+            self.copies[key] = copy
+            if isinstance(copy, DirectoryCopy):
+                self._directory_keys[copy.job_id] = key
+                self._unreported.add(key)
+            if copy.is_done:
+                self._open.pop(key, None)
+            else:
+                self._open.setdefault(key, _Progress()).due_s = 0
+        if self.holders != {} or (known and known.holder):  # A single machine spends nothing on its short jobs.
+            self._save(key, copy)
+
+    def _save(self, key: str, copy: AnyCopy | None) -> None:
+        with contextlib.suppress(OSError):  # On a full disk, only a restart of the daemon loses track of the copy.
+            if copy is None:
+                (self._directory / key).unlink()
+            else:
+                self._directory.mkdir(0o700, exist_ok=True)
+                spool.write_record(self._directory, key, msgspec.to_builtins(copy))
+
+    def _load(self) -> Iterator[AnyCopy]:
+        for path in self._directory.glob("[!.]*"):
+            with contextlib.suppress(OSError, msgspec.ValidationError):  # A power failure has truncated it.
+                yield msgspec.convert(spool.read_record(self._directory, path.name), AnyCopy)
+
+
+def _output_key(job_id: int) -> str:
+    return str(job_id % output_records.MAX_RECORDS)

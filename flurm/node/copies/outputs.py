@@ -1,0 +1,117 @@
+"""One round of copying the output of one user's jobs: one process reads it, and one request sends it."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from flurm.node import output_records
+from flurm.node.copies import peers
+from flurm.node.copies.ledger import RETRY_DELAY_S, OutputCopy, Position, Round
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.user_file_ops import request_file_op
+from flurm.otp import OtpError
+from flurm.util.file_copy.operations import decode, encode
+from flurm.util.tree_copy.calls import CopyError, decode_reply
+from protocol.extensions import CopiedOutput
+from protocol.job_copies import Holder, OutputHeader
+
+INTERVAL_S, TIMEOUT_S, MAX_JOBS = 1.5, 10.0, 200
+
+
+class _File(NamedTuple):
+    copy: OutputCopy
+    stream: str
+    request: dict[str, Any]
+
+
+def run_round(system: NodeSystem, copies: Sequence[OutputCopy], holder: Holder | None) -> list[Round]:
+    """Send what is new in the output of some jobs of one user. Those that had other groups wait for the next round."""
+    if holder is None:
+        return [Round(copy, replace(copy, problem=copy.problem or peers.NO_HOLDER), INTERVAL_S) for copy in copies]
+    try:
+        return _run_round(system, copies, holder)
+    except CopyError as error:
+        problem = f"cannot copy to {holder.name}: {error}"
+        return [
+            Round(copy, replace(copy, problem=problem), RETRY_DELAY_S, holder.name, error.number) for copy in copies
+        ]
+    except (OSError, OtpError) as error:
+        problem = f"cannot read the output: {getattr(error, 'strerror', None) or error}"
+        return [Round(copy, replace(copy, problem=problem), TIMEOUT_S) for copy in copies]
+
+
+def _run_round(system: NodeSystem, copies: Sequence[OutputCopy], holder: Holder) -> list[Round]:
+    spool_dir, rounds, files = Path(system.env.settings.spool_dir), list[Round](), list[_File]()
+    for copy in copies:
+        if (paths := output_records.load_paths(spool_dir, copy.job_id)) is None:
+            rounds.append(Round(copy, None))
+        elif files and _identity(paths) != _identity(files[0].request):
+            rounds.append(Round(copy, copy))
+        else:
+            files += _list_files(spool_dir, copy, paths, holder)
+    if not files:
+        return rounds
+    block = json.dumps([file.request for file in files]).encode()
+    error_number, reply = request_file_op(_identity(files[0].request) | {"do": "read_changes"}, system, block)
+    if error_number:
+        raise OSError(error_number, os.strerror(error_number))
+    fields, data = decode(reply)
+    changes = [(file, change) for file, change in zip(files, fields["files"], strict=True) if change]
+    refused = _append(system, holder, changes, data)
+    by_job: dict[int, dict[str, dict[str, Any]]] = {file.copy.job_id: {} for file in files}
+    for index, (file, change) in enumerate(changes):
+        by_job[file.copy.job_id][file.stream] = {"position": (), "has_more": True} if index in refused else change
+    return rounds + [_result(copy, by_job[copy.job_id], holder) for copy in copies if copy.job_id in by_job]
+
+
+def _identity(paths: dict[str, Any]) -> dict[str, Any]:
+    return {key: paths[key] for key in ("uid", "gid", "gids")}
+
+
+def _list_files(spool_dir: Path, copy: OutputCopy, paths: dict[str, Any], holder: Holder) -> list[_File]:
+    positions, files = copy.positions if holder.name == copy.holder else {}, []
+    for stream in ("stdout", "stderr")[: 1 if paths["stderr"] == paths["stdout"] else 2]:
+        request = output_records.build_read_request(spool_dir, paths, stream)
+        files.append(
+            _File(copy, stream, request | {"position": msgspec.to_builtins(positions.get(stream, Position()))})
+        )
+    return files
+
+
+def _append(system: NodeSystem, holder: Holder, changes: list[tuple[_File, dict[str, Any]]], data: bytes) -> set[int]:
+    """Send the changes, and return the indexes of those for which the holder lacks the earlier output."""
+    node, entries = system.env.settings.node_name, {}
+    for index, ((copy, stream, request), change) in enumerate(changes):
+        if copy.ending or change["position"] != list(request["position"]):
+            is_final = copy.ending is not None and not change["has_more"]
+            header = OutputHeader(
+                copy.job_id, node, stream, request["user"], copy.name, copy.run, request["path"], change["mtime_ns"],
+                change["position"][2], is_final,
+            )  # fmt: skip
+            entries[index] = msgspec.to_builtins(header), change["offset"]
+    if not entries:
+        return set()
+    append = CopiedOutput(node, encode({"do": "append", "files": list(entries.values())}, data))
+    reply = decode_reply(peers.ask_holder((holder.host, holder.port), system.env.authority.signer, append, TIMEOUT_S))[
+        0
+    ]
+    return {index for index, is_stored in zip(entries, reply["stored"], strict=True) if not is_stored}
+
+
+def _result(copy: OutputCopy, changes: dict[str, dict[str, Any]], holder: Holder) -> Round:
+    if not changes:  # The output is a device, was deleted, or is not open yet.
+        if copy.ending:
+            return Round(copy, replace(copy, is_done=True, problem="") if copy.holder == holder.name else None)
+        return Round(copy, replace(copy, holder=holder.name, problem="", positions={}), INTERVAL_S)
+    positions = {stream: Position(*change["position"]) for stream, change in changes.items()}
+    has_more = any(change["has_more"] for change in changes.values())
+    is_done = copy.ending is not None and not has_more
+    after = replace(copy, holder=holder.name, positions=positions, problem="", is_done=is_done)
+    return Round(copy, after, 0 if has_more else INTERVAL_S)

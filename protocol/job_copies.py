@@ -1,0 +1,125 @@
+"""FLURM extensions with which nodes, commands and the controllers talk about the second copies of jobs' files.
+
+The files themselves go from node to node (`protocol.extensions.StoredCopy` and `CopiedOutput`).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from protocol.request import Request
+
+MAX_HOLDERS, MAX_REPORTED, MAX_TEXT_CHARS = 16, 500, 300
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+_Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT_CHARS)]
+
+
+def directory_copy_name(directory_name: str, rank: int) -> str:
+    """Return the name of the copy of the directory on a job's node with this rank, which is 0 for the first."""
+    return f"{directory_name}.{rank}"
+
+
+class OutputHeader(msgspec.Struct, frozen=True):
+    """The origin and the state of a copied output file."""
+
+    job_id: int
+    node: str
+    stream: str
+    owner: str
+    name: str
+    """The name under which `flurm clean` lists it."""
+    run: int
+    path: str
+    mtime_ns: int
+    size: int
+    is_final: bool
+    updated_s: float = 0
+
+
+class Holder(msgspec.Struct, frozen=True):
+    """A node that may hold another's copies."""
+
+    name: str
+    host: str
+    port: int
+    is_up: bool
+
+
+class Holders(msgspec.Struct, frozen=True):
+    """The nodes for a node's copies, in order of preference. It is empty if the cluster makes no copies."""
+
+    nodes: list[Holder] = []
+    is_origin_up: bool = True
+
+
+class FindHolders(msgspec.Struct, Request[Holders]):
+    """A request for the first holders for a node that are up, and for those `in_use` that still exist."""
+
+    node: str
+    in_use: Annotated[list[str], msgspec.Meta(max_length=MAX_REPORTED)] = []
+
+
+class DirectoryReport(msgspec.Struct, frozen=True):
+    """The state of a job's directory on the reporting node. The fields are those of the replicated record."""
+
+    job_id: _Count
+    name: _Text
+    rank: _Count
+    run: _Count
+    holder: _Text = ""
+    generation: _Count = 0
+    made_s: _Count = 0
+    is_final: bool = False
+    is_shared: bool = False
+    problem: _Text = ""
+
+
+class CopyReport(msgspec.Struct, Request[None]):
+    """A node's report of changed directories, and of how many of its `jobs` are `single`: they lack a current copy."""
+
+    node: str
+    directories: Annotated[list[DirectoryReport], msgspec.Meta(max_length=MAX_REPORTED)]
+    jobs: _Count
+    single: _Count
+    reason: _Text
+
+
+class DirectoryPlace(msgspec.Struct, frozen=True):
+    """Where the newest directory of one rank of a job is, and its copy."""
+
+    rank: int
+    run: int
+    node: str
+    holder: str
+    made_s: int
+    is_holder_up: bool
+    is_given_up: bool
+    """Whether the job may start without these files."""
+    is_shared: bool
+    problem: str
+
+
+class JobCopies(msgspec.Struct, frozen=True):
+    """A job's directories, and the nodes of its ended runs by run number."""
+
+    directories: list[DirectoryPlace] = []
+    nodes_of_runs: dict[int, list[str]] = {}
+
+
+class GetJobCopies(msgspec.Struct, Request[JobCopies]):
+    """A request for the places of a job's files."""
+
+    job_id: int
+
+
+class SingleCopies(msgspec.Struct, frozen=True):
+    """The number of jobs whose newest files are on only one machine, and some of the reasons."""
+
+    jobs: int = 0
+    reasons: list[str] = []
+
+
+class CountSingleCopies(msgspec.Struct, Request[SingleCopies]):
+    """A request for the number of jobs without a second copy."""

@@ -1,0 +1,95 @@
+"""A node's decisions when and where to copy."""
+
+import errno
+
+import pytest
+from msgspec.structs import replace
+
+from flurm.node.copies.ledger import AWAY_S, UNREACHABLE_S, Ending, Ledger, Round
+from flurm.node.daemon.messages import StepLaunched
+from protocol.job_copies import Holder
+
+NAME, CLEAN = "job-7-abcdef", Ending(5, is_clean=True)
+
+
+def holders(**states):
+    return [Holder(name, name, 6818, is_up) for name, is_up in states.items()]
+
+
+def launch(ledger, run=0):
+    ledger.note_launch(StepLaunched(7, run, False, 1000, "7", NAME, "0" * 64, rank=0), 0)
+
+
+def succeed(ledger, now_s=1):
+    """Complete the round that is due, and return its holder."""
+    ((copy, holder),) = ledger.due(now_s)
+    after = replace(copy, holder=holder.name, is_filled=True, generation=1, is_done=copy.ending is not None)
+    ledger.finish(Round(copy, after), now_s)
+    return holder.name
+
+
+@pytest.fixture
+def ledger(tmp_path):
+    (ledger := Ledger(tmp_path)).note_holders(holders(n2=True, n3=True), 0)
+    launch(ledger)
+    assert succeed(ledger) == "n2"
+    return ledger
+
+
+@pytest.mark.parametrize(("number", "switch_s"), [(errno.ENOSPC, 10), (errno.EHOSTUNREACH, 10 + UNREACHABLE_S)])
+def test_failing_holder_is_replaced_unless_it_is_only_restarting(ledger, number, switch_s):
+    for now_s in range(10, int(switch_s) + 1):
+        ((copy, holder),) = ledger.due(now_s)
+        assert holder.name == "n2"
+        ledger.finish(Round(copy, replace(copy, problem="failed"), 0, "n2", number), now_s)
+    assert succeed(ledger, switch_s) == "n3"
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_finished_job_gets_a_new_copy_when_its_holder_is_gone(ledger, tmp_path, is_removed):
+    ledger.note_end(7, 0, CLEAN)
+    succeed(ledger)
+    restarted = Ledger(tmp_path)
+    restarted.note_holders(holders(n3=True, n2=False), 10)
+    assert not list(restarted.due(10)) and restarted.build_report("n1", 10).single == 1
+    now_s = 11 if is_removed else 10 + AWAY_S
+    restarted.note_holders(holders(n3=True) + holders(n2=False) * (not is_removed), now_s)
+    assert (succeed(restarted, now_s), restarted.build_report("n1", now_s).single) == ("n3", 0)
+
+
+def test_job_that_ends_during_a_round_gets_another(ledger):
+    ((copy, _),) = ledger.due(2)
+    ledger.begin(copy)
+    ledger.note_end(7, 0, CLEAN)
+    assert not list(ledger.due(2))
+    ledger.finish(Round(copy, replace(copy, generation=2), 100), 3)
+    assert [(copy.ending, copy.generation) for copy, _ in ledger.due(3)] == [(CLEAN, 2)]
+
+
+def test_round_of_an_earlier_run_does_not_count_for_the_next(ledger):
+    ledger.note_end(7, 0, CLEAN)
+    ((copy, _),) = ledger.due(2)
+    launch(ledger, run=1)
+    ledger.finish(Round(copy, replace(copy, is_done=True)), 3)
+    assert [(copy.run, copy.is_done) for copy, _ in ledger.due(3)] == [(1, False)]
+
+
+def test_files_of_a_job_that_died_with_the_machine_count_as_torn(ledger, tmp_path):
+    (rebooted := Ledger(tmp_path)).note_steps(set(), 100)
+    assert rebooted.copies[NAME].ending.is_torn
+
+
+def test_only_a_new_generation_waits_for_the_next_report(ledger):
+    ledger.note_reported(ledger.build_report("n1", 1), 1)
+    ledger.finish(Round(copy := ledger.copies[NAME], replace(copy, generation=2)), 2)
+    assert ledger.build_report("n1", 2).directories == []
+    ledger.note_end(7, 0, CLEAN)
+    succeed(ledger, 3)
+    assert [item.is_final for item in ledger.build_report("n1", 3).directories] == [True]
+
+
+def test_single_machine_keeps_no_record(tmp_path):
+    (ledger := Ledger(tmp_path)).note_holders([], 0)
+    launch(ledger)
+    ledger.note_end(7, 0, CLEAN)
+    assert (ledger.copies, list(tmp_path.iterdir())) == ({}, [])

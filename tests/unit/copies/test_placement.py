@@ -1,0 +1,141 @@
+"""The replicated places of job directories, and where they let the next run start."""
+
+import pytest
+
+from flurm.bridge.context import Context
+from flurm.bridge.extensions import forward_data
+from flurm.client.sync.restore import Place, is_newest
+from flurm.core import commands as c
+from flurm.core.jobs import copies
+from flurm.core.records.copies import CopyCount, JobDirectory
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import CodeSnapshot
+from flurm.sched.diagnostics.explain import explain_job
+from protocol.extensions import encode_request
+from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies
+from protocol.job_directory import RESTORING, UNPACKING, marker_text
+from protocol.versions import NEWEST
+from tests.support.core.quarantine import EXIT_3, TWO_RETRIES, QuarantineWorld
+from tests.support.core.world import ALICE, BOB, ROOT
+
+PATTERN = "/home/job-%j-abcdef"
+COPIED = JobDirectory(0, 0, "n1", "n2", generation=1)
+
+
+class Lab(QuarantineWorld):
+    """Three nodes, and a job with a snapshot on n1."""
+
+    def __init__(self, directory=COPIED, **options):
+        super().__init__(nodes=3, is_on=False)
+        self.cluster = self.cluster.with_(settings=self.cluster.settings.with_(has_lab_defaults=True))
+        for name in self.cluster.nodes:
+            self.set_daemon(name, restores_copies=True)
+        retries = TWO_RETRIES.with_(fence=False)
+        self.id = self.start(fault_tolerance=retries, code=CodeSnapshot("0" * 64), job_dir=PATTERN, **options)
+        self.report(directory)
+
+    def report(self, directory, count=CopyCount(1)):  # noqa: B008
+        self.do(c.RecordCopies(directory.node, ((self.id, directory),), count, now_s=self.now_s))
+
+    def set_daemon(self, name, **facts):
+        node = self.cluster.nodes[name]
+        self.cluster = self.cluster.with_(
+            nodes=self.cluster.nodes.set(name, node.with_(facts=node.facts.with_(**facts)))
+        )
+
+    def set_state(self, name, state):
+        self.do(c.UpdateNode(now_s=self.now_s, user_id=ROOT, names=name, state=state, reason="test"))
+
+    def next_nodes(self):
+        self.tick(100)
+        self.schedule()
+        return self.job(self.id).node_names if self.state(self.id) is JobState.RUNNING else None
+
+    def why(self):
+        return " ".join(explain_job(self.cluster, self.id, self.now_s).sentences)
+
+
+def test_job_with_a_copy_moves_when_its_node_is_lost():
+    (lab := Lab()).set_state("n1", "down")
+    assert lab.next_nodes() == ("n2",)
+
+
+@pytest.mark.parametrize(
+    ("directory", "down", "reason"),
+    [
+        (COPIED, "n[1-2]", "its copy is on n2, which cannot be reached"),
+        (JobDirectory(0, 0, "n1", problem="no room"), "n1", "it has no copy (no room)"),
+    ],
+)
+def test_job_waits_for_a_copy_until_its_owner_excludes_the_node(directory, down, reason):
+    (lab := Lab(directory, excluded_nodes="n2")).set_state(down, "down")
+    assert lab.next_nodes() is None
+    assert f"because {reason}; to start afresh elsewhere, use" in lab.why() and "ExcNodeList=n2,n1`" in lab.why()
+    lab.update(lab.id, excluded_nodes="n2,n1")
+    assert lab.next_nodes() == ("n3",)
+
+
+def test_job_leaves_a_drained_node_only_after_the_last_copy():
+    (lab := Lab()).set_state("n1", "drain")
+    lab.end(lab.id, EXIT_3)
+    assert lab.next_nodes() is None and "its last files are being copied" in lab.why()
+    lab.report(COPIED.with_(generation=2, is_final=True))
+    assert lab.next_nodes() == ("n2",)
+
+
+def test_job_with_a_copy_keeps_off_a_node_of_the_previous_release():
+    (lab := Lab()).set_daemon("n2", restores_copies=False)
+    lab.set_state("n1", "down")
+    assert lab.next_nodes() == ("n3",)
+
+
+def test_job_on_a_network_file_system_needs_no_copy():
+    (lab := Lab(JobDirectory(0, 0, "n1", is_shared=True))).set_state("n1", "down")
+    assert lab.next_nodes() == ("n2",)
+
+
+def test_report_of_an_earlier_run_is_ignored():
+    lab = Lab(later := JobDirectory(0, 1, "n2", "n3", generation=1))
+    lab.report(COPIED.with_(generation=9, is_final=True))
+    assert lab.job(lab.id).directories == (later,)
+
+
+@pytest.mark.parametrize(("problem", "holder"), [("", "n2"), ("no room", "")])
+def test_copy_that_a_run_started_from_counts_until_the_run_fails_to_make_its_own(problem, holder):
+    (lab := Lab()).report(JobDirectory(0, 1, "n3", problem=problem))
+    assert [(item.node, item.holder) for item in lab.job(lab.id).directories] == [("n3", holder)]
+
+
+def test_jobs_of_a_node_that_is_down_have_one_copy_until_they_move():
+    lab = Lab()
+    assert copies.count_single_copies(lab.cluster) == {}
+    lab.set_state("n1", "down")
+    assert copies.count_single_copies(lab.cluster) == {"n1": CopyCount(1, 1, "it is down")}
+    lab.report(JobDirectory(0, 1, "n2", "n3"))
+    assert copies.count_single_copies(lab.cluster) == {}
+
+
+@pytest.mark.parametrize(
+    ("node", "rank", "marker", "expected"),
+    [
+        ("b", 0, marker_text("0" * 64, 1), True),
+        ("a", 0, marker_text("0" * 64, 0), False),
+        ("c", 0, marker_text("0" * 64, 1), False),
+        ("d", 0, marker_text("0" * 64, 1), True),
+        ("b", 0, b"", True),
+        ("a", 0, b"", False),
+        ("b", 0, RESTORING, False),
+        ("b", 0, UNPACKING, False),
+    ],
+    ids=["own", "older", "other rank", "shared", "marker deleted", "new", "half restored", "half unpacked"],
+)
+def test_only_the_newest_directory_of_a_rank_stays(node, rank, marker, expected):
+    newest = DirectoryPlace(0, 1, "b", "c", 0, True, False, False, "")
+    assert is_newest(JobCopies([newest], {0: ["a", "b"], 1: ["b", "c"]}), Place(1, node, rank), marker) is expected
+
+
+@pytest.mark.parametrize(("uid", "is_told"), [(ALICE, True), (BOB, False)])
+def test_only_the_owner_learns_where_the_directories_are(uid, is_told):
+    lab = Lab()
+    reply = forward_data(encode_request(GetJobCopies(lab.id)), Context(lab.cluster, NEWEST, uid, uid, lab.now_s))
+    assert ('"holder":"n2"' in repr(reply)) is is_told
