@@ -21,7 +21,6 @@ __all__ = [
     "forbid_tracing",
     "is_clock_synchronized",
     "join_new_keyring",
-    "limit_malloc_arenas",
     "raise_locked_memory_limit",
     "required_address_space_limit",
     "set_process_file_limit",
@@ -80,14 +79,8 @@ def bind_cpus(cpu_ids: list[int], pid: int = 0) -> None:
         os.sched_setaffinity(pid, usable)
 
 
-def limit_malloc_arenas() -> None:
-    """Use one malloc arena under `ulimit -v`. glibc reserves 64 MiB per thread, gigabytes in a controller."""
-    if IS_LINUX and resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY and hasattr(_libc, "mallopt"):
-        _libc.mallopt(_M_ARENA_MAX, 1)
-
-
 def tune_malloc() -> None:
-    """Make glibc reuse or release the memory that a controller frees. Call this before starting threads.
+    """Make glibc reuse or release the memory that a daemon frees. Call this before starting threads.
 
     By default there are eight arenas per core, and each keeps freed buffers of up to 32 MiB for its own threads. Under
     the GIL, threads rarely allocate at the same time, so one arena is enough. Large buffers get their own mappings.

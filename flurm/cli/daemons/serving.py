@@ -13,7 +13,7 @@ import structlog
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import install_signal_handlers
 from flurm.config.records import bracket_ipv6
-from flurm.portable.kernel import limit_malloc_arenas, required_address_space_limit, tune_malloc
+from flurm.portable.kernel import required_address_space_limit, tune_malloc
 
 if TYPE_CHECKING:  # Neither daemon imports the other's code.
     from flurm.app.application import Application
@@ -35,7 +35,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
     """
     from flurm.node import upgrade_requests as node_requests
 
-    limit_malloc_arenas()
+    tune_malloc()
     started = threading.Event()
 
     def reconfigure() -> None:

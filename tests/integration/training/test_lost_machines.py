@@ -69,7 +69,7 @@ def submit(project, nodes, interval=INTERVAL):
 def finish(project, job):
     """Wait for a job to succeed, and return its output."""
     status, output = project.run(f"flurm wait {job}").exit, project.run(f"flurm logs {job}")
-    assert (status, output.exit) == (0, 0), output
+    assert (status, output.exit) == (0, 0), output.stdout + output.stderr
     project.run(f"flurm clean {job}")
     return output.stdout
 
@@ -96,7 +96,7 @@ def test_training_resumes_from_a_whole_checkpoint(lab, project, undisturbed, see
     for node in lab.nodes:  # A copy then takes more than a second.
         node.check("rm -f /dev/shm/saving-*; tc qdisc replace dev eth0 root tbf rate 100mbit burst 256k latency 200ms")
     job = submit(project, nodes)
-    lab.wait_for(f"flurm logs {job}", "run 0 starts")
+    lab.wait_for(f"flurm squeue -hj {job} -o %T", "RUNNING")
     hosts = [
         lab.node(name)
         for name in project.check(f"flurm scontrol show hostnames $(flurm squeue -hj {job} -o %N)").split()
