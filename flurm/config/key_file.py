@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import hmac
+import os
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -64,8 +65,11 @@ class MungeKeyFile(MungeKey):
         if now_s < last.checked_s + CHECK_INTERVAL_S:
             return last
         secret, previous, until_s, upcoming = last.secret, last.previous, last.previous_until_s, b""
-        with contextlib.suppress(ConfigError):  # The file exists only shortly before a switch.
-            upcoming = read_key(self._path + NEXT_SUFFIX, "munge_key")
+        # The file exists only shortly before a switch. A ConfigError refers to itself, so raising one each time would
+        # keep the callers' messages in memory until the next garbage collection.
+        if os.access(self._path + NEXT_SUFFIX, os.F_OK):
+            with contextlib.suppress(ConfigError):
+                upcoming = read_key(self._path + NEXT_SUFFIX, "munge_key")
         with contextlib.suppress(ConfigError, OSError):  # An administrator may be writing it.
             if (secret := read_key(self._path, "munge_key")) != last.secret:
                 age_s = max(time.time() - Path(self._path).stat().st_mtime, 0)

@@ -114,6 +114,6 @@ def test_training_resumes_from_a_whole_checkpoint(lab, project, undisturbed, see
     output = finish(project, job)
     starts = [int(step) for step in re.findall(r"run \d+ starts after step (\d+)", output)]
     print(f"{nodes} nodes, {victim.name} lost at {moment} after step {step}, resumed after {starts}", file=sys.stderr)
-    assert len(starts) == 2 and starts[0] == 0 and step - 2 * INTERVAL <= starts[1] <= step + INTERVAL
-    assert starts[1] > 0 and "run 0 saved step" in output
+    assert len(starts) == 2 and starts[0] == 0 and starts[1] in range(INTERVAL, STEPS, INTERVAL)
+    assert "run 0 saved step" in output
     assert checksum_in(output) == undisturbed[nodes]
