@@ -16,7 +16,7 @@ from typing import Annotated, Any, NamedTuple, cast, get_args
 
 import msgspec
 
-from protocol import directory_cleanup, job_copies, notifications, personal_credentials
+from protocol import data_sets, directory_cleanup, job_copies, notifications, personal_credentials
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
@@ -187,6 +187,7 @@ def _by_address(*rows: Extension) -> dict[str, Extension]:
 
 
 _JOB_ID = Argument("job_id")
+_VERSION_ID = Argument("id", data_sets.ID_PATTERN, str)
 _MAX_USER_JSON_BYTES = 32 << 10
 
 TO_CONTROLLER = _by_address(
@@ -213,6 +214,10 @@ TO_CONTROLLER = _by_address(
     Extension(LoginAudit, "login", Callers.CONTROLLERS, "Audit an OpenID Connect login"),
     Extension(notifications.NotifyRequest, "notify", Callers.ANY_USER, "Manage the caller's notification destinations",
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(data_sets.DataRequest, "data", Callers.ANY_USER, "List, add or remove the caller's data sets",
+        is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
+        max_json_bytes=16 << 20),
     Extension(LocateGateways, "gateway", Callers.ANY_USER, "Get the gateways' addresses and CA"),
     Extension(GetFaultTolerance, "tolerance", Callers.ANY_USER, "Get how many controllers may fail", is_relayed=True),
     Extension(personal_credentials.IssueRequest, "code", Callers.ANY_USER, "Issue a one-time login code",
@@ -226,6 +231,11 @@ TO_CONTROLLER = _by_address(
 TO_NODE = _by_address(
     Extension(HealthChecks, "health", Callers.CONTROLLERS, "Start the built-in health checks"),
     Extension(PromptRenewal, "lease", Callers.DAEMONS, "Make the node renew its leases now"),
+    # Their handlers check the owner's name, unless the version is shared.
+    Extension(data_sets.UseDataCopy, "data", Callers.ANY_USER, "Upload or download a version of a data set",
+        (_VERSION_ID,), is_relayed=True, is_slow=True),
+    Extension(data_sets.CacheData, "cache", Callers.ANY_USER, "Fetch a data set for a job of the node",
+        (_VERSION_ID,), is_relayed=True, is_slow=True),
     Extension(TimeLeft, "run", Callers.CONTROLLERS, "Update a run's time left"),
     Extension(JobOutputRequest, "output", Callers.OWNER, "Read a job's output or resource usage",
         (_JOB_ID, Argument("stream", "stdout|stderr|usage|pulls", str), Argument("offset", "[0-9]{1,18}"),

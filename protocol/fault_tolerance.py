@@ -2,7 +2,7 @@
 
 `OPTIONS` is the only declaration. The command line, the Python API, the web form, `#FLURM` lines and partition defaults
 are derived from it. They are a FLURM extension, for which Slurm's job description has no fields.
-`NOTIFY_OPTIONS` and `IMAGE_OPTIONS` travel in the same way, but have no partition defaults.
+`NOTIFY_OPTIONS`, `INPUT_OPTIONS` and `IMAGE_OPTIONS` travel in the same way, but have no partition defaults.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from typing import Any, NamedTuple
 
 from flurm.util.durations import parse_seconds
 from protocol import container_images as images
+from protocol import job_inputs
 
 DIRECTIVE = "#FLURM"
+INPUTS_COMMENT = "Inputs: "
 SPANK_PREFIX = "_FLURM_OPTIONS="
 """The start of the `spank_job_env` entry in which clients send the options of their command line."""
 STOP_WAITING_FLAG = 1 << 30
@@ -167,6 +169,12 @@ NOTIFY_OPTIONS = (
     Option("notify-on", "notify_on", _events, "LIST", "fail,idle",
         f"Events to report: {', '.join(NOTIFY_EVENTS)} (default: all)."),
 )  # fmt: skip
+INPUT_OPTIONS = (
+    Option("data", "data", job_inputs.parse_data_option, "NAME", "corpus",
+        "Show this data set (see `flurm data`) read-only at NAME/. Implies --sync. May be repeated."),
+    Option("from", "from", job_inputs.parse_from_option, "JOB:PATH", "7:tokens",
+        "Wait for JOB to succeed, and copy its PATH to the same place. Implies --sync. May be repeated."),
+)  # fmt: skip
 IMAGE_OPTIONS = (
     Option("container-image", "container_image", images.parse_image, "IMAGE", "pytorch/pytorch:latest",
         "Run in this container image: a name in a registry, or an archive or SIF file on the node."),
@@ -183,16 +191,18 @@ IMAGE_OPTIONS = (
         "Appear as root in the container, without gaining any rights on the node."),
     Option("container-pull", "container_pull", _flag, "", "", "Pull the image again, even if the node has it."),
 )  # fmt: skip
-_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *IMAGE_OPTIONS)
+_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *INPUT_OPTIONS, *IMAGE_OPTIONS)
 BY_ARGUMENT = {f"--{option.name}": option for option in _ALL_OPTIONS}
 BY_ARGUMENT |= {f"--no-{option.name}": option for option in _ALL_OPTIONS if not option.metavar}
 
 
 def merge_values(earlier: OptionValues, later: OptionValues) -> OptionValues:
-    """Return the values of both. The later value of an option wins, except that mounts and variables accumulate."""
+    """Return the values of both. The later value of an option wins, but mounts, variables and inputs accumulate."""
     merged = earlier | later
     for field in earlier.keys() & later.keys() & {"container_mounts", "container_env"}:
         merged[field] = ",".join(dict.fromkeys(f"{earlier[field]},{later[field]}".split(",")))
+    for field in earlier.keys() & later.keys() & {"data", "from"}:
+        merged[field] = tuple(dict.fromkeys((*earlier[field], *later[field])))
     return merged
 
 
@@ -258,7 +268,7 @@ def format_arguments(values: Mapping[str, Any]) -> str:
         if isinstance(value := values.get(option.field), bool):
             words.append(f"--{'' if value else 'no-'}{option.name}")
         elif value is not None:
-            text = ",".join(value) if isinstance(value, tuple) else str(value)
+            text = ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
             words.append(f"--{option.name}={shlex.quote(text)}{'s' if option.field.endswith('_s') else ''}")
     return " ".join(words)
 
@@ -276,6 +286,15 @@ def reported_options(system_comment: str | None) -> str | None:
     """Return a job's effective options, which the controller reports as a `#FLURM` line in its SystemComment."""
     line = (system_comment or "").partition("\n")[0]
     return line.removeprefix(f"{DIRECTIVE} ") if line.startswith(f"{DIRECTIVE} ") else None
+
+
+def reported_inputs(system_comment: str | None) -> OptionValues:
+    """Return a job's --data, with owners and versions, and its --from, which are a line of its SystemComment."""
+    lines = (line for line in (system_comment or "").split("\n") if line.startswith(INPUTS_COMMENT))
+    try:
+        return _parse_words(_split_words(next(lines, "").removeprefix(INPUTS_COMMENT)))
+    except ValueError:  # An operator can change the comment.
+        return {}
 
 
 def parse_directives(script: str) -> OptionValues:

@@ -17,6 +17,12 @@ OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, ORIGINALS_NAME, EARLIER_NAME)
 """FLURM's own files in a job directory, which are left out of snapshots and of `flurm cp`."""
 UNPACKING, RESTORING = b"unpacking\n", b"restoring\n"
 """The marker of a directory that is being filled from the snapshot alone, or also from a copy."""
+EMPTY_SNAPSHOT = "428f0f69f43bc170cb5d0b9a2fff0bacfe532069e25f94854fc16081a4a53d27"
+"""The digest of the snapshot without files, which no controller stores. A job with only inputs has it."""
+INPUTS_VARIABLE = "FLURM_INPUTS"
+"""The variable that gives the unpacker a job's inputs, its node and its working directory, in JSON."""
+NO_ROOM_STATUS = 28
+"""The exit status of the unpacker if a disk is full. Its stdout then has the path and the free and needed bytes."""
 UNPACK_FAILED = 125
 """The exit code of a task without its snapshot or working directory. `env` and container runtimes use it likewise."""
 MISSING_DIRECTORY_TEXT = "cannot enter the working directory"

@@ -33,8 +33,17 @@ class OutputOpened(RunMessage, Request[None], frozen=True):
     stderr_bytes: _Count
 
 
+class DiskFull(RunMessage, Request[None], frozen=True):
+    """A node's report that a disk had no room for a run, or with no `needed_bytes`, that a failed run has filled it."""
+
+    node: str
+    path: Annotated[str, msgspec.Meta(max_length=4096)]
+    free_bytes: _Count
+    needed_bytes: _Count
+
+
 class TimeLeftQuery(RunMessage, Request[TimeLeft], frozen=True):
     """A node's question whether a run has really exceeded its time limit."""
 
 
-RunReport = TimeLeftQuery | RunTimedOut | OutputOpened
+RunReport = TimeLeftQuery | RunTimedOut | OutputOpened | DiskFull

@@ -44,6 +44,11 @@ SPEC = Supervisor(
             description="registers this node with the controller",
         ),
         Child("flurmd_gpus", "actors.flurmd.gpus:GpuReporter", description="reports the use of this node's GPUs"),
+        Child(
+            "flurmd_storage",
+            "actors.flurmd.storage:StorageKeeper",
+            description="holds and fetches data sets, and watches full disks",
+        ),
         Child("flurmd_handler_pool", "supervisors.flurmd_handler_pool:SPEC"),
     ),
 )

@@ -74,6 +74,7 @@ PARTS = {
         "the gateway, personal credentials and work from a laptop", 6, "gateway compat/slurm/test_tunnels.py"
     ),
     "copies": SuitePart("second copies of job directories and output", 15, "copies"),
+    "inputs": SuitePart("data sets, pipelines and full disks", 6, "inputs"),
     "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 4, "hosts"),
     "images": SuitePart("jobs in container images, with rootless Podman, Apptainer and a registry", 10, "images"),
     "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),

@@ -51,6 +51,7 @@ nav:
       - user-guide/sharing-gpus.md
       - user-guide/code-snapshots.md
       - user-guide/copies.md
+      - user-guide/data.md
       - user-guide/containers.md
       - user-guide/network-placement.md
       - user-guide/fault-tolerance.md
@@ -166,4 +167,5 @@ nav:
           - decisions/053-tls-between-hosts.md
           - decisions/055-cluster-upgrades.md
           - decisions/056-second-copies.md
+          - decisions/057-data-sets.md
   - Changelog: changelog.md

@@ -90,7 +90,8 @@ class Cluster:
                 tolerance options are accepted too, such as `retries=3`, `fence=True` or `stall_timeout="10m"`,
                 and so is `preemptible=True`. `notify=True` reports on the job to your notification destinations, and
                 `notify="slack"` to one. `sync=True` runs the job in a snapshot of the current directory, and
-                `sync=path` in one of another directory.
+                `sync=path` in one of another directory. `data="corpus"` shows a data set in the job's directory, and
+                `from_=f"{job}:tokens"` copies another job's files there. Both also take a list.
 
         Returns:
             The submitted `Job`.

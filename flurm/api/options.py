@@ -41,7 +41,7 @@ OptionValue = str | int | float | bool | timedelta | datetime | os.PathLike[str]
 """The types that a job option accepts."""
 
 _BY_KEYWORD = {name.replace("-", "_"): option for option in batch_submit.OPTIONS for name in option.longs}
-_BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
+_BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"], "from_": _BY_KEYWORD["from"]}
 _FOREIGN_KEYWORDS = {
     "timeout_min": "time", "mem_gb": "mem", "queue": "partition", "cwd": "chdir", "stdout": "output", "stderr": "error",
     "n_jobs": "max_workers", "shell": None, "cores": "cpus",

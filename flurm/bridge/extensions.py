@@ -6,6 +6,7 @@ from typing import Any
 
 from flurm.bridge import (
     authorization,
+    data_sets,
     fault_tolerance,
     gateway_location,
     host_accounts,
@@ -22,6 +23,7 @@ from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol import extensions, job_copies
 from protocol.constants import MessageType
+from protocol.data_sets import DataRequest, StorageRequest
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
@@ -59,6 +61,8 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     QuotaRequest: quotas.set_quota,
     extensions.LoginAudit: tokens.audit_login,
     NotifyRequest: notifications.handle_request,
+    DataRequest: data_sets.handle_request,
+    StorageRequest: data_sets.handle_node_request,
     extensions.LocateGateways: gateway_location.handle_request,
     extensions.GetFaultTolerance: fault_tolerance.handle_request,
     IssueRequest: personal_credentials.issue_code,

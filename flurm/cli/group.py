@@ -25,6 +25,7 @@ COMMAND_GROUPS = {
         "logs": "Print the output of a batch job.",
         "cp": "Copy files to or from a job's directory.",
         "clean": "List or delete your jobs' directories on the nodes.",
+        "data": "Store data sets for jobs with --data.",
         "show": "Show the details of a job.",
         "why": "Explain why a job is pending or has failed.",
         "wait": "Wait for jobs to finish.",

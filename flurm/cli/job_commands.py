@@ -73,7 +73,7 @@ JOB_OPTIONS = (
     ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
-        for option in (*fault_tolerance.IMAGE_OPTIONS, *fault_tolerance.OPTIONS)
+        for option in (*fault_tolerance.INPUT_OPTIONS, *fault_tolerance.IMAGE_OPTIONS, *fault_tolerance.OPTIONS)
     ),
     *(
         (f"--{option.name}[={option.metavar}]" if option.implied else f"--{option.name} {option.metavar}", option.help)

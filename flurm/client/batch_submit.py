@@ -31,6 +31,8 @@ from flurm.client.sbatch.options import (
 )
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.constants import MessageType
+from protocol.fault_tolerance import requested_options
+from protocol.job_inputs import input_paths
 from protocol.messages.job_submit import JobDescription, SubmitResponse
 
 __all__ = [
@@ -159,25 +161,43 @@ def build_submission(
     fault_tolerance.add_options(job, [*select_flurm_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
-    if (directory := _sync_directory(given, options.get("chdir"), controller, warn)) is not None:
+    inputs = _check_inputs(job, controller)
+    if (directory := _sync_directory(given, options.get("chdir"), controller, warn, inputs)) is not None:
         from flurm.client.sync.upload import attach_snapshot
 
-        attach_snapshot(job, directory, options, controller, log, warn)
+        attach_snapshot(job, directory, options, controller, log, warn, inputs)
+    elif inputs and options.get("chdir"):
+        raise CommandError("a job with --data or --from runs in a directory of its own, so --chdir must lie in --sync")
     return job
 
 
+def _check_inputs(job: JobDescription, controller: ControllerClient) -> list[str]:
+    """Return the paths of a job's inputs. Raises CommandError if it needs the files of a job that cannot give them."""
+    requested = requested_options(job.script, job.spank_job_env)
+    if files := requested.get("from", ()):
+        from flurm.client.inputs.sources import find_source
+
+        for source in files:
+            find_source(source, controller)
+    try:
+        return input_paths(requested.get("data", ()), files)
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
 def _sync_directory(
-    given: ParsedOptions, chdir: str | None, controller: ControllerClient, warn: Callable[[str], object]
-) -> str | None:
+    given: ParsedOptions, chdir: str | None, controller: ControllerClient, warn: Callable[[str], object],
+    inputs: Sequence[str] = (),
+) -> str | None:  # fmt: skip
     """Return the directory to snapshot, or None.
 
-    A remote login sends the current directory by default, unless --chdir names no directory inside it, or the home
-    directory would be sent.
+    A remote login and a job with inputs send the current directory by default, unless --chdir names no directory inside
+    it, or the home directory would be sent.
     """
     for name, value in reversed(given):
         if name in ("sync", "no_sync"):
             return None if name == "no_sync" else "." if value is None else os.path.expanduser(value)  # noqa: PTH111
-    return "." if controller.session is not None and can_sync_by_default(chdir, warn) else None
+    return "." if (controller.session is not None or inputs) and can_sync_by_default(chdir, warn) else None
 
 
 def can_sync_by_default(chdir: str | None, warn: Callable[[str], object]) -> bool:

@@ -17,6 +17,7 @@ from protocol.fault_tolerance import (
     BY_ARGUMENT,
     DIRECTIVE,
     IMAGE_OPTIONS,
+    INPUT_OPTIONS,
     SPANK_PREFIX,
     STOP_WAITING_FLAG,
     format_arguments,
@@ -26,7 +27,7 @@ from protocol.fault_tolerance import (
 
 OPTIONS = tuple(
     (optional_arg if option.implied else with_arg if option.metavar else flag)(name[2:].replace("-", "_"))._replace(
-        is_recent=option in IMAGE_OPTIONS
+        is_recent=option in IMAGE_OPTIONS + INPUT_OPTIONS
     )
     for name, option in BY_ARGUMENT.items()
 )

@@ -33,6 +33,7 @@ from flurm.core.records.rollout import HostProgress, Rollout
 from flurm.core.records.scheduling import PriorityState, SchedulingSettings
 from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import Srun, StepSpec
+from flurm.core.records.storage import DataVersion, FullDisk, Shortage
 from flurm.core.records.triggers import Trigger
 from flurm.core.records.users import HostAccount, HostReport
 
@@ -448,6 +449,57 @@ class NodesProbed(Command, frozen=True):
     """The job's restart count during the run."""
     silent: tuple[str, ...] = ()
     rebooted: tuple[str, ...] = ()
+
+
+class RecordFullDisk(Command, frozen=True):
+    """Record that a run has filled a disk, or has found no room on it. Reply: Done."""
+
+    job_id: int
+    run: int
+    disk: FullDisk
+
+
+class RecordInputSupport(Command, frozen=True):
+    """Record that the daemon which a node has started at this time can fetch the inputs of jobs. Reply: Done."""
+
+    node: str
+    daemon_start_s: int
+
+
+class EndShortages(Command, frozen=True):
+    """Forget full disks, each given with its user's uid. Reply: Done."""
+
+    shortages: tuple[tuple[int, Shortage], ...]
+
+
+class BeginUpload(Command, frozen=True):
+    """Let a user upload a new version of a data set to its only holder. Reply: Done or Rejected."""
+
+    upload: DataVersion
+
+
+class PublishUpload(Command, frozen=True):
+    """Make a complete upload the current version of its data set. Reply: Done or Rejected."""
+
+    id: str
+    owner: str
+    digest: str
+
+
+class RemoveData(Command, frozen=True):
+    """Remove a version of a data set, or all of it if `number` is 0. Reply: Done or Rejected."""
+
+    owner: str
+    name: str
+    number: int
+    user_id: int
+    user_name: str
+
+
+class ReviseDataVersions(Command, frozen=True):
+    """Replace or delete records of data sets, each only if it is still the first of its pair. Reply: Done."""
+
+    revisions: tuple[tuple[DataVersion, DataVersion | None], ...]
 
 
 class RecordOutputStart(Command, frozen=True):
@@ -1114,6 +1166,8 @@ AnyCommand = (
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
     | StorePackageChunk | SetRollout | SetHostProgress
+    | RecordFullDisk | EndShortages | BeginUpload | PublishUpload | RemoveData | ReviseDataVersions
+    | RecordInputSupport
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SetQuota | SuspendJob | GangTick | SuspendAcked

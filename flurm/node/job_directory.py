@@ -20,9 +20,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node import spool
 from flurm.portable.files import list_mount_points
+from flurm.util.disk_space import free_bytes
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
-from protocol.job_directory import MARKER_NAME, OWN_NAMES, marker_text
+from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, OWN_NAMES, marker_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
@@ -37,6 +38,7 @@ __all__ = [
     "remove_tree",
     "save",
     "unpack_code",
+    "write_free_bytes",
 ]
 
 RECORDS_DIR = "directories"
@@ -48,6 +50,8 @@ class Unpacked(NamedTuple):
 
     error: str = ""
     notice: str = ""
+    full_disk: dict[str, Any] | None = None
+    """The fields of a `DiskShortage`, if that is the error."""
 
 
 def unpack_code(plan: StepPlan) -> Unpacked:
@@ -55,8 +59,11 @@ def unpack_code(plan: StepPlan) -> Unpacked:
     if (code := plan.get("run", {}).get("code")) is None:
         return Unpacked()
     digest, directory, run = code["digest"], code["directory"], plan["run"]["number"]
+    inputs, input_dir = plan["run"].get("inputs", []), plan["run"].get("input_dir", "")
+    # If the nodes share the directory, this one may still have to fetch the data sets.
+    links = (Path(input_dir, item["path"]) for item in inputs if item["data_id"])
     with contextlib.suppress(OSError), open(f"{directory}/{MARKER_NAME}", "rb") as marker:
-        if marker.read(256) == marker_text(digest, run):
+        if marker.read(256) == marker_text(digest, run) and all(map(Path.exists, links)):
             return Unpacked()
     arguments = [digest, directory, str(run)]
     if "nodes" in code:
@@ -67,6 +74,9 @@ def unpack_code(plan: StepPlan) -> Unpacked:
         cluster = {"SLURM_CONF": slurm_conf}
     else:
         cluster = {name: value for name, value in plan["environment"].items() if name == "FLURM_CONF"}
+    if inputs:
+        cluster[INPUTS_VARIABLE] = json.dumps([inputs, plan["node"], input_dir])
+    full_disk = None
     try:
         result = subprocess.run(
             [sys.executable, "-P", "-s", "-m", _UNPACK_MODULE, *arguments],
@@ -78,9 +88,12 @@ def unpack_code(plan: StepPlan) -> Unpacked:
     else:
         if not result.returncode:
             return Unpacked(notice=os.fsdecode(result.stdout).strip())
+        if result.returncode == NO_ROOM_STATUS:
+            full_disk = json.loads(result.stdout)
         lines = os.fsdecode(result.stderr).splitlines()
         reason = lines[-1] if lines else f"the unpacker ended with status {result.returncode}; --mem may be too low"
-    return Unpacked(f"cannot unpack the code snapshot into {directory} on {plan['node']}: {reason}")
+    action = "put the code snapshot and inputs" if inputs else "unpack the code snapshot"
+    return Unpacked(f"cannot {action} into {directory} on {plan['node']}: {reason}", full_disk=full_disk)
 
 
 def record(spool_dir: Path, plan: StepPlan) -> None:
@@ -144,3 +157,8 @@ def remove_tree(request: dict[str, Any], block_fd: int) -> None:
                 if not child.is_symlink():
                     child.chmod(stat.S_IRWXU)
         shutil.rmtree(path)
+
+
+def write_free_bytes(request: dict[str, Any], block_fd: int) -> None:
+    """Write how much the user may still store at a path. Raises OSError."""
+    os.write(block_fd, b"%d" % free_bytes(request["path"]))

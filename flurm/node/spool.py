@@ -18,6 +18,7 @@
     copied/               where the copies of this node's jobs are (see `copies.ledger`)
     prologs/              jobs whose prolog has run (see `prolog_state`)
     images/               each user's container images (see `images.cache`)
+    data/                 the data sets that jobs read (see `data_sets.cache`)
     leases/               the leases of fenced runs (see `lease_files`)
     pauses/               suspended jobs (see `suspend_state`)
 

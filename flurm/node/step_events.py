@@ -26,6 +26,14 @@ class MeasuredUsage(msgspec.Struct, frozen=True, kw_only=True):
     """(task ID, peak GPU memory in bytes, mean GPU utilization in percent) for each measured task."""
 
 
+class DiskShortage(msgspec.Struct, frozen=True):
+    """A disk that had no room for a job's directory and inputs, or without `needed_bytes`, that a job has filled."""
+
+    path: str
+    free_bytes: int
+    needed_bytes: int = 0
+
+
 class TaskEvent(msgspec.Struct, frozen=True, kw_only=True):
     """An event for srun: tasks on this node started, failed to start (`rc`) or exited (`wait_status`).
 
@@ -88,6 +96,7 @@ class StepEnded(msgspec.Struct, frozen=True):
     interrupted: bool = False
     cause: str | None = None
     """Why the stepd itself ended the step, if it did: "stall" or "timeout"."""
+    full_disk: DiskShortage | None = None
 
 
 class StepFailedToStart(msgspec.Struct, frozen=True):
@@ -101,6 +110,7 @@ class StepFailedToStart(msgspec.Struct, frozen=True):
     error: str
     wait_status: int
     slurm_rc: int = 0
+    full_disk: DiskShortage | None = None
 
 
 class WaitingStep(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from flurm.node import processes, spool
 from flurm.node.daemon_startup import SpoolLock
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.launch.plan_types import StepPlan
-from flurm.node.step_events import MeasuredUsage, StepEnded, StepFailedToStart, TaskEvent
+from flurm.node.step_events import DiskShortage, MeasuredUsage, StepEnded, StepFailedToStart, TaskEvent
 from flurm.node.stepd.extern_step import kill_logins
 from flurm.node.stepd.freezer import kill_unguarded
 from flurm.node.stepd.jobacct_gather import UsageSample
@@ -46,8 +46,9 @@ def resolve_step_result(directory: Path, key: StepKey, status: dict[str, Any] | 
             remove_stale_socket(directory.with_name(plan["socket"]))
         log.error("step daemon exited without recording the step's result", step=key.name)
         return StepEnded(key, int(signal.SIGKILL), MeasuredUsage(), lost=True)
+    disk = DiskShortage(**status["full_disk"]) if status.get("full_disk") else None
     if status["error"] is not None:
-        return StepFailedToStart(key, status["stage"], status["error"], status["wait_status"], status["slurm_rc"])
+        return StepFailedToStart(key, status["stage"], status["error"], status["wait_status"], status["slurm_rc"], disk)
     usage = MeasuredUsage(
         user_s=status["user_s"],
         system_s=status["system_s"],
@@ -67,6 +68,7 @@ def resolve_step_result(directory: Path, key: StepKey, status: dict[str, Any] | 
         unkillable=unkillable,
         interrupted=interrupted,
         cause=status.get("cause"),
+        full_disk=disk,
     )
 
 

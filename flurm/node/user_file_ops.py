@@ -16,7 +16,7 @@ from flurm.node import private_dirs
 from flurm.node.bcast import write_block
 from flurm.node.copies.output_changes import read_changes
 from flurm.node.directory_cleanup import measure_trees, remove_trees
-from flurm.node.job_directory import copy_files, remove_tree
+from flurm.node.job_directory import copy_files, remove_tree, write_free_bytes
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.node.small_files import read_small_files
@@ -41,6 +41,7 @@ _OPERATIONS = {
     "read_small": read_small_files,
     "measure": measure_trees,
     "remove_all": remove_trees,
+    "free": write_free_bytes,
 }
 
 

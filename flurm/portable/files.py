@@ -30,6 +30,7 @@ __all__ = [
     "read_symlink",
     "sync",
     "sync_data",
+    "sync_file_system",
     "try_lock",
 ]
 
@@ -48,6 +49,18 @@ def sync(file: int) -> None:
             if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # The file system lacks F_FULLFSYNC.
                 raise
     os.fsync(file)
+
+
+def sync_file_system(path: Path) -> None:
+    """Make all files on the file system of a path durable. Raises OSError."""
+    if not IS_LINUX:
+        os.sync()
+        return
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        syscalls.call_libc("syncfs", fd)
+    finally:
+        os.close(fd)
 
 
 def sync_data(file: int) -> None:

@@ -44,7 +44,9 @@ class AvoidedNodes(NamedTuple):
 
 def failed_runs(job: Job) -> list[JobRun]:
     """Return the failed runs of a job with retries, oldest first. Other requeued jobs are placed as in Slurm."""
-    return [run for run in job.runs if run.cause in FAILURE_CAUSES] if job.spec.fault_tolerance.retries else []
+    if not job.spec.fault_tolerance.retries:
+        return []
+    return [run for run in job.runs if run.cause in FAILURE_CAUSES and not run.found_no_room]
 
 
 def directory_nodes(cluster: Cluster, job: Job, now_s: int) -> int:

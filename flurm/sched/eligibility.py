@@ -28,6 +28,7 @@ from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.job_shapes import JobShape
 from flurm.sched.limits import LimitContext
 from flurm.sched.mcs import NodeLabels
+from flurm.sched.node_storage import without_unfit_nodes
 from flurm.sched.reservations import UNCONSTRAINED, ReservationCalendar, ReservationConstraints
 from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S, ClosedAt, Timeline
@@ -89,6 +90,8 @@ class EligibilityChecker:
         )
         if spec.time_min_min:
             shape = self.shorten_to_limits(spec, shape, context)
+        if spec.inputs or spec.user_id in self._cluster.shortages:
+            shape = without_unfit_nodes(self._cluster, job, shape, self._layout)
         if job.runs or spec.user_id in self._cluster.avoided_nodes:
             shape = avoidance.with_first_node(self._cluster, job, shape, self._backfill.idle, self._now_s)
             nodes, change_s = avoidance.nodes_to_exclude(self._cluster, job, shape, self._backfill.idle, self._now_s)

@@ -10,6 +10,7 @@ import msgspec
 
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import IdleGpus, JobRun, RunCause
+from flurm.core.records.storage import FullDisk
 
 _COMMENT_PREFIX = "flurm-run:"
 CAUSE_BY_STATE: dict[int, RunCause] = {
@@ -55,6 +56,8 @@ class JobRuns(msgspec.Struct, kw_only=True):
     """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
     idle_runs: dict[int, IdleGpus | None] = {}
     """Only from a 0.3.0 controller: the evidence, by run number, of IDLE_GPUS runs that it lists as failed."""
+    full_disks: dict[int, FullDisk] = {}
+    """Only on the wire: `JobRun.full_disk` by run number. A 0.3.0 client would reject a run with that field."""
 
     @property
     def display_id(self) -> str:
@@ -79,10 +82,13 @@ class RunComment(msgspec.Struct, omit_defaults=True):
     """The `stdout_end` and `stderr_end` of earlier runs, by run number. They were unknown when those runs ended."""
     idle_gpus: IdleGpus | None = None
     output_start: tuple[int, int] | None = None
+    full_disk: FullDisk | None = None
 
 
 def encode_reply_item(job: JobRuns) -> str:
     """Return one element of the controller's JSON reply."""
+    if disks := {run.number: run.full_disk for run in job.runs if run.full_disk}:
+        job = msgspec.structs.replace(job, runs=tuple(run.with_(full_disk=None) for run in job.runs), full_disks=disks)
     return json.dumps(msgspec.to_builtins(job))
 
 
@@ -95,6 +101,8 @@ def decode_reply(text: str) -> list[JobRuns]:
             run.with_(cause=RunCause.IDLE_GPUS, idle_gpus=idle_runs[run.number]) if run.number in idle_runs else run
             for run in job.runs
         )
+        if disks := job.full_disks:
+            job.runs, job.full_disks = tuple(run.with_(full_disk=disks.get(run.number)) for run in job.runs), {}
     return jobs
 
 

@@ -17,6 +17,7 @@ from flurm.storage.code_store import DIRECTORY, open_store
 from flurm.storage.errors import StorageError
 from flurm.util.throttle import yielding
 from protocol import code_snapshots as wire
+from protocol.job_directory import EMPTY_SNAPSHOT
 
 PREFIX = f"{DIRECTORY}/"
 _MANIFEST_SUFFIX = ".manifest"
@@ -30,8 +31,9 @@ def needed_snapshots(cluster: Cluster, uid: int | None = None) -> dict[int, set[
     """Return the digests of the snapshots of unfinished jobs by owner, optionally for only one owner."""
     needed = defaultdict(set)
     for job in yielding(cluster.jobs.values()):
-        if (code := job.spec.code) is not None and uid in (None, job.spec.user_id) and not job.state.is_finished:
-            needed[job.spec.user_id].add(code.digest)
+        digest = job.spec.code.digest if job.spec.code else EMPTY_SNAPSHOT
+        if digest != EMPTY_SNAPSHOT and uid in (None, job.spec.user_id) and not job.state.is_finished:
+            needed[job.spec.user_id].add(digest)
     return dict(needed)
 
 

@@ -16,19 +16,19 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
 from flurm.slurm.sanitize import sanitize_text
 from protocol.code_snapshots import InvalidSnapshotError, requested_snapshot
-from protocol.job_directory import job_directory_name
+from protocol.job_directory import EMPTY_SNAPSHOT, job_directory_name
 from protocol.messages import JobDescription
 
 
 def with_code_snapshot(
     spec: JobSpec, script: Script, record: JobDescription, context: Context
 ) -> tuple[JobSpec, Script] | Rejected:
-    """Return the spec and script of a job with the snapshot that it names, if any."""
+    """Return the spec and script of a job with the snapshot that it names. A job with inputs needs no snapshot."""
     try:
         requested = requested_snapshot(record.spank_job_env)
     except InvalidSnapshotError as error:
         return Rejected(Refusal.INVALID_ARGUMENT, str(error))
-    if requested is None:
+    if requested is None and not spec.inputs:
         return spec, script
     if not record.script:
         return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have a code snapshot")
@@ -42,7 +42,7 @@ def with_code_snapshot(
         return Rejected(Refusal.USER_ID_MISSING, text)
     base = sanitize_text(re.sub("^~|%u", lambda match: values[match[0]], config.job_directory)).rstrip("/")
     directory = f"{base}/{job_directory_name(JOB_ID_PLACEHOLDER, secrets.token_hex(3))}"
-    digest, inner = requested
+    digest, inner = requested or (EMPTY_SNAPSHOT, "")
     return (
         spec.with_(code=CodeSnapshot(digest, config.job_directory_is_shared)),
         script.with_(job_dir=directory, work_dir=f"{directory}/{inner}" if inner else directory),

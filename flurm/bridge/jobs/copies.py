@@ -66,7 +66,8 @@ def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:
         )
         for item in job.directories
     ]  # fmt: skip
-    return encode_reply(wire.JobCopies(places, {run.number: list(run.nodes) for run in job.runs}))
+    runs = {run.number: list(run.nodes) for run in job.runs if not (run.found_no_room and len(run.nodes) == 1)}
+    return encode_reply(wire.JobCopies(places, runs))
 
 
 def summarize_single_copies(cluster: Cluster) -> wire.SingleCopies:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.container_images import with_image
 from flurm.bridge.jobs.fair_sharing import make_preemptible
+from flurm.bridge.jobs.inputs import with_inputs
 from flurm.bridge.notifications import with_notifications
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
@@ -42,7 +43,10 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
     in_image = with_image(spec, take_image_options(requested) if requested else {}, record, context)
     if isinstance(in_image, Rejected):
         return in_image
-    spec = in_image
+    with_files = with_inputs(in_image, requested, record, context)
+    if isinstance(with_files, Rejected):
+        return with_files
+    spec = with_files
     notifying = with_notifications(spec, requested.pop("notify", None), requested.pop("notify_on", None), context)
     if isinstance(notifying, Rejected):
         return notifying

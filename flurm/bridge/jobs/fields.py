@@ -21,7 +21,7 @@ from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.container_images import IMAGE_COMMENT
-from protocol.fault_tolerance import DIRECTIVE, format_arguments
+from protocol.fault_tolerance import DIRECTIVE, INPUTS_COMMENT, format_arguments
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
 __all__ = [
@@ -188,6 +188,7 @@ SPECIAL_FIELDS = {
     "group_id": "from the credential",
     "group_proven": "from the credential",
     "image_options": "from #FLURM lines and `spank_job_env`; reported in `system_comment`",
+    "inputs": "from #FLURM lines and `spank_job_env`; reported in `system_comment`",
     "is_boot_user": "from AllowUserBoot of helpers.conf",
     "job_dir": "chosen by the leader for a job with `code`; reported as the start of `work_dir`",
     "kill_invalid_dependency": "from the flags",
@@ -296,6 +297,11 @@ def spec_to_info(spec: JobSpec) -> JobInfo:
         info.system_comment = f"{DIRECTIVE} {text}"
     if spec.image_options:
         info.system_comment = "\n".join(filter(None, [info.system_comment, f"{IMAGE_COMMENT}{spec.image_options}"]))
+    if spec.inputs:
+        data = tuple(item.source for item in spec.inputs if item.data_id)
+        files = tuple(f"{item.source}:{item.path}" for item in spec.inputs if not item.data_id)
+        line = INPUTS_COMMENT + format_arguments({"data": data or None, "from": files or None})
+        info.system_comment = "\n".join(filter(None, [info.system_comment, line]))
     return info
 
 

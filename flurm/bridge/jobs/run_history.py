@@ -83,11 +83,18 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
         options == NO_FAULT_TOLERANCE
         and not has_positions
         and last.cause not in (RunCause.IDLE_GPUS, RunCause.GPU_MEMORY)
+        and not last.full_disk
     ):
         return None
     ends = {run.number: (run.stdout_end, run.stderr_end) for run in job.runs[:-1]}
     return encode_comment(
         RunComment(
-            last.cause, options.retries or 0, options.stall_timeout_s or 0, ends, last.idle_gpus, job.output_start
+            last.cause,
+            options.retries or 0,
+            options.stall_timeout_s or 0,
+            ends,
+            last.idle_gpus,
+            job.output_start,
+            last.full_disk,
         )
     )

@@ -19,6 +19,7 @@ from flurm.bridge.jobs.code_snapshots import with_code_snapshot
 from flurm.bridge.jobs.fair_sharing import without_unknown_names
 from flurm.bridge.jobs.fault_tolerance import with_default_fence, with_fault_tolerance
 from flurm.bridge.jobs.fields import Changes, script_from_desc, split_fields
+from flurm.bridge.jobs.inputs import with_source_dependencies
 from flurm.bridge.jobs.job_desc import has_ordinary_texts, parse_dependencies, parse_job_desc
 from flurm.bridge.jobs.mcs import with_group_label
 from flurm.bridge.jobs.one_node import with_one_node
@@ -100,7 +101,8 @@ def build_batch_submit(record: JobDescription, context: Context) -> SubmitJob | 
         strict=slurm_versions.rejects_unsatisfiable_jobs(context.version),
         allow_oversized=slurm_versions.queues_oversized_jobs(context.version),
     )
-    return with_one_node(context.cluster, command)
+    waiting = with_source_dependencies(context.cluster, command) if spec.inputs else command
+    return waiting if isinstance(waiting, Rejected) else with_one_node(context.cluster, waiting)
 
 
 def parse_array_request(record: JobDescription, context: Context) -> ArrayRequest | Rejected | None:
@@ -141,7 +143,7 @@ def build_het_submit(
         if (refusal := budget.charge(command.spec, command.dependencies)) is not None:
             return refusal
         if command.spec.code is not None:
-            return Rejected(Refusal.NOT_SUPPORTED, "a heterogeneous job cannot have a code snapshot")
+            return Rejected(Refusal.NOT_SUPPORTED, "a heterogeneous job cannot have a code snapshot or inputs")
         if components and command.spec.user_id != components[0].spec.user_id:
             return Rejected(Refusal.USER_ID_MISSING)
         if components:  # The first component has the script, and its options govern the whole job.
@@ -205,7 +207,8 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
     if isinstance(labelled, Rejected):
         return labelled
     script = script_from_desc(record)
-    request = with_code_snapshot(labelled, script, record, context) if record.spank_job_env else (labelled, script)
+    may_have_directory = record.spank_job_env or labelled.inputs
+    request = with_code_snapshot(labelled, script, record, context) if may_have_directory else (labelled, script)
     return RequestBudget(context.cluster).charge(spec) or request
 
 

@@ -1,6 +1,6 @@
 """The options that a job's nodes must enforce during its current run."""
 
-from flurm.core.compat.capabilities import supports_output_start
+from flurm.core.compat.capabilities import supports_inputs, supports_output_start
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
@@ -32,6 +32,11 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
         if cluster.settings.has_lab_defaults and not job.spec.code.is_on_shared_storage:
             options["code"]["nodes"] = fold(job.node_names)
+        if supports_inputs(cluster):
+            options["waits_for_room"] = True
+        if job.spec.inputs:
+            options["input_dir"] = restore_text(job.script.work_dir or "")
+            options["inputs"] = [{"path": i.path, "source": i.source, "data_id": i.data_id} for i in job.spec.inputs]
     if job.spec.image_options is not None:
         options["image"] = restore_text(job.spec.image_options)
     if job.runs or awaits_output_start(job, cluster):

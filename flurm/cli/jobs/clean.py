@@ -16,6 +16,7 @@ from flurm.client import users
 from flurm.client.connection import ControllerClient
 from flurm.client.directory_cleanup import Found, Nodes, select_named, sort_by_job
 from flurm.client.errors import CommandError
+from flurm.client.inputs.sources import find_dependents
 from flurm.client.nodes import fetch_node, load_nodes
 from protocol import hostlist
 from protocol.fault_tolerance import parse_duration_s
@@ -67,6 +68,7 @@ def command(
         found = sort_by_job([*found, *holders.find(jobs)])
         if is_selecting:
             found = _select(found, jobs, age_s, failures.append)
+            found = _without_inputs(found, find_dependents(controller, uid), failures.append) if found else []
         if is_selecting and not dry_run:
             deleted = nodes.delete([item for item in found if not item.directory.is_copy])
             found = sort_by_job([*deleted, *holders.delete([item for item in found if item.directory.is_copy])])
@@ -113,6 +115,13 @@ def _select(found: list[Found], jobs: Sequence[str], age_s: int | None, fail: Ca
     latest_s = time.time() - age_s if age_s else float("inf")
     kept = {item.directory.name for item in found if (end_s := item.directory.ended_s) is None or end_s > latest_s}
     return [item for item in found if item.directory.name not in kept]
+
+
+def _without_inputs(found: list[Found], dependents: dict[str, str], fail: Callable[[str], None]) -> list[Found]:
+    """Leave out the directories from which unfinished jobs get their inputs, in every run on a new node."""
+    for job in dict.fromkeys(item.job for item in found if item.job in dependents):
+        fail(f"job {dependents[job]} needs files of job {job} (--from) and has not finished, so its directory stays")
+    return [item for item in found if item.job not in dependents]
 
 
 def _format_row(item: Found) -> dict[str, object]:

@@ -21,6 +21,7 @@ from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.container_images import IMAGE_COMMENT
 from protocol.errno import Errno
 from protocol.extensions import encode_request
+from protocol.fault_tolerance import reported_inputs
 from protocol.hostlist import expand, fold_sorted
 from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData, JobDescription, JobInfo, WillRunResponse
@@ -81,6 +82,11 @@ def _print_state(name: str, records: list[JobInfo], controller: ControllerClient
         if jobs.base_state(job) == JobState.RUNNING:
             for image, nodes in _find_pulls(job, controller).items():
                 click.echo(f"It is waiting for the image {image}, which is being pulled on {fold_sorted(nodes)}.")
+            if reported_inputs(job.system_comment).get("data"):
+                from flurm.client.data_sets.fetches import describe_fetches  # Slow to import.
+
+                for line in describe_fetches(job, controller):
+                    click.echo(line)
 
 
 def _find_pulls(job: JobInfo, controller: ControllerClient) -> dict[str, list[str]]:

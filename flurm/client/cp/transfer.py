@@ -51,6 +51,7 @@ class Reply(msgspec.Struct):
     error: str = ""
     identity: str = ""
     is_literal: bool = True
+    size: int = 0
     directory: str = ""
     name: str = ""
     entries: list[Entry] = []

@@ -112,5 +112,6 @@ def _to_run(record: DbJob, number: int, start_s: int) -> JobRun:
         record.exitcode,
         failed_nodes=(record.failed_node,) if record.failed_node else (),
         idle_gpus=comment.idle_gpus if comment else None,
+        full_disk=comment.full_disk if comment else None,
         peak_memory_bytes=max([0, *peaks]),
     )

@@ -22,6 +22,7 @@ _MISSING_PROGRAM = re.compile(
     r"can't open file .*No such file|cannot open .*No such file|\./\S+: (not found|No such file)"
 )
 """The error messages of Python and the shells for a missing script."""
+_NO_SPACE = re.compile("No space left on device|Disk quota exceeded")
 _BY_EXIT_CODE = {
     126: "Exit code 126 usually means that a command is not executable. Check its permissions and its #! line.",
     127: "Exit code 127 usually means that a command or shared library was not found. Check PATH and loaded modules.",
@@ -48,6 +49,10 @@ def advise_on_runs(job: JobRuns, runs: Sequence[RunInfo]) -> Iterator[str]:
 
 
 def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
+    disk = next((each.full_disk for each in job.runs if each.number == run.number - 1), None)
+    if disk or (run.cause == RunCause.EXIT and any(map(_NO_SPACE.search, run.output))):
+        node = disk.node if disk else run.nodes[0]
+        return f"A disk on {node} was full. `flurm clean` and `flurm data list` show what you can delete."
     match run.cause:
         case RunCause.OUT_OF_MEMORY:
             limit = f" of {job.memory_per_node_mib:,} MiB per node" if job.memory_per_node_mib else ""
@@ -80,7 +85,8 @@ def _advise_on_moved_directory(job: JobRuns) -> str:
     """Return where the files of earlier runs are, if a job with a code snapshot has changed its first node, or ""."""
     if not find_job_directory(job.work_dir or "", job.display_id):
         return ""
-    first_nodes = [run.nodes[0] for run in job.runs if run.nodes] + ([job.running_on] if job.running_on else [])
+    started = (run for run in job.runs if run.nodes and not run.found_no_room)
+    first_nodes = [run.nodes[0] for run in started] + ([job.running_on] if job.running_on else [])
     if not (earlier := [name for name in first_nodes if name != first_nodes[-1]]):
         return ""
     return (
@@ -95,6 +101,8 @@ def _advise_on_files(job: JobRuns, run: RunInfo) -> str:
     if START_FAILED_TEXT in output:
         return "The container did not start. Check the image's name and tag, and your registry login on the node."
     if find_job_directory(job.work_dir or "", job.display_id):
+        if run.exit_code == UNPACK_FAILED and re.search("--(from|data) ", output):
+            return "The job did not get one of its inputs. `flurm retry` submits it again."
         if run.exit_code == UNPACK_FAILED:
             return "The node may have failed to unpack the code. Check the space and permissions of your home there."
         if _MISSING_PROGRAM.search(output):
@@ -113,7 +121,7 @@ def failures_by_node(runs: Sequence[JobRun]) -> Counter[str]:
 
 def advise_on_nodes(runs: Sequence[JobRun]) -> Iterator[str]:
     """Yield advice on whether repeated failures follow a node or the job."""
-    failed = [run for run in runs if run.cause.is_failure]
+    failed = [run for run in runs if run.cause.is_failure and not run.full_disk]
     if len(failed) <= 1:
         return
     good_nodes = {name for run in runs if run.cause is RunCause.COMPLETED for name in run.nodes}

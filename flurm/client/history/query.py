@@ -10,7 +10,7 @@ from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.history import accounting, advice
-from flurm.client.history.report import JobHistory, RunInfo, describe_cause, exit_code
+from flurm.client.history.report import JobHistory, RunInfo, describe_cause, describe_full_disk, exit_code
 from flurm.client.history.source import ClientSource, HistorySource
 from flurm.client.output.tail import RunOutput, read_run_output
 from flurm.core.records.fault_tolerance import JobRun
@@ -127,6 +127,7 @@ def _add_stored_runs(job: JobRuns, stored: JobRuns) -> None:
 def _to_run_info(job: JobRuns, run: JobRun, output: RunOutput) -> RunInfo:
     gpu_percent, gpu_mem_mib = job.gpu_usage.get(run.number, (None, None))
     description = describe_cause(run.cause, run.exit_status, run.failed_nodes)
+    description += f": {describe_full_disk(run.full_disk)}" if run.full_disk else ""
     return RunInfo(
         job=job.display_id,
         number=run.number + 1,

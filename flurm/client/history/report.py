@@ -7,9 +7,11 @@ from datetime import datetime
 
 from flurm.client.formatting import format_duration
 from flurm.core.records.fault_tolerance import RunCause
+from flurm.core.records.storage import FullDisk
 from flurm.core.records.wait_status import describe_signal, split_wait_status
 from protocol.errno import Errno
 from protocol.hostlist import fold
+from protocol.sizes import format_size
 
 _DESCRIPTIONS = {
     RunCause.EXIT: "failed",
@@ -110,6 +112,13 @@ def describe_cause(cause: RunCause, status: int, failed_nodes: tuple[str, ...] =
         code, signal = split_wait_status(status)
         return f"ended with signal {signal} ({describe_signal(signal)})" if signal else f"exited with code {code}"
     return _DESCRIPTIONS.get(cause, cause.value)
+
+
+def describe_full_disk(disk: FullDisk) -> str:
+    """Say which disk a run has filled or found full."""
+    if not disk.needed_bytes:
+        return f"the disk of {disk.path} on {disk.node} was full"
+    return f"there was no space for {format_size(disk.needed_bytes)} in {disk.path} on {disk.node}"
 
 
 def describe_usage(run: RunInfo) -> str:

@@ -19,6 +19,7 @@ from flurm.client.copies import exchange_with
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.client.output.copy_source import describe_age
+from flurm.util.disk_space import room_for
 from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import Call, CopyError, direct
 from flurm.util.tree_copy.restoring import restore_tree
@@ -92,6 +93,8 @@ class Restorer:
         """Bring the freshly unpacked snapshot up to date, and return the notice for the job's output."""
         newest, node = _find_rank(self._copies, self._place), self._place.node
         afresh = f"this run starts from the snapshot on {node}"
+        if newest is None and not self._copies.nodes_of_runs:  # The earlier runs found no room.
+            return ""
         if newest is None or newest.is_shared:
             return f"{afresh}, because the directory of the earlier runs has no copy"
         lost = f"the directory of run {newest.run + 1} on {newest.node}"
@@ -118,10 +121,11 @@ class Restorer:
         head = listing.read_head(call)
         if not head.generation:
             raise CopyError(errno.ENOENT, "there is no such copy")
-        self._has_begun = True
+        is_repeated, self._has_begun = self._has_begun, True
         left_out = {*names.OWN_NAMES, *self._own_outputs(), *head.labels.get("outputs", ())}
         try:
-            restore_tree(call, head.pages, str(self._directory), left_out=left_out)
+            with room_for(str(self._directory), 0 if is_repeated else head.size):
+                restore_tree(call, head.pages, str(self._directory), left_out=left_out)
         except CopyError as error:
             if error.number == errno.ENOENT:  # The earlier run's node has just sent its last generation.
                 raise CopyError(errno.EAGAIN, str(error)) from None

@@ -9,7 +9,7 @@ import hashlib
 import os
 import stat
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -104,10 +104,10 @@ def _read(fd: int, offset: int, size: int) -> bytes:
     return data
 
 
-def scan(root: Path, limits: Limits) -> Tree:
+def scan(root: Path, limits: Limits, left_out: Container[str] = ()) -> Tree:
     """List what a snapshot of a directory contains. Raises CommandError, also if it exceeds a limit."""
     tree, prefix_length = Tree(root), len(str(root).rstrip("/")) + 1
-    for entry in select_entries(root):
+    for entry in select_entries(root, left_out):
         try:
             _add_entry(tree, entry.path[prefix_length:], entry)
         except FileNotFoundError:
@@ -149,7 +149,9 @@ def _check_limits(tree: Tree, limits: Limits, *, is_partial: bool) -> None:
         problem, rows = f"{format_size(size)}, and the limit is {format_size(limits.max_bytes)} (sync_max_size)", []
     else:
         return
-    advice = f"List what the job does not need in {tree.root / FLURM_FILE}, or use --no-sync."
+    advice = (
+        f"List what the job does not need in {tree.root / FLURM_FILE}, send it with `flurm data put`, or use --no-sync."
+    )
     raise CommandError("\n".join([f"--sync: {tree.root} has {problem}.", *rows, describe_largest(tree), advice]))
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -46,9 +46,9 @@ class _Candidate(NamedTuple):
     rules: _Rules
 
 
-def select_entries(root: Path) -> Iterator[os.DirEntry[str]]:
+def select_entries(root: Path, left_out: Container[str] = ()) -> Iterator[os.DirEntry[str]]:
     """Yield the entries below a directory that belong in its snapshot, parents first. Raises CommandError."""
-    return _Walk(root).entries()
+    return _Walk(root, left_out).entries()
 
 
 def unreadable(path: Path | str, error: OSError) -> CommandError:
@@ -57,7 +57,8 @@ def unreadable(path: Path | str, error: OSError) -> CommandError:
 
 
 class _Walk:
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, left_out: Container[str]) -> None:
+        self._left_out = left_out
         self._root, self._home = str(root), os.path.realpath(os.path.expanduser("~"))  # noqa: PTH111
         self._directories = deque([(self._root, _rules_above(root))])
         self._untracked: list[_Candidate] = []
@@ -84,7 +85,7 @@ class _Walk:
     def _select(self, directory: str, entry: os.DirEntry[str], rules: _Rules) -> _Candidate | None:
         name, is_directory = entry.name, entry.is_dir(follow_symlinks=False)
         is_ignored = ignores(rules.flurm_files, entry.path, is_directory)
-        if is_ignored or (directory == self._root and name in OWN_NAMES):
+        if is_ignored or entry.path in self._left_out or (directory == self._root and name in OWN_NAMES):
             return None
         if is_ignored is False:
             is_git_data = name == ".git"

@@ -6,7 +6,8 @@ The directory's marker file serves as a lock between the tasks and nodes that sh
 unpacking is complete. If it is, a later run finds the directory as the last one left it.
 
 PLACE says in JSON which part this node plays in a job whose directories have copies. A later run then gets the newest
-files from `restore`, and a notice about that goes to stdout.
+files from `restore`, and a notice about that goes to stdout. The job's inputs (`flurm.client.inputs`) are in the
+variable `INPUTS_VARIABLE`.
 
 Only the marker is synced, so a power failure can lose the content of files. Such a file is too short but still has the
 snapshot's modification time, which a change by the job would have replaced. It alone is unpacked again.
@@ -29,18 +30,22 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
+from flurm.client.sync.connecting import connect
 from flurm.client.sync.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
+from flurm.util.disk_space import FILE_OVERHEAD_BYTES, NoRoomError, room_for
 from flurm.util.output_errors import write_all
 from flurm.util.threads import create_thread_pool
 from flurm.util.tree_copy.listing import describe
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
 from protocol.job_directory import (
+    EMPTY_SNAPSHOT,
+    INPUTS_VARIABLE,
     MANIFEST_NAME,
     MARKER_NAME,
+    NO_ROOM_STATUS,
     ORIGINALS_NAME,
     RESTORING,
     UNPACKING,
@@ -49,6 +54,7 @@ from protocol.job_directory import (
 )
 
 if TYPE_CHECKING:
+    from flurm.client.inputs.placing import Inputs
     from flurm.client.sync.restore import Restorer
 
 UNAVAILABLE_TIMEOUT_S = 600.0
@@ -68,6 +74,8 @@ class Source:
 
     def manifest(self) -> tuple[bytes, Manifest]:
         """Download the manifest, and return it compressed and decoded. Raises CommandError."""
+        if self._digest == EMPTY_SNAPSHOT:
+            return wire.encode_manifest(empty := Manifest([], [], []))[1], empty
 
         def download(gateway: GatewayClient) -> tuple[bytes, Manifest]:
             packed = gateway.request("GET", wire.SNAPSHOT_PATH.format(digest=self._digest))
@@ -117,12 +125,15 @@ def _download_chunks(digests: list[bytes], gateway: GatewayClient) -> list[bytes
 
 
 def unpack(
-    source: Source, digest: str, directory: Path, run: int, open_restorer: Callable[[], Restorer] | None = None
-) -> str:
+    source: Source, digest: str, directory: Path, run: int, open_restorer: Callable[[], Restorer] | None = None,
+    inputs: Inputs | None = None,
+) -> str:  # fmt: skip
     """Fill a job's directory for one run, unless another task has done so. Raises CommandError or OSError.
 
     `open_restorer` is given if the directory has copies. The result is a notice for the job's output, or "".
     """
+    if inputs:
+        inputs.fetch_data()
     directory.parent.mkdir(parents=True, exist_ok=True)
     directory.mkdir(0o700, exist_ok=True)
     marker = os.open(directory / MARKER_NAME, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
@@ -131,22 +142,30 @@ def unpack(
             fcntl.flock(marker, fcntl.LOCK_EX)
         previous, wanted = os.read(marker, 256), marker_text(digest, run)
         if previous == wanted:
+            if inputs:
+                inputs.check_links()
             return ""
         root, notice = os.fsencode(directory), ""
         if open_restorer and run and (restorer := open_restorer()).is_needed(previous):
             aside = restorer.set_aside(previous)
             _write_marker(marker, RESTORING)
-            _fill(source, root, marker, RESTORING, records_originals=True)
-            notice = restorer.restore() + aside
+            _fill(source, root, marker, RESTORING, inputs, records_originals=True)
+            with inputs.removed_if_no_room() if inputs else contextlib.nullcontext():
+                notice = restorer.restore() + aside
         else:
-            _fill(source, root, marker, previous, records_originals=open_restorer is not None)
+            _fill(source, root, marker, previous, inputs, records_originals=open_restorer is not None)
+        if inputs:
+            inputs.link_data()
+            notice = "\nflurm: ".join(filter(None, [notice, *inputs.notices]))
         _write_marker(marker, wanted)
         return notice
     finally:
         os.close(marker)
 
 
-def _fill(source: Source, root: bytes, marker: int, previous: bytes, *, records_originals: bool) -> None:
+def _fill(
+    source: Source, root: bytes, marker: int, previous: bytes, inputs: Inputs | None, *, records_originals: bool
+) -> None:
     packed, manifest = source.manifest()
     mtimes_ns = manifest.mtimes_by_path()
     # Without a marker, either the job has removed it, or the directory is new and has at most a failed launch's output.
@@ -156,20 +175,35 @@ def _fill(source: Source, root: bytes, marker: int, previous: bytes, *, records_
         files = [file for file in manifest.files if previous or _status(root, file) is None]
         if not previous:
             _write_marker(marker, UNPACKING)
-        originals = _write_inputs(source, root, manifest, files)
+            if inputs:
+                inputs.keep_existing()
+        originals = _write_inputs(source, root, manifest, files, inputs)
         if records_originals:
             _record_originals(root, originals)
     if not _is_intact(root, copy := File(MANIFEST_NAME.encode(), len(packed), False, ())):
         _create(root, copy, lambda _, fd: write_all(fd, packed), {})
 
 
-def _write_inputs(source: Source, root: bytes, manifest: Manifest, files: list[File]) -> list[bytes]:
+def _write_inputs(
+    source: Source, root: bytes, manifest: Manifest, files: list[File], inputs: Inputs | None
+) -> list[bytes]:
     """Put everything that a job starts with into its new directory. A restore comes after this.
 
     Return the paths of the files that every later run can get in the same way, and that therefore need no copy.
     """
-    _write_tree(source, root, manifest, files)
-    return [file.path for file in files]
+    missing = (file for file in files if not _is_intact(root, file))
+    with room_for(os.fsdecode(root), sum(file.size + FILE_OVERHEAD_BYTES for file in missing)):
+        _write_tree(source, root, manifest, files)
+    copied = (os.fsencode(path).removeprefix(root + b"/") for path in inputs.copy_files()) if inputs else ()
+    return [*(file.path for file in files), *copied]
+
+
+def _write_some(digest: str, directory: Path, paths: set[str]) -> None:
+    """Write those of the paths that a snapshot has. Their parents exist."""
+    source = Source(lambda: connect().gateway(), digest)
+    manifest = source.manifest()[1]
+    files = [file for file in manifest.files if os.fsdecode(file.path) in paths]
+    _write_files(source, os.fsencode(directory), files, manifest.mtimes_by_path())
 
 
 def _record_originals(root: bytes, paths: list[bytes]) -> None:
@@ -252,16 +286,30 @@ def _open_restorer(text: str, directory: Path) -> Restorer:
     from flurm.client.sync.restore import Place, Restorer  # A first run need not wait for these imports.
 
     job_id, node, nodes, outputs = json.loads(text)
-    return Restorer(client_from_config(), Place(job_id, node, rank_of(node, nodes) or 0, outputs), directory)
+    return Restorer(connect(), Place(job_id, node, rank_of(node, nodes) or 0, outputs), directory)
+
+
+def _open_inputs() -> Inputs | None:
+    if INPUTS_VARIABLE not in os.environ:
+        return None
+    from flurm.client.inputs.placing import Inputs  # Most jobs need not wait for these imports.
+
+    inputs, node, work_dir = json.loads(os.environ[INPUTS_VARIABLE])
+    return Inputs(inputs, node, work_dir, connect(), _write_some)
 
 
 def main() -> int:
     """Unpack the snapshot that the arguments name. A failure is described on stderr."""
     digest, directory, run, *place = sys.argv[1:]
-    source = Source(lambda: client_from_config().gateway(), digest)
+    source = Source(lambda: connect().gateway(), digest)
     open_restorer = partial(_open_restorer, place[0], Path(directory)) if place else None
     try:
-        print(unpack(source, digest, Path(directory), int(run), open_restorer), flush=True)
+        with room_for(directory, 0):
+            print(unpack(source, digest, Path(directory), int(run), open_restorer, _open_inputs()), flush=True)
+    except NoRoomError as error:
+        print(json.dumps({"path": error.path, "free_bytes": error.free, "needed_bytes": error.needed}), flush=True)
+        print(error, file=sys.stderr)
+        return NO_ROOM_STATUS
     except OSError as error:
         print(f"{os.fsdecode(error.filename or directory)}: {error.strerror}", file=sys.stderr)
     except (CommandError, NotConfiguredError, RpcError) as error:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from itertools import pairwise
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import msgspec
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.progress import ProgressLine
 from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, describe_largest, scan
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
@@ -24,8 +24,6 @@ from protocol.sizes import format_size
 MAX_ATTEMPTS = 5
 COMMIT_TIMEOUT_S = 600.0
 RETRY_DELAY_S = 0.5
-PROGRESS_INTERVAL_S = 5.0
-"""The interval between progress messages if stderr is not a terminal."""
 _STREAMS = {"input": "std_in", "output": "std_out", "error": "std_err"}
 _RETRYABLE_STATUSES = (404, 409, 429, 503)
 
@@ -34,12 +32,12 @@ Log = Callable[[str], object]
 
 def attach_snapshot(
     job: JobDescription, directory: str, options: Mapping[str, str | None], controller: ControllerClient,
-    log: Log, warn: Log,
+    log: Log, warn: Log, inputs: Iterable[str] = (),
 ) -> None:  # fmt: skip
     """Upload a snapshot of a directory, and make the job run in it. Raises CommandError or RpcError.
 
     The job starts in the counterpart of --chdir or of the current directory. If the current directory lies outside, it
-    starts at the top.
+    starts at the top. The paths of its `inputs` are left out.
     """
     root = Path(os.path.realpath(directory))
     if not directory or not root.is_dir():
@@ -49,7 +47,7 @@ def attach_snapshot(
         if options.get("chdir"):
             raise CommandError(f"--chdir {work_dir} is outside {root}, which --sync sends; use --no-sync to run there")
         work_dir = root
-    digest = _upload(root, controller.gateway(), log, warn)
+    digest = _upload(root, controller.gateway(), log, warn, {str(work_dir / path) for path in inputs})
     job.spank_job_env.append(f"{wire.SPANK_PREFIX}{digest}/{'/'.join(work_dir.relative_to(root).parts)}")
     for option, name in _STREAMS.items():
         if (path := options.get(option)) and path.lower() != "none":
@@ -67,13 +65,13 @@ def fetch_limits(gateway: GatewayClient) -> wire.Limits:
     return msgspec.json.decode(gateway.request("GET", wire.LIMITS_PATH), type=wire.Limits)
 
 
-def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log) -> str:
+def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log, left_out: Container[str]) -> str:
     """Store a snapshot on a majority of the controllers, and return its digest. Raises CommandError or RpcError."""
-    snapshot, progress, attempt, sent = None, _Progress(log), 0, 0
+    snapshot, progress, attempt, sent = None, ProgressLine("uploading changed files", log), 0, 0
     while True:
         attempt += 1
         try:
-            snapshot = snapshot or Snapshot(scan(root, fetch_limits(gateway)))
+            snapshot = snapshot or Snapshot(scan(root, fetch_limits(gateway), left_out))
             sizes = snapshot.manifest.chunk_sizes()
             sent += send_snapshot(
                 gateway, snapshot.digest, snapshot.packed_manifest, sizes, snapshot.read_chunks, progress=progress.show
@@ -93,7 +91,7 @@ def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log) -> str:
                 raise CommandError(text + largest) from None
             time.sleep(RETRY_DELAY_S * attempt)
         finally:
-            progress.clear()
+            progress.close()
     if links := sorted(snapshot.tree.outside_links):
         listed = ", ".join(links[:MAX_LISTED]) + ", ..." * (len(links) > MAX_LISTED)
         warn(f"--sync leaves out symbolic links that lead out of {root}: {listed}")
@@ -130,24 +128,3 @@ def confirm_snapshot(job: JobDescription, controller: ControllerClient) -> None:
     if failure is None or failure.status == 404:
         raise CommandError("the job's code snapshot is no longer stored; submit the job again with --sync")
     raise CommandError(f"cannot confirm that the job's code snapshot is stored: {failure}")
-
-
-class _Progress:
-    """A line that a terminal updates in place, or else an occasional message."""
-
-    def __init__(self, log: Log) -> None:
-        self._log, self._due_s, self._is_shown = log, time.monotonic() + PROGRESS_INTERVAL_S, False
-
-    def show(self, done: int, total: int) -> None:
-        text = f"uploading changed files: {format_size(done)} of {format_size(total)} ({100 * done // total}%)"
-        if sys.stderr is not None and sys.stderr.isatty():
-            print(f"\rflurm: {text}\x1b[K", end="", file=sys.stderr, flush=True)
-            self._is_shown = True
-        elif time.monotonic() >= self._due_s:
-            self._log(text)
-            self._due_s = time.monotonic() + PROGRESS_INTERVAL_S
-
-    def clear(self) -> None:
-        if self._is_shown:
-            print("\r\x1b[K", end="", file=sys.stderr, flush=True)
-            self._is_shown = False

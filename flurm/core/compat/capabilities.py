@@ -25,6 +25,11 @@ def supports_tls(cluster: Cluster) -> bool:
     return cluster.machine_version >= 8
 
 
+def supports_inputs(cluster: Cluster) -> bool:
+    """Return whether the cluster has data sets, inputs of jobs, and a record of full disks."""
+    return cluster.settings.has_lab_defaults
+
+
 def supports_coordinator_limits(cluster: Cluster) -> bool:
     """Return whether an association can record which of its limits a coordinator set."""
     return cluster.machine_version >= 8

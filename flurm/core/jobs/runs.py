@@ -34,6 +34,8 @@ def record_run(
         run = run.with_(idle_gpus=job.idle_gpus)
     if job.id in cluster.steps:
         run = run.with_(peak_memory_bytes=cluster.steps[job.id].peak_memory_bytes)
+    if job.full_disk is not None:  # It says nothing about the health of the nodes.
+        return cluster, job.with_(runs=_bounded((*job.runs, run.with_(full_disk=job.full_disk))), full_disk=None)
     cluster = failures.record_run(cluster, job, run)
     if cluster.settings.quarantine is not None:
         cluster = avoidance.follow_run(cluster, job, run)

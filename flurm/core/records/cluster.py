@@ -36,6 +36,7 @@ from flurm.core.records.rollout import Rollout
 from flurm.core.records.scheduling import LimitKey, PriorityState, SchedulingSettings, SubmittedCount
 from flurm.core.records.singleton_index import SingletonIndex
 from flurm.core.records.steps import JobSteps
+from flurm.core.records.storage import DataVersion, Shortage
 from flurm.core.records.topology import Topology
 from flurm.core.records.triggers import Trigger, TriggerEvents
 from flurm.core.records.users import UserDirectory
@@ -415,6 +416,12 @@ class Cluster(Record, frozen=True):
     """The latest quarantine by node name."""
     copy_counts: Map[str, CopyCount] = Map()
     """How many jobs of each node have a second copy of their files (`flurm.core.jobs.copies`)."""
+    data_versions: Map[str, DataVersion] = Map()
+    """The versions of all data sets, by ID (`flurm.core.storage.data_sets`)."""
+    input_nodes: Map[str, int] = Map()
+    """The nodes that can fetch inputs, each with the start time of the daemon that has shown that by a report."""
+    shortages: Map[int, tuple[Shortage, ...]] = Map()
+    """The full disks that keep each uid's jobs off nodes (`flurm.core.storage.full_disks`)."""
     rollout: Rollout | None = None
     """The latest upgrade of all hosts with a package (`flurm.core.nodes.rollout`)."""
     directory: UserDirectory | None = None

@@ -3,6 +3,7 @@
 import enum
 
 from flurm.core.records.record import Record
+from flurm.core.records.storage import FullDisk
 
 
 class RunCause(enum.StrEnum):
@@ -120,3 +121,9 @@ class JobRun(Record, frozen=True):
     """
     idle_gpus: IdleGpus | None = None
     """The evidence, if the cause is IDLE_GPUS."""
+    full_disk: FullDisk | None = None
+
+    @property
+    def found_no_room(self) -> bool:
+        """Whether a node has returned the job to the queue for lack of disk space."""
+        return self.full_disk is not None and self.cause is RunCause.LAUNCH_FAILURE

@@ -15,6 +15,7 @@ from flurm.core.records.notifications import NotifyOptions
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
 from flurm.core.records.steps import Step
+from flurm.core.records.storage import FullDisk, JobInput
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
@@ -248,6 +249,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """The code that the job runs. None without --sync, and before machine version 7."""
     image_options: str | None = None
     """The --container-* options, in shell syntax. Empty if only steps name an image. None before machine version 7."""
+    inputs: tuple[JobInput, ...] = ()
+    """The data sets and other jobs' files in the job's directory. Empty before machine version 8."""
 
     @property
     def needs_runtime(self) -> bool:
@@ -549,6 +552,8 @@ class Job(Record, frozen=True):
     """How the script ended, while the job's other nodes are being probed (`flurm.core.nodes.failure_probes`)."""
     idle_gpus: IdleGpus | None = None
     """The evidence with which this run has been warned that its GPUs are idle (`flurm.core.gpu_use`)."""
+    full_disk: FullDisk | None = None
+    """The disk that this run has filled or found full, until the run's end is recorded."""
     end_reported_s: int = 0
     """When a finished job's end was recorded, if that was later than `end_s`. MinJobAge counts from then."""
     lost_nodes: tuple[str, ...] = ()

@@ -11,10 +11,12 @@ import msgspec
 from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.step_events import StepEnded, StepFailedToStart, TaskEvent
 from flurm.slurm.launch.spec import NO_VAL, LaunchSpec, SignalTarget, StepKey
+from protocol.data_sets import VersionInfo
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
 LEASES, COPIES = "flurmd_leases", "flurmd_copies"
+STORAGE = "flurmd_storage"
 
 REGISTER = "register"
 """A cast that makes the registrar register the node again."""
@@ -53,6 +55,13 @@ class JobStopped(msgspec.Struct, frozen=True):
     ended_s: float
     is_clean: bool
     is_lost: bool
+
+
+class FetchData(msgspec.Struct, frozen=True):
+    """A call to fetch a version of a data set for a user's job, unless that is under way. The reply is a CacheState."""
+
+    version: VersionInfo
+    uid: int
 
 
 class ReplyFallback(msgspec.Struct, frozen=True):

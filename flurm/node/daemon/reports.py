@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.usage import to_jobacct
-from flurm.node.step_events import StepEnded
+from flurm.node.step_events import DiskShortage, StepEnded
 from flurm.slurm.launch.spec import StepKey
+from flurm.slurm.sanitize import sanitize_text
 from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType, NodeStateFlag
 from protocol.errno import Errno
 from protocol.extensions import encode_request
@@ -16,7 +19,7 @@ from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
 from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
-from protocol.run_messages import RunReport
+from protocol.run_messages import DiskFull, RunReport
 
 _SIGKILL = 9
 
@@ -69,6 +72,13 @@ def run_report(message: RunReport) -> m.Report:
     name = f"{type(message).__name__} {message.run}"
     record = encode_request(message)
     return m.Report(message.job_id, name, MessageType.REQUEST_FORWARD_DATA, record, accepts_any_reply=True)
+
+
+def disk_full(key: StepKey, disk: DiskShortage, node_name: str) -> m.Report:
+    """Build the report of a full disk. One that requeues the job must arrive before the report of its failure."""
+    path = sanitize_text(disk.path)[:1024]
+    report = run_report(DiskFull(key.job_id, key.restart_count, node_name, path, disk.free_bytes, disk.needed_bytes))
+    return replace(report, accepts_any_reply=not disk.needed_bytes)
 
 
 def cancel_step(key: StepKey) -> m.Report:

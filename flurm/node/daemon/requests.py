@@ -45,12 +45,14 @@ from flurm.node.daemon.controllers import NO_STEPMGR_MESSAGE, return_code
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.settings import VERSIONS
+from flurm.node.data_sets import service as data_service
 from flurm.slurm.launch.spec import EXTERN_STEP
 from flurm.slurm.step_usage import tres_record
 from flurm.util.log_levels import LEVELS
 from flurm.util.threads import background_thread
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
+from protocol.data_sets import CacheData, UseDataCopy
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.extensions import (
@@ -332,6 +334,8 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     PromptRenewal: _renew_leases,
     TimeLeft: time_limits.serve_update,
     JobOutputRequest: lambda request, exchange, system: job_output.read_output(request, system),
+    UseDataCopy: data_service.serve_copy,
+    CacheData: data_service.serve_cache,
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,

@@ -266,6 +266,8 @@ def _report_end(steps: StepsActor, result: m.StepResult, state: State) -> None:
     """
     key = result.event.key
     copy_events.announce_end(steps, result.event, state.jobs[key.job_id])
+    if result.event.full_disk and key not in state.jobs[key.job_id].disowned:
+        steps.cast(m.REPORTER, reports.disk_full(key, result.event.full_disk, state.settings.node_name))
     if key in state.jobs[key.job_id].disowned:
         steps.cast(m.STEPS, m.Acknowledged(key, nothing_left=True))
     elif not key.is_batch:

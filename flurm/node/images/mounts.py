@@ -32,6 +32,8 @@ def plan_mounts(plan: StepPlan, cwd: str, environment: dict[str, str]) -> list[M
         for path in shared
         if path.startswith("/") and os.path.isdir(path) and not re.fullmatch(_SYSTEM_DIRS, path)  # noqa: PTH112
     ]
+    links = (f"{run['input_dir']}/{item['path']}" for item in run.get("inputs", ()) if item["data_id"])
+    mounts += [Mount(path, path, is_read_only=True) for path in map(os.readlink, filter(os.path.islink, links))]
     if "tasks" not in plan:
         script = f"{plan['image']['step_directory']}/{spool.SCRIPT}"
         mounts.append(Mount(script, script, is_read_only=True))

@@ -32,6 +32,7 @@ from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.event_loop import EventLoop, wait_readable
 from flurm.node.stepd import helper_processes, task
 from flurm.node.stepd.control_socket import ControlServer
+from flurm.node.stepd.full_disk import find_full_disk
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
 from flurm.node.stepd.lease_guard import GUARD_TIMEOUT_MS, REVOKED_FAILURE, LeaseGate
 from flurm.node.stepd.probe import Probe
@@ -121,6 +122,7 @@ class Stepd:
             self._read_task_messages(child)
         self._await_shutdown_signal()
         self._linger()
+        self._check_disks()
         self._clean_up()
         self._finish()
 
@@ -432,6 +434,13 @@ class Stepd:
         ):
             self._run_once(20)
 
+    def _check_disks(self) -> None:
+        """Note whether a batch script has failed on a full disk, on a cluster without a slurm.conf."""
+        if "tasks" not in self.plan and self.plan.get("programs", {}).get("requires_work_dir"):
+            script = self.tasks[0]
+            if script.wait_status and not (script.full_disk or script.termination_requested):
+                script.full_disk = find_full_disk(self.plan, script.plan.get("stdout"))
+
     def _clean_up(self) -> None:
         """Kill and reap the remaining processes, then remove the scratch directory and the cgroup.
 
@@ -497,6 +506,7 @@ class Stepd:
             "ended_s": time.time(),
             "unkillable": self.unkillable,
             "interrupted": self._sigterm.interrupted,
+            "full_disk": next(filter(None, (child.full_disk for child in self.tasks)), None),
         }
         self._report(status | self.monitor.finish() | self._outcome())
 

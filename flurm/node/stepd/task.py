@@ -8,6 +8,7 @@ its program. The task reports its progress as JSON messages on a close-on-exec s
     {"labeller": 4712}    the process that labels its output files (`labels`)
     {"opened": true}      its files are open; carries the stderr descriptor for the stepd's messages
     {"log": "..."}        a line for flurmd's log
+    {"full_disk": {...}}  a disk has no room for the job's directory
     {"ends_step": true}   it will fail, and the step's other nodes must not wait for it
     {"begins": true}      setup is complete, and TaskProlog or the program runs next
     {"stage": "io", "error": "...", "wait_status": 4021, "slurm_rc": 0}    the program will not run
@@ -183,9 +184,13 @@ class _TaskSetup:
         if is_script:
             _wait_for_release(self.channel)
         environment: dict[str, str] = plan["environment"] | task_plan.get("environment", {})
-        unpack_error, unpack_notice = job_directory.unpack_code(plan)
+        unpack_error, unpack_notice, full_disk = job_directory.unpack_code(plan)
         if unpack_error:
             _send_to_stepd(self.channel, {"log": unpack_error})  # The output may be on the same full disk.
+        if full_disk and plan["run"].get("waits_for_room"):
+            _send_to_stepd(self.channel, {"full_disk": full_disk})
+            if is_script:  # The job goes back to the queue, so this run leaves no output.
+                raise SetupError("disk", unpack_error, wait_status=UNPACK_FAILED << 8)
         fallback = missing_directory.find_fallback(plan, task_plan)
         if fallback and fallback.is_fatal:
             _send_to_stepd(self.channel, {"ends_step": True})

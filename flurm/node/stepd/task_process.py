@@ -44,6 +44,8 @@ class TaskProcess:
         """
         self.ends_step = False
         """Whether the task's failure ends the step on all nodes, as with --kill-on-bad-exit."""
+        self.full_disk: dict[str, Any] | None = None
+        """The disk that had no room for the job's directory, or that the task has filled."""
         self.failure: dict[str, Any] | None = None
         self.wait_status: int | None = None
 
@@ -101,6 +103,8 @@ class TaskProcess:
                 self.output_files, self.moved_output = files, message.get("moved_to", {})
             case {"ends_step": True}:
                 self.ends_step = True
+            case {"full_disk": dict(disk)}:
+                self.full_disk = disk
             case {"log": str(text)}:
                 return [text]
             case {"begins": True}:

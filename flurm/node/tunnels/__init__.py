@@ -14,5 +14,7 @@ socket is in the step's spool directory, where only flurmd's user can connect.
 
 `locked_password` lets sshd admit root whose password is locked.
 
+`locked_password` lets sshd admit root whose password is locked.
+
 Standard library only.
 """

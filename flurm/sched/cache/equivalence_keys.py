@@ -48,7 +48,11 @@ class EquivalenceKeyCache(dict[JobSpec, EquivalenceKeys]):
         if len(request) > MAX_UNCOUNTED_CHARS or _needs_individual_check(spec):
             keys = EquivalenceKeys(request, limit_key, NO_GROUP)
         else:
-            group = request + limit_key + marshal.dumps(_OTHER_FIELDS(spec), _MARSHAL_VERSION)
+            group = (
+                request
+                + limit_key
+                + marshal.dumps((*_OTHER_FIELDS(spec), not spec.code, not spec.inputs), _MARSHAL_VERSION)
+            )
             keys = self._shared.setdefault(group, EquivalenceKeys(request, limit_key, group))
         self[spec] = keys
         return keys

@@ -42,6 +42,7 @@ from flurm.sched.diagnostics.why_cleanup import (
 from flurm.sched.diagnostics.why_quota import describe_quota
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
 from flurm.sched.job_shapes import NO_ACCOUNT_TEXT, max_duration_s
+from flurm.sched.node_storage import explain_unfit_nodes
 from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S, has_unlimited_time
 
@@ -70,6 +71,8 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
         ):
             lacks_nodes = pending.reason is Reason.RESOURCES and job.spec.code is None
             text = f"is waiting for other nodes: {avoided}" if lacks_nodes else f"{text}; {avoided}"
+        if pending.reason in _WAITS_FOR_NODES:
+            text = explain_unfit_nodes(cluster, job, pending, text)
         if pending.reason in _WAITS_FOR_NODES and (first_node := describe_first_node(cluster, job, now_s)):
             text += f"; {first_node}"
         partition = cluster.partitions.get(pending.partition or job.partition)

@@ -60,11 +60,13 @@ MAX_REPORTED_JOBS = 2000
 _NODE_NUMBERING = attrgetter("node_order", "shape_version")
 _ELIGIBILITY_INPUTS = attrgetter(
     "machine_version", "partitions", "settings", "scheduling", "accounting", "registry", "reservations", "pools",
-    "buffers", "license_deficits", "priority_state.fair_shares", "daemons_version",
+    "buffers", "license_deficits", "priority_state.fair_shares", "daemons_version", "shortages", "input_nodes",
 )  # fmt: skip
 """The parts of the state whose change can let any job start."""
-_RULES = attrgetter("partitions", "settings", "scheduling", "accounting", "registry", "reservations")
-"""The parts of the state with which an administrator holds jobs back."""
+_RULES = attrgetter(
+    "partitions", "settings", "scheduling", "accounting", "registry", "reservations", "shortages", "input_nodes"
+)
+"""The parts of the state with which an administrator, or the state of a node's disk, holds jobs back."""
 _USAGE = attrgetter("usage", "qos_usage")
 
 

@@ -16,6 +16,14 @@ class CodeSection(TypedDict):
     """The run's nodes in the order of their ranks, if their directories are copied and restored."""
 
 
+class InputSection(TypedDict):
+    """A `flurm.core.records.storage.JobInput`, whose path is relative to `RunOptions.input_dir`."""
+
+    path: str
+    source: str
+    data_id: str
+
+
 class RunOptions(TypedDict, total=False):
     """The options that nodes enforce during one run of a job (see `run_options`). Empty for most jobs."""
 
@@ -35,6 +43,11 @@ class RunOptions(TypedDict, total=False):
     gpu_tres: list[int]
     """The IDs of gres/gpumem and gres/gpuutil, if GPU usage is to be measured."""
     code: CodeSection
+    inputs: list[InputSection]
+    input_dir: str
+    """The job's working directory. That of a step may differ."""
+    waits_for_room: bool
+    """Whether the controller requeues the job if the node reports that it has no room for the directory."""
     image: str
     """The job's --container-* options, in shell syntax. Empty if only its steps name an image."""
 

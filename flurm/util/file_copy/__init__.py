@@ -8,5 +8,5 @@ copy continues after a lost connection. Standard library only.
     writing     stores pages in a destination, without trusting them
     operations  the requests that an end executes
 
-This package may import no other FLURM package.
+This package may import only `flurm.util`.
 """

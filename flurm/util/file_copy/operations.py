@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
+from flurm.util.disk_space import FILE_OVERHEAD_BYTES
 from flurm.util.file_copy import pages, reading, writing
 
 Fields = dict[str, Any]
 Message = tuple[Fields, bytes]
-READ_ONLY = ("find", "read")
+READ_ONLY = ("find", "measure", "read")
+MEASURE_TIME_S = 10.0
 
 
 def encode(fields: Fields, data: bytes = b"") -> bytes:
@@ -57,6 +60,16 @@ def _find(directory: Path, request: Fields, data: bytes) -> Message:
     return {"identity": f"{status.st_ino} {status.st_ctime_ns}", "is_literal": names == [request["pattern"]]}, b""
 
 
+def _measure(directory: Path, request: Fields, data: bytes) -> Message:
+    """Return the space that a source takes, or as much of it as can be counted in time."""
+    size, deadline_s = 0, time.monotonic() + MEASURE_TIME_S
+    for entry in reading.list_entries(directory, request["pattern"]):
+        size += entry.size + FILE_OVERHEAD_BYTES
+        if time.monotonic() > deadline_s:
+            break
+    return {"size": size}, b""
+
+
 def _read(directory: Path, request: Fields, data: bytes) -> Message:
     pattern, marker = request["pattern"], request["marker"]
     # Replacing a file with its own copy would cut off a job that is writing to it.
@@ -89,6 +102,7 @@ def _finish(directory: Path, request: Fields, data: bytes) -> Message:
 
 _OPERATIONS: dict[str, Callable[[Path, Fields, bytes], Message]] = {
     "find": _find,
+    "measure": _measure,
     "read": _read,
     "prepare": _prepare,
     "write": _write,

@@ -39,6 +39,11 @@ def list_sources(directory: Path, pattern: str) -> list[str]:
     return [pattern]
 
 
+def list_entries(directory: Path, name: str) -> Iterator[Entry]:
+    """Yield the entries at and below a name, without their data."""
+    return _walk(directory, [name], [], pages.TEMP_PREFIX, ())
+
+
 def read_page(
     directory: Path, pattern: str, cursor: Cursor, marker: str, left_out: Collection[str]
 ) -> tuple[list[Entry], bytes, Cursor | None]:

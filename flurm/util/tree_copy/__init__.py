@@ -20,6 +20,7 @@ Everything reaches a holder through a `calls.Call`, a function that performs one
     sending    makes a generation
     pauses     finds the moments at which a tree that is in use can be copied
     restoring  reads a generation
+    resuming   continues an interrupted restore within a file
 
 Memory grows with the largest directory and the numbers of directories and blobs, and not with the size of a file.
 `flurm.node.copies.service` serves a node's store and decides who may use it. This package may import only `flurm.util`.

@@ -86,6 +86,16 @@ class Store:
             shutil.rmtree(self._directory(name) / "blobs", ignore_errors=True)  # The head keeps the rest findable.
             shutil.rmtree(self._directory(name))
 
+    def link_blobs(self, source: str, target: str) -> None:
+        """Give an opened copy the blobs of another, without taking space. Raises OSError."""
+        for blob in filter(_BLOB_NAME.fullmatch, self._list_blobs(source)):
+            with contextlib.suppress(FileExistsError, FileNotFoundError):
+                self._blob(target, blob).hardlink_to(self._blob(source, blob))
+
+    def measure(self, name: str) -> int:
+        """Return the size of a copy's blobs, including those of no generation. Raises OSError."""
+        return sum(self._list_blobs(name).values())
+
     def execute(self, name: str, request: Fields, data: bytes) -> bytes:
         """Perform an operation on a copy, and return the encoded reply."""
         try:

@@ -37,6 +37,7 @@ def cluster():
         "flurmd_leases",
         "flurmd_gpus",
         "flurmd_copies",
+        "flurmd_storage",
     ],
 )
 def test_job_is_reported_after_crash_of_any_actor(cluster, name):

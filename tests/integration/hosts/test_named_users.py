@@ -236,3 +236,15 @@ def test_removed_user_loses_jobs_and_logins_but_no_file(lab):
     assert lab.node1.check("cat ~dave/result ~dave/.ssh/authorized_keys") == "dave\n"
     lab.one.check("flurm users add dave")
     assert lab.one.check(expiry) == "\n" and check_as(lab.one, "dave", "srun id -un") == "dave\n"
+
+
+def test_inputs_follow_a_user_between_uids_and_stay_closed_to_her_uid_elsewhere(lab):
+    check_as(
+        lab.one, "alice", "mkdir -p inputs/corpus; echo hers > inputs/corpus/text; flurm data put corpus inputs/corpus"
+    )
+    command = "flurm submit --parsable -w node1 --data corpus 'cat corpus/text > out; readlink corpus >> out'"
+    first = check_as(lab.one, "alice", f"cd inputs; {command}").strip()
+    text, path = check_as(lab.one, "alice", f"cd inputs; flurm run -w one --from {first}:out cat out").split()
+    assert text == "hers"
+    assert "Permission denied" in run_as(lab.node1, "bob", f"cat {path}/text").stderr
+    assert "there is no data set" in run_as(lab.node1, "bob", "flurm data get alice/corpus").stderr

@@ -19,6 +19,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.versions import NEWEST_VERSION
 from flurm.node.daemon import requests as node_requests
+from protocol import data_sets
 from protocol import extensions as table
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
@@ -60,6 +61,8 @@ ON_THE_WIRE = [
         b'{"scope":"user","name":"a","amounts":{},"force":false,"dry_run":false}'),
     (table.LoginAudit(1, "i", "s"), "login", b'{"uid":1,"issuer":"i","subject":"s"}'),
     (ProbeRequest("a"), "notify", b'{"type":"test","name":"a"}'),
+    (data_sets.ListData(), "data", b'{"type":"ListData","of_all_users":false}'),
+    (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
     (table.LocateGateways(), "gateway", b""),
     (table.GetFaultTolerance(), "tolerance", b""),
     (IssueRequest(DIGEST), "code", f'{{"digest":"{DIGEST}","user":null}}'.encode()),
@@ -70,6 +73,8 @@ ON_THE_WIRE = [
     (HealthChecks(), "health", b'{"mounts":[],"disks":[],"min_free_mib":0,"gpus":0,"timeout_s":30,"gpu_indexes":[],'
         b'"is_in_service":true}'),
     (table.PromptRenewal(), "lease", b""),
+    (data_sets.UseDataCopy(DIGEST[:24], b"x"), f"data/{DIGEST[:24]}", b"x"),
+    (data_sets.CacheData(DIGEST[:24]), f"cache/{DIGEST[:24]}", b""),
     (TimeLeft(1, 2, None), "run", b'{"type":"TimeLeft","job_id":1,"run":2,"left_s":null}'),
     (JobOutputRequest(7, "stdout", 0), "output/7/stdout/0", b""),
     (JobOutputRequest(7, "stderr", 9, True, True), "output/7/stderr/9/third-party/status", b""),
@@ -128,12 +133,14 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
+    names += " data cache"
     assert {row.name for row in relayed} == set(names.split())
 
 
 def test_only_the_expected_extensions_are_open_to_users():
     open_to_users = {name for name, row in table.TO_CONTROLLER.items() if is_open_to_users(row)}
     assert open_to_users == {
+        "/dev/null/flurm-data",
         "/dev/null/flurm-gateway",
         "/dev/null/flurm-tolerance",
         "/dev/null/flurm-code",
@@ -209,7 +216,7 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput")
+CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput", "data", "cache")
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,7 @@ from flurm.core.records.jobs import (
     UndeliveredSignal,
 )
 from flurm.core.records.resources import Resources
+from flurm.core.records.storage import FullDisk
 from flurm.core.records.tables import put_new_jobs
 from flurm.rest import versions
 from flurm.rest.request_context import RequestContext
@@ -101,6 +102,7 @@ JOB_FIELD_VALUES = {
     "lost_nodes": ((), ("n1",)),
     "directories": ((), (JobDirectory(0, 0, "n1"),)),
     "output_start": (None, (4, 0)),
+    "full_disk": (None, FullDisk("n1", "/home")),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),
     "retries_used": (0, 1),

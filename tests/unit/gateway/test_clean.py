@@ -82,6 +82,7 @@ def lab(tmp_path, monkeypatch):
     lab = Lab(tmp_path)
     monkeypatch.setattr(clean.job_commands, "connect", lambda _: contextlib.nullcontext(SimpleNamespace(uid=ALICE)))
     monkeypatch.setattr(clean, "load_nodes", lambda _: [SimpleNamespace(name=name) for name in ("n1", "n2")])
+    monkeypatch.setattr(clean, "find_dependents", lambda controller, uid: {})
     monkeypatch.setattr(NodeFiles, "ask", lambda end, request: lab.ask(end, request))
     return lab
 

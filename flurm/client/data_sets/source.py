@@ -1,0 +1,86 @@
+"""The file or directory that becomes a data set. Whatever would not arrive whole is refused before the upload."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from flurm.client.errors import CommandError
+from flurm.util.file_copy.pages import is_inner_link
+from flurm.util.tree_copy.listing import MAX_DEPTH
+from protocol.data_sets import MAX_BYTES, MAX_FILES
+from protocol.sizes import format_size
+
+
+class LeftOut(NamedTuple):
+    """The container of all paths other than one file's name, or of none."""
+
+    only: str = ""
+
+    def __contains__(self, path: object) -> bool:
+        """Return whether a path is not part of the data set."""
+        return bool(self.only) and path != self.only
+
+
+class Source(NamedTuple):
+    """The directory to send, what to leave out of it, and the size and number of the other entries."""
+
+    root: str
+    left_out: LeftOut
+    size: int
+    files: int
+
+
+def inspect_source(text: str) -> Source:
+    """Measure a file or directory. Raises CommandError."""
+    path, size, files = Path(os.path.realpath(text)), 0, 0
+    try:
+        top = path.stat() if text else os.stat(text)  # noqa: PTH116
+        is_directory = stat.S_ISDIR(top.st_mode)
+        for entry_size in _sizes(str(path), "top", top.st_dev) if is_directory else [_size_of_file(str(path), top)]:
+            size, files = size + entry_size, files + 1
+            if size > MAX_BYTES or files >= MAX_FILES:
+                limits = f"{format_size(MAX_BYTES)} and fewer than {MAX_FILES:,} files"
+                raise CommandError(f"{text} is too large: a data set can have {limits}")
+    except OSError as error:
+        raise CommandError(f"cannot read {error.filename}: {error.strerror}") from None
+    if not files:
+        raise CommandError(f"{text} is empty")
+    return (
+        Source(str(path), LeftOut(), size, files)
+        if is_directory
+        else Source(str(path.parent), LeftOut(path.name), size, 1)
+    )
+
+
+def _sizes(directory: str, relative: str, device: int) -> Iterator[int]:
+    """Yield the size of each entry below a directory. Raises CommandError or OSError."""
+    with os.scandir(directory) as found:
+        entries = list(found)
+    for entry in entries:
+        status, path = entry.stat(follow_symlinks=False), f"{relative}/{entry.name}"
+        if stat.S_ISLNK(status.st_mode):
+            if not is_inner_link(path, target := os.readlink(entry.path)):  # noqa: PTH115
+                advice = "`cp -rL` makes a copy without links"
+                raise CommandError(f"{entry.path} is a link to {target}, which the nodes would not have; {advice}")
+            yield 0
+        elif not stat.S_ISDIR(status.st_mode):
+            yield _size_of_file(entry.path, status)
+        elif status.st_dev != device:
+            raise CommandError(f"{entry.path} is another file system; make it a data set of its own")
+        elif path.count("/") > MAX_DEPTH:
+            raise CommandError(f"{entry.path} is nested more than {MAX_DEPTH} levels deep")
+        else:
+            yield 0
+            yield from _sizes(entry.path, path, device)
+
+
+def _size_of_file(path: str, status: os.stat_result) -> int:
+    if not stat.S_ISREG(status.st_mode):
+        raise CommandError(f"{path} is not a regular file, directory or link")
+    if not os.access(path, os.R_OK):
+        raise CommandError(f"cannot read {path}: Permission denied")
+    return status.st_size

@@ -1,0 +1,163 @@
+"""Uploads and downloads of data sets. Repeating an interrupted one sends only what is missing."""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from flurm.client.connection import ControllerClient
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.data_sets.source import Source
+from flurm.client.errors import CommandError
+from flurm.client.extensions import ask
+from flurm.util.disk_space import NoRoomError, room_for
+from flurm.util.file_copy.pages import TEMP_PREFIX
+from flurm.util.terminal_text import sanitize_text
+from flurm.util.tree_copy import listing, resuming, sending
+from flurm.util.tree_copy.calls import CopyError, Exchange, Pipeline, direct
+from protocol import data_sets as wire
+from protocol.data_sets import DataListing, VersionInfo
+from protocol.sizes import format_size
+
+POLL_S = 0.3
+CLAIM_TIMEOUT_S = 30.0
+"""How long to wait for a node to begin the second copy."""
+
+Progress = Callable[[int], None]
+"""Receives the number of bytes that are done."""
+
+
+def list_data(controller: ControllerClient, *, of_all_users: bool = False) -> DataListing:
+    """Return the versions that the caller may see. Raises CommandError or RpcError."""
+    return ask(controller.request, wire.ListData(of_all_users))
+
+
+def upload(controller: ControllerClient, name: str, source: Source, is_shared: bool | None, progress: Progress) -> str:
+    """Send a new version to a node and publish it. Return its ID. Raises CommandError or RpcError.
+
+    If `is_shared` is None, the version is shared if the current one is.
+    """
+    known = list_data(controller)
+    earlier = [each for each in known.versions if (each.owner, each.name) == (known.user, name)]
+    if is_shared is None:
+        is_shared = bool(earlier) and max(earlier, key=lambda each: (each.number, each.created_s)).is_shared
+    problems, version_id = [], ""
+    for node in _order_nodes(known.nodes, earlier):
+        version_id = secrets.token_hex(12)
+        ask(controller.request, wire.BeginUpload(version_id, name, node, source.size, source.files, is_shared))
+        try:
+            digest = _send(_exchange(controller, node, version_id), source, progress)
+        except CopyError as error:
+            problems.append(sanitize_text(str(error) if node in str(error) else f"{node}: {error}"))
+            if error.number != errno.EHOSTUNREACH:  # Otherwise a later attempt may continue there.
+                ask(controller.request, wire.AbandonUpload(version_id))
+            continue
+        ask(controller.request, wire.PublishUpload(version_id, digest))
+        return version_id
+    raise CommandError(f"no node can take data set {name}: {'; '.join(problems[:5]) or 'none is up'}")
+
+
+def _order_nodes(nodes: list[str], earlier: list[VersionInfo]) -> list[str]:
+    """Put first the nodes with an interrupted upload or an earlier version, and the others in random order."""
+    ranked = sorted(earlier, key=lambda each: (bool(each.number), -each.number, -each.created_s))
+    preferred = [holder.node for version in ranked for holder in version.holders if holder.is_up]
+    return list(dict.fromkeys([*preferred, *secrets.SystemRandom().sample(nodes, len(nodes))]))
+
+
+def _send(exchange: Exchange, source: Source, progress: Progress) -> str:
+    """Upload a tree and return its digest. Raises CopyError for the node's problems, and otherwise CommandError."""
+    try:
+        with Pipeline(exchange) as call:
+            call({"do": "open"}, b"")
+            result = sending.send_tree(source.root, call, left_out=source.left_out, progress=_counter(progress))
+        entries = listing.read_entries(direct(exchange), result.head.pages)
+        sizes = (entry.size for entry in entries if entry.path)
+        if result.unreadable or _total(sizes) != (source.size, source.files):
+            raise sending.ChangedError(next(iter(result.unreadable), ""))
+    except sending.ChangedError as error:
+        path = Path(source.root, error.path or source.left_out.only)
+        raise CommandError(f"{path} is being changed; repeat the command when that is done") from None
+    except OSError as error:
+        raise CommandError(f"cannot read {error.filename or source.root}: {error.strerror}") from None
+    return wire.digest_of(result.head.pages)
+
+
+def _total(sizes: Iterator[int]) -> tuple[int, int]:
+    size = count = 0
+    for each in sizes:
+        size, count = size + each, count + 1
+    return size, count
+
+
+def await_second_copy(controller: ControllerClient, version_id: str, on_wait: Callable[[str], None]) -> None:
+    """Wait until a version is on two machines, or no node is copying it. `on_wait` gets the node that is."""
+    deadline_s = time.monotonic() + CLAIM_TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        known = list_data(controller)
+        version = next((each for each in known.versions if each.id == version_id), None)
+        if version is None or len(version.holders) > 1 or known.machines <= 1:
+            return
+        if version.copying_to:
+            on_wait(version.copying_to)
+            deadline_s = time.monotonic() + CLAIM_TIMEOUT_S
+        time.sleep(POLL_S)
+
+
+def download(controller: ControllerClient, version: VersionInfo, destination: Path, progress: Progress) -> None:
+    """Create a directory with a version's files. It gets its name once it is complete. Raises CommandError."""
+    destination, problems = Path(os.path.realpath(destination)), []
+    staging = destination.with_name(f"{TEMP_PREFIX}{version.id}")
+    try:
+        if destination.exists() and (not destination.is_dir() or any(destination.iterdir())):
+            raise CommandError(f"{destination} exists; name a new or empty directory")
+        staging.mkdir(parents=True, exist_ok=True)
+        for holder in sorted(version.holders, key=lambda holder: not holder.is_up):
+            try:
+                _receive(_exchange(controller, holder.node, version.id), version, staging, progress)
+            except CopyError as error:
+                problems.append(sanitize_text(str(error)))
+                continue
+            staging.rename(destination)
+            return
+    except NoRoomError as error:
+        problems = [f"{destination.parent} has {format_size(error.free)} free, and needs {format_size(error.needed)}"]
+    except OSError as error:
+        problems = [f"{error.filename or destination}: {error.strerror}"]
+    raise CommandError(f"cannot get data set {version.name}: {'; '.join(problems) or 'no node has it any longer'}")
+
+
+def _receive(exchange: Exchange, version: VersionInfo, staging: Path, progress: Progress) -> None:
+    call, count = direct(exchange), _counter(progress)
+    if wire.digest_of((head := listing.read_head(call)).pages) != version.digest:
+        raise CopyError(errno.EBADMSG, "a node's copy is incomplete")
+    count(present := resuming.measure_tree(str(staging)))
+    with room_for(str(staging), version.size - present):
+        resuming.resume_restore(call, head.pages, str(staging), count)
+
+
+def _counter(progress: Progress) -> Callable[[int], None]:
+    done = 0
+
+    def count(size: int) -> None:
+        nonlocal done
+        progress(done := done + size)
+
+    return count
+
+
+def _exchange(controller: ControllerClient, node: str, version_id: str) -> Exchange:
+    files = NodeFiles(controller, node)
+
+    def exchange(request: bytes) -> bytes:
+        try:
+            return files.ask(wire.UseDataCopy(version_id, request))
+        except NoDirectoryError:
+            raise CopyError(errno.ENOTSUP, f"the daemon of node {node} is too old for data sets") from None
+        except CommandError as error:
+            raise CopyError(errno.EHOSTUNREACH if isinstance(error, NodeOffError) else errno.EIO, str(error)) from None
+
+    return exchange

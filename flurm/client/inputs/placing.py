@@ -1,0 +1,161 @@
+"""Puts a job's inputs into its directory on one node.
+
+A data set is a link to the node's cache, so every run and every node asks for it. Another job's files are copied once,
+like those of the snapshot.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import math
+import os
+import shutil
+import time
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from flurm.client.connection import ControllerClient
+from flurm.client.cp.node_files import NodeFiles, NodeOffError
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.inputs.files import JobFiles, UnreachableError, WriteSnapshot
+from flurm.portable.files import sync_file_system
+from flurm.slurm.launch.sections import InputSection
+from flurm.util.disk_space import NoRoomError, free_bytes, room_for
+from flurm.util.tree_copy import listing
+from protocol.data_sets import CacheData
+from protocol.job_inputs import JobPath
+
+UNAVAILABLE_TIMEOUT_S = 600.0
+"""How long a job waits for a machine that has an input to come back."""
+RECOVERED_S = 180.0
+"""An error after so long without one begins a new outage."""
+FIRST_DELAY_S, MAX_DELAY_S = 0.02, 2.0
+MAX_NOTICES = 10
+_NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
+
+_T = TypeVar("_T")
+
+
+class Inputs:
+    """The inputs of one run. Methods raise CommandError, NoRoomError, OSError or RpcError."""
+
+    def __init__(
+        self, inputs: Sequence[InputSection], node: str, work_dir: str, controller: ControllerClient,
+        write_snapshot: WriteSnapshot,
+    ) -> None:  # fmt: skip
+        """Prepare to put these inputs below a working directory on this node."""
+        self._data = [item for item in inputs if item["data_id"]]
+        self._files = [JobPath(item["source"], item["path"]) for item in inputs if not item["data_id"]]
+        self._node, self._work_dir, self._controller = NodeFiles(controller, node), Path(work_dir), controller
+        self._write_snapshot = write_snapshot
+        self._links: dict[Path, str] = {}
+        self._found: dict[JobPath, JobFiles] = {}
+        """Where each source was when it was measured. After a failed copy, it is looked for again."""
+        self._copied_bytes = 0
+        self.notices: list[str] = []
+
+    def fetch_data(self) -> None:
+        """Wait until the node has the data sets."""
+        for item in self._data:
+            self._links[self._work_dir / item["path"]] = _keep_trying(partial(self._ask_for, item))
+
+    def link_data(self) -> None:
+        """Make the links to the data sets. Those of an earlier run may lead to another node's cache."""
+        for link, target in self._links.items():
+            if link.is_symlink():
+                link.unlink()
+            link.parent.mkdir(parents=True, exist_ok=True)
+            link.symlink_to(target)
+
+    def check_links(self) -> None:
+        """Make sure that the links which another node has made in a shared directory also work on this one."""
+        for link, target in self._links.items():
+            if link.is_symlink() and not link.exists():
+                raise CommandError(
+                    f"--data: {link} is shared with a node whose spool_dir differs from that of {target}"
+                )
+
+    def keep_existing(self) -> None:
+        """Leave alone the copies that are there already. The job may have changed them."""
+        self._files = [source for source in self._files if not os.path.lexists(self._work_dir / source.path)]
+
+    def copy_files(self) -> list[str]:
+        """Copy the files of other jobs, and return the paths of the regular ones."""
+        if not self._files:
+            return []
+        self._found = {source: _keep_trying(partial(self._find, source)) for source in self._files}
+        size = sum(files.size for files in self._found.values())
+        with self.removed_if_no_room(), room_for(str(self._work_dir), size):
+            for source in self._files:
+                _keep_trying(partial(self._copy, source))
+        self._copied_bytes = size
+        sync_file_system(self._work_dir)  # After a power failure, nothing else would tell that one is cut off.
+        return [path for source in self._files for path in _list_files(self._work_dir / source.path)]
+
+    @contextlib.contextmanager
+    def removed_if_no_room(self) -> Iterator[None]:
+        """Run a block that fills the new directory. If the disk is too full, give back the space of the copies."""
+        try:
+            yield
+        except NoRoomError as error:
+            for path in (self._work_dir / source.path for source in self._files):
+                _remove(path)
+            raise NoRoomError(error.path, free_bytes(error.path), error.needed + self._copied_bytes) from None
+
+    def _ask_for(self, item: InputSection) -> str | None:
+        state = self._node.ask(CacheData(item["data_id"]))
+        if state.no_room:
+            raise NoRoomError(state.path, *state.no_room)
+        if state.error:
+            raise (UnreachableError if state.may_recover else CommandError)(f"--data {item['source']}: {state.error}")
+        return state.path if state.is_ready else None
+
+    def _find(self, source: JobPath) -> JobFiles:
+        return JobFiles(source, self._node.node, self._controller, self._write_snapshot)
+
+    def _copy(self, source: JobPath) -> Path:
+        (destination := self._work_dir / source.path).parent.mkdir(parents=True, exist_ok=True)
+        _remove(destination)  # From an unpacking that was interrupted.
+        try:
+            (self._found.pop(source, None) or self._find(source)).copy_to(destination, self._notify)
+        except CommandError as error:
+            if str(error).endswith(_NO_SPACE):  # The ends of a copy report errors as text.
+                raise OSError(errno.ENOSPC, str(error)) from None
+            raise
+        return destination
+
+    def _notify(self, text: str) -> None:
+        self.notices += [text] * (len(self.notices) < MAX_NOTICES)
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _list_files(path: Path) -> list[str]:
+    if not path.is_dir():
+        return [str(path)]
+    return [f"{path}/{entry.path}" for entry in listing.walk(str(path)) if entry.kind == listing.FILE]
+
+
+def _keep_trying(attempt: Callable[[], _T | None]) -> _T:
+    """Repeat an attempt until it has a result, also while daemons restart or machines are away."""
+    delay_s, first_error_s, last_error_s = FIRST_DELAY_S, 0.0, -math.inf
+    while True:
+        try:
+            if (result := attempt()) is not None:
+                return result
+        except (UnreachableError, NodeOffError, RpcError) as error:
+            now_s = time.monotonic()
+            first_error_s, last_error_s = first_error_s if now_s - last_error_s < RECOVERED_S else now_s, now_s
+            if now_s - first_error_s > UNAVAILABLE_TIMEOUT_S or (
+                isinstance(error, RpcError) and not error.is_transient
+            ):
+                raise
+        time.sleep(delay_s := min(1.3 * delay_s, MAX_DELAY_S))

@@ -1,0 +1,39 @@
+"""Measures the disks that have had no room for a user's job, so that the leader learns when they do."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+
+import structlog
+
+from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.user_file_ops import request_file_op
+from flurm.node.data_sets.cache import Cache
+from flurm.slurm import name_service
+from flurm.slurm.sanitize import restore_text
+from flurm.util.disk_space import free_bytes
+from protocol.data_sets import WatchedDisk
+
+SAME_DISK_BYTES = 16 << 20
+
+log = structlog.get_logger(__name__)
+
+
+def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> Iterator[tuple[int, str, int]]:
+    """Yield the uid, path and free bytes of each disk, after evicting cached data sets if that makes enough room."""
+    least_needed = {(disk.uid, disk.path): disk for disk in sorted(disks, key=lambda disk: -disk.needed_bytes)}
+    for disk in least_needed.values():
+        uid, gid = (disk.user and name_service.uid_and_gid(restore_text(disk.user))) or (disk.uid, disk.gid)
+        gids = [*name_service.groups_of(uid).gids] or [gid]
+        request = {"do": "free", "uid": uid, "gid": gid, "gids": gids, "path": disk.path}
+        error_number, reply = request_file_op(request, system)
+        if error_number:
+            log.debug("cannot measure a full disk", path=disk.path, reason=os.strerror(error_number))
+            continue
+        # The volumes of one ZFS or Btrfs pool share their space, but not their device number.
+        if abs(int(reply) - free_bytes(str(cache.root))) < SAME_DISK_BYTES:
+            cache.free_up(
+                disk.needed_bytes - int(reply), kept={version_id for each in disks for version_id in each.inputs}
+            )
+        yield disk.uid, disk.path, int(reply)

@@ -1,0 +1,112 @@
+"""The handlers of users' requests about data sets (`protocol.data_sets`).
+
+Everybody may read a shared version, and only its owner a private one. The owner may write to a copy from when the
+leader confirms the upload until its only commit, after which it never changes.
+"""
+
+from __future__ import annotations
+
+import errno
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from flurm.node.copies.service import in_background, is_owner, open_store
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
+from flurm.node.data_sets import holding
+from flurm.node.data_sets.cache import Cache
+from flurm.node.data_sets.leader import ask_leader
+from flurm.slurm import name_service
+from flurm.util.file_copy import operations
+from flurm.util.file_copy.operations import Fields
+from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError
+from flurm.util.tree_copy.store import READ_OPERATIONS
+from protocol.auth.identity import Identity
+from protocol.data_sets import CacheData, CacheState, FindVersion, ListUsedVersions, UseDataCopy
+from protocol.sizes import format_size
+
+_UPLOAD_ARGUMENTS = {"missing": "blobs", "put": "blob", "reserve": "size", "commit": "pages", "discard": "prefix"}
+"""The only argument that an uploader may give each operation."""
+_UNKNOWN = "there is no such data set; it may have been removed"
+
+
+def open_cache(env: NodeEnvironment) -> Cache:
+    """Return this node's cache."""
+    list_used = partial(ask_leader, env.controllers, ListUsedVersions(env.settings.node_name))
+    return Cache(Path(env.settings.spool_dir), list_used)
+
+
+def serve_copy(request: UseDataCopy, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """Perform one operation of an upload or a download in the background."""
+    if len(request.data) > MAX_MESSAGE_BYTES:
+        return rc_response(errno.EMSGSIZE)
+
+    def execute() -> bytes:
+        try:
+            return execute_for(exchange.identity, request.id, *operations.decode(request.data), system.env)
+        except CopyError as error:
+            return error.encode()
+
+    return in_background(execute, is_daemon=False)
+
+
+def execute_for(caller: Identity, version_id: str, fields: Fields, data: bytes, env: NodeEnvironment) -> bytes:
+    """Perform an operation on a version's copy if the caller may. Raises CopyError, OSError or ValueError."""
+    store, name, operation = open_store(env.settings), holding.PREFIX + version_id, str(fields.get("do"))
+    if operation == "open":
+        return _open_upload(caller, version_id, env)
+    head = store.head(name)
+    is_own = head is not None and _is_owner(caller, head.owner, env)
+    if head is None or not (is_own or (head.labels.get("is_shared") and head.generation)):
+        raise CopyError(errno.ENOENT, _UNKNOWN)
+    if operation in READ_OPERATIONS:
+        return store.execute(name, fields, data)
+    if head.generation or operation not in _UPLOAD_ARGUMENTS:
+        raise CopyError(errno.EROFS, "a version of a data set cannot be changed")
+    allowed = {key: fields[key] for key in ("do", _UPLOAD_ARGUMENTS[operation]) if key in fields}
+    return store.execute(name, allowed, data)
+
+
+def _open_upload(caller: Identity, version_id: str, env: NodeEnvironment) -> bytes:
+    store, cache, node = open_store(env.settings), open_cache(env), env.settings.node_name
+    upload = ask_leader(env.controllers, FindVersion(version_id))
+    if upload is None or not _is_owner(caller, upload.owner, env):
+        raise CopyError(errno.ENOENT, _UNKNOWN)
+    if upload.number or [holder.node for holder in upload.holders] != [node]:
+        raise CopyError(errno.EROFS, "a version of a data set cannot be changed")
+    needed = upload.size - holding.reusable_bytes(store, upload)
+    cache.free_up(needed - cache.room_bytes())
+    if needed > (room := cache.room_bytes()):
+        text = f"no room: it needs {format_size(needed)}, and has {format_size(max(0, room))} beyond its reserve"
+        raise CopyError(errno.ENOSPC, text)
+    return operations.encode(holding.open_copy(store, upload))
+
+
+def serve_cache(request: CacheData, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
+    """Tell a job where a version is, or have it fetched."""
+    return in_background(lambda: msgspec.json.encode(_prepare(exchange.identity, request.id, system)), is_daemon=False)
+
+
+def _prepare(caller: Identity, version_id: str, system: NodeSystem) -> CacheState:
+    env, cache = system.env, open_cache(system.env)
+    try:
+        version = cache.find(version_id) or ask_leader(env.controllers, FindVersion(version_id))
+        if version is None or not version.number or not (version.is_shared or _is_owner(caller, version.owner, env)):
+            return CacheState(error=_UNKNOWN)
+        if path := cache.use(version, caller.uid):
+            return CacheState(path, is_ready=True)
+        if version_id not in ask_leader(env.controllers, ListUsedVersions(env.settings.node_name)):
+            return CacheState(error="no job on this node has it as an input")
+    except CopyError as error:
+        return CacheState(error=str(error), may_recover=True)
+    state: CacheState = system.call(m.STORAGE, m.FetchData(version, caller.uid), CALL_TIMEOUT_S)
+    return state
+
+
+def _is_owner(caller: Identity, owner: str, env: NodeEnvironment) -> bool:
+    if caller.name is None and caller.uid in env.settings.trusted_uids:  # Root's credentials have no name.
+        return name_service.user_name(caller.uid) == owner
+    return is_owner(caller, owner)

@@ -1,0 +1,103 @@
+"""The syntax of `--data` and `--from`, and the version of a data set that a name stands for."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterable, Sequence
+from itertools import permutations
+from typing import NamedTuple, Protocol, TypeVar
+
+NAME_PATTERN = "[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}"
+NAME_RULE = "a name has up to 64 letters, digits, dots, dashes and underscores, and starts with no dot or dash"
+MAX_INPUTS, MAX_PATH_CHARS = 32, 1024
+
+
+class DataRef(NamedTuple):
+    """A data set as a user names it: `[OWNER/]NAME[@VERSION]`."""
+
+    owner: str
+    name: str
+    number: int = 0
+
+    def __str__(self) -> str:
+        """Return the text that `parse_data_ref` reads."""
+        return f"{self.owner}/" * bool(self.owner) + self.name + f"@{self.number}" * bool(self.number)
+
+
+class JobPath(NamedTuple):
+    """A file or directory below the working directory of a job or array task."""
+
+    job: str
+    path: str
+
+    def __str__(self) -> str:
+        """Return the text that `parse_job_path` reads."""
+        return f"{self.job}:{self.path}"
+
+
+class _Version(Protocol):
+    @property
+    def owner(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def number(self) -> int: ...
+
+
+_V = TypeVar("_V", bound=_Version)
+
+
+def parse_data_ref(text: str) -> DataRef:
+    """Parse the name of a data set. Raises ValueError."""
+    if not (match := re.fullmatch(rf"(?:(\w[\w.@$\\-]{{0,255}})/)?({NAME_PATTERN})(?:@([1-9][0-9]{{0,8}}))?", text)):
+        raise ValueError(f"expected a data set as NAME, OWNER/NAME or NAME@VERSION; {NAME_RULE}")
+    return DataRef(match[1] or "", match[2], int(match[3] or 0))
+
+
+def parse_job_path(text: str) -> JobPath:
+    """Parse `JOB:PATH`. Raises ValueError."""
+    if not (match := re.fullmatch(r"([1-9][0-9]{0,8}(?:_(?:0|[1-9][0-9]{0,8}))?):(.+)", text)):
+        raise ValueError("expected JOB:PATH, as in 7:tokens or 7_3:out/model.pt")
+    path = posixpath.normpath(match[2])
+    if path.partition("/")[0] in ("", ".", "..") or path.startswith(".flurm-"):
+        raise ValueError("PATH must name a file or directory inside the job's working directory")
+    if len(path) > MAX_PATH_CHARS or not path.isprintable() or re.search(r"[*?\[]", path):
+        raise ValueError(f"PATH must have at most {MAX_PATH_CHARS} printable characters, and no wildcards")
+    return JobPath(match[1], path)
+
+
+def parse_data_option(value: object) -> tuple[DataRef, ...]:
+    """Parse the value of --data, which may list several. Raises ValueError."""
+    return tuple(map(parse_data_ref, str(value).split(",")))
+
+
+def parse_from_option(value: object) -> tuple[JobPath, ...]:
+    """Parse the value of --from. Only a comma before another `JOB:` separates two. Raises ValueError."""
+    return tuple(map(parse_job_path, re.split(r",(?=[0-9_]+:)", str(value))))
+
+
+def input_paths(data: Sequence[DataRef], files: Sequence[JobPath]) -> list[str]:
+    """Return where a job's inputs appear. Raises ValueError if there are too many, or one would hide another."""
+    paths = [*(ref.name for ref in data), *(item.path for item in files)]
+    if len(paths) > MAX_INPUTS:
+        raise ValueError(f"a job can have {MAX_INPUTS} inputs (--data and --from), not {len(paths)}")
+    for outer, inner in permutations(paths, 2):
+        if f"{inner}/".startswith(f"{outer}/"):
+            raise ValueError(f"two inputs (--data or --from) would both be at {outer} in the job's directory")
+    return paths
+
+
+def choose_version(visible: Iterable[_V], ref: DataRef, user: str) -> _V:
+    """Return the version that a user means. The user's own data set hides shared ones. Raises ValueError."""
+    named = [each for each in visible if each.name == ref.name and ref.owner in ("", each.owner)]
+    # An own upload that is incomplete must not give way to someone else's files.
+    named = [each for each in named if each.owner == user] or named
+    if len(owners := sorted({each.owner for each in named})) > 1:
+        choices = " or ".join(str(ref._replace(owner=owner)) for owner in owners)
+        raise ValueError(f"several users share a data set named {ref.name}; write {choices}")
+    if matching := [each for each in named if each.number and ref.number in (0, each.number)]:
+        return max(matching, key=lambda each: each.number)
+    if named and not ref.number:
+        raise ValueError(f"the upload of data set {ref} is not complete; `flurm data put` resumes it")
+    raise ValueError(f"there is no data set {ref} that you may use; see `flurm data list` and `flurm data put`")

@@ -1,0 +1,9 @@
+import pytest
+
+from flurm.util.tree_copy import store
+
+
+@pytest.fixture(autouse=True)
+def small_reserve(monkeypatch):
+    """Make the tests independent of the free space of the machine that runs them."""
+    monkeypatch.setattr(store, "MAX_RESERVE_BYTES", 0)

@@ -1,0 +1,133 @@
+"""How --data and --from become a job's inputs and dependencies."""
+
+import pytest
+
+from flurm.api.options import to_sbatch_options
+from flurm.bridge.nodes.run_options import run_options_of
+from flurm.core import commands as c
+from flurm.core.records.enums import JobState
+from flurm.core.records.storage import JobInput
+from flurm.sched.diagnostics.pending_reason import explain_pending
+from protocol.code_snapshots import SPANK_PREFIX, Manifest, encode_manifest
+from protocol.fault_tolerance import format_arguments, parse_arguments
+from tests.support.data_sets import DataWorld
+
+SYNC = {"spank_job_env": [f"{SPANK_PREFIX}{'0' * 64}/sub"]}
+
+
+@pytest.fixture
+def world():
+    return DataWorld()
+
+
+def test_options_accumulate_and_survive_formatting():
+    values = parse_arguments("--data a,bob/b@2 --from '7:x,y z,8_1:./out//m.pt' --data a --data=c")
+    assert [*map(str, values["data"]), *map(str, values["from"])] == ["a", "bob/b@2", "c", "7:x,y z", "8_1:out/m.pt"]
+    assert parse_arguments(format_arguments(values)) == values
+
+
+def test_python_keywords_take_lists():
+    options = to_sbatch_options({"data": ["a", "b"], "from_": ["7:x", "8:y"]})
+    assert options == [("data", "a,b"), ("from", "7:x,8:y")]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["--data ../x", "--data .x", "--data a@0", "--data a/b/c", "--data 'a b'", "--data a,", "--from 7", "--from 7:",
+     "--from 7:.", "--from 7:/etc", "--from 7:a/../..", "--from x:a", "--from '7:*.pt'", "--from 7:.flurm-snapshot"],
+)  # fmt: skip
+def test_malformed_input_is_refused(text):
+    with pytest.raises(ValueError, match="invalid value"):
+        parse_arguments(text)
+
+
+def test_job_keeps_the_version_that_was_current_at_submission(world):
+    first = world.put()
+    job_id = world.sbatch("#FLURM --data corpus")
+    world.put()
+    assert world.job(job_id).spec.inputs == (JobInput("corpus", "alice/corpus@1", first),)
+
+
+def test_job_without_a_snapshot_gets_an_empty_directory(world):
+    world.put()
+    job = world.job(world.sbatch("#FLURM --data corpus"))
+    assert (job.spec.code.digest, job.script.work_dir) == (encode_manifest(Manifest([], [], []))[0], job.script.job_dir)
+
+
+def test_own_data_set_hides_shared_ones_and_others_must_be_unambiguous(world):
+    world.put(is_shared=True), world.put(user="bob", is_shared=True)
+    assert world.job(world.sbatch("#FLURM --data corpus", "bob")).spec.inputs[0].source == "bob/corpus@1"
+    assert "write alice/corpus or bob/corpus" in world.sbatch("#FLURM --data corpus", "carol")
+    assert world.job(world.sbatch("#FLURM --data alice/corpus", "carol")).spec.inputs[0].source == "alice/corpus@1"
+
+
+def test_incomplete_upload_does_not_give_way_to_a_shared_data_set(world):
+    world.put(user="bob", is_shared=True), world.begin()
+    assert "is not complete" in world.sbatch("#FLURM --data corpus")
+
+
+@pytest.mark.parametrize("name", ["corpus", "alice/corpus", "alice/corpus@1"])
+def test_private_data_set_does_not_exist_for_another_user(world, name):
+    world.put()
+    assert f"there is no data set {name}" in world.sbatch(f"#FLURM --data {name}", "bob")
+
+
+def test_inputs_must_not_overlap(world):
+    world.put()
+    assert "both be at corpus" in world.sbatch(f"#FLURM --data corpus --from {world.sbatch('', **SYNC)}:corpus/x")
+
+
+def test_job_starts_after_its_source_has_succeeded(world):
+    source = world.sbatch("", **SYNC)
+    job_id = world.sbatch(f"#FLURM --from {source}:a --from {source}:b")
+    assert world.schedule() == [source]
+    world.end(source)
+    assert world.schedule() == [job_id]
+
+
+def test_job_is_cancelled_if_its_source_fails(world):
+    source = world.sbatch("", **SYNC)
+    job_id = world.sbatch(f"#FLURM --from {source}:a")
+    world.schedule()
+    world.end(source, 256)
+    assert world.state(job_id) is JobState.CANCELLED
+    assert "has not succeeded" in world.sbatch(f"#FLURM --from {source}:a")
+
+
+def test_purged_source_is_left_to_the_node(world):
+    source = world.sbatch("", **SYNC)
+    world.schedule()
+    world.end(source)
+    world.do(c.PurgeJobs(ids=(source,), now_s=world.now_s))
+    assert world.job(world.sbatch(f"#FLURM --from {source}:a")).dependencies == ()
+
+
+def test_source_that_cannot_give_files_is_refused(world):
+    plain, array, foreign = world.sbatch(""), world.sbatch("", array_inx="3-4", **SYNC), world.sbatch("", "bob", **SYNC)
+    assert "without --sync" in world.sbatch(f"#FLURM --from {plain}:a")
+    assert f"as in {array}_3:a" in world.sbatch(f"#FLURM --from {array}:a")
+    assert "does not exist" in world.sbatch(f"#FLURM --from {array}_9:a")
+    assert "another user" in world.sbatch(f"#FLURM --from {foreign}:a")
+    assert "does not exist" in world.sbatch("#FLURM --from 99:a")
+    assert "'?'" in world.sbatch(f"#FLURM --from {array}_3:a", dependency=f"afterok:{plain}?afterok:{foreign}")
+
+
+def test_inputs_appear_in_the_working_directory(world):
+    version = world.put()
+    job_id = world.sbatch("#FLURM --data corpus", **SYNC)
+    world.schedule()
+    options = run_options_of(world.job(job_id), world.cluster, world.now_s)
+    assert options["inputs"] == [{"path": "corpus", "source": "alice/corpus@1", "data_id": version}]
+    assert options["input_dir"] == options["code"]["directory"] + "/sub"
+
+
+def test_job_waits_for_a_daemon_that_can_fetch_its_inputs():
+    world = DataWorld(nodes=1)
+    world.put()
+    facts = world.node("n1").facts.with_(daemon_start_s=7)
+    world.do(c.RegisterNode(now_s=world.now_s, name="n1", facts=facts))
+    job_id, plain = world.sbatch("#FLURM --data corpus"), world.sbatch("", **SYNC)
+    assert world.schedule() == [plain]
+    assert "the daemon on n1 must be upgraded" in explain_pending(world.cluster, world.job(job_id), {}, world.now_s)
+    world.report("n1")
+    assert world.schedule() == [job_id]
