@@ -157,6 +157,7 @@ bench: compiled slurm $(WHEELS) ## run the benchmarks of single operations, incl
 	$(PY) -m bench.code_sync
 	$(PY) -m bench.sweeps
 	$(PY) -m bench.venvs
+	$(PY) -m bench.copies
 	$(PY) -m bench.sched_pass
 	$(VENV)/bin/pip install -q -e '.[bench]'
 	$(PY) -m bench.hyperqueue

@@ -16,7 +16,7 @@ from typing import Annotated, Any, NamedTuple, cast, get_args
 
 import msgspec
 
-from protocol import directory_cleanup, notifications, personal_credentials
+from protocol import data_sets, directory_cleanup, job_copies, notifications, personal_credentials
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
@@ -112,6 +112,20 @@ class CopyFiles(msgspec.Struct, Request[bytes]):
     data: bytes = b""
 
 
+class StoredCopy(msgspec.Struct, Request[bytes]):
+    """One operation of `flurm.util.tree_copy.store` on a copy that the node holds."""
+
+    name: str
+    data: bytes = b""
+
+
+class CopiedOutput(msgspec.Struct, Request[bytes]):
+    """A request to read or extend the copies of the output of another node's jobs (`flurm.node.copies.service`)."""
+
+    origin: str
+    data: bytes = b""
+
+
 class CleanDirectories(msgspec.Struct, Request[directory_cleanup.Reply]):
     """A request to list or delete a user's job directories on a node."""
 
@@ -173,6 +187,7 @@ def _by_address(*rows: Extension) -> dict[str, Extension]:
 
 
 _JOB_ID = Argument("job_id")
+_VERSION_ID = Argument("id", data_sets.ID_PATTERN, str)
 _MAX_USER_JSON_BYTES = 32 << 10
 
 TO_CONTROLLER = _by_address(
@@ -187,11 +202,22 @@ TO_CONTROLLER = _by_address(
         (_JOB_ID, Argument("whole_array", "array", bool)), is_relayed=True),
     Extension(GetRetainedJob, "retained", Callers.JOB_VIEWERS, "Get the records of a purged job",
         (_JOB_ID,), is_relayed=True),
+    Extension(job_copies.FindHolders, "holders", Callers.NODE_VIEWERS, "List the nodes for a node's copies",
+        is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(job_copies.CopyReport, "copied", Callers.DAEMONS, "Report the copies of a node's jobs"),
+    Extension(job_copies.GetJobCopies, "copies", Callers.OWNER, "Get the places of a job's directories",
+        (_JOB_ID,), is_relayed=True),
+    Extension(job_copies.CountSingleCopies, "singlecopies", Callers.NODE_VIEWERS, "Count the jobs with only one copy",
+        is_relayed=True),
     Extension(ListQuotas, "quotas", Callers.ANY_USER, "Get quotas and their use", is_relayed=True),
     Extension(QuotaRequest, "setquota", Callers.ADMINISTRATORS, "Change a quota"),
     Extension(LoginAudit, "login", Callers.CONTROLLERS, "Audit an OpenID Connect login"),
     Extension(notifications.NotifyRequest, "notify", Callers.ANY_USER, "Manage the caller's notification destinations",
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(data_sets.DataRequest, "data", Callers.ANY_USER, "List, add or remove the caller's data sets",
+        is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
+        max_json_bytes=16 << 20),
     Extension(LocateGateways, "gateway", Callers.ANY_USER, "Get the gateways' addresses and CA"),
     Extension(GetFaultTolerance, "tolerance", Callers.ANY_USER, "Get how many controllers may fail", is_relayed=True),
     Extension(personal_credentials.IssueRequest, "code", Callers.ANY_USER, "Issue a one-time login code",
@@ -205,6 +231,11 @@ TO_CONTROLLER = _by_address(
 TO_NODE = _by_address(
     Extension(HealthChecks, "health", Callers.CONTROLLERS, "Start the built-in health checks"),
     Extension(PromptRenewal, "lease", Callers.DAEMONS, "Make the node renew its leases now"),
+    # Their handlers check the owner's name, unless the version is shared.
+    Extension(data_sets.UseDataCopy, "data", Callers.ANY_USER, "Upload or download a version of a data set",
+        (_VERSION_ID,), is_relayed=True, is_slow=True),
+    Extension(data_sets.CacheData, "cache", Callers.ANY_USER, "Fetch a data set for a job of the node",
+        (_VERSION_ID,), is_relayed=True, is_slow=True),
     Extension(TimeLeft, "run", Callers.CONTROLLERS, "Update a run's time left"),
     Extension(JobOutputRequest, "output", Callers.OWNER, "Read a job's output or resource usage",
         (_JOB_ID, Argument("stream", "stdout|stderr|usage|pulls", str), Argument("offset", "[0-9]{1,18}"),
@@ -218,6 +249,11 @@ TO_NODE = _by_address(
     # Its handler checks the owner of each directory.
     Extension(ReadJobFiles, "gather", Callers.ANY_USER, "Read a small file from many of the caller's job directories",
         is_relayed=True, is_slow=True),
+    # Their handlers check the owner's name, because a holder may lack the account.
+    Extension(StoredCopy, "copy", Callers.ANY_USER, "Read the caller's copy of a directory, or as a daemon change one",
+        (Argument("name", "[a-z][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True, is_slow=True),
+    Extension(CopiedOutput, "copiedoutput", Callers.ANY_USER, "Read the caller's copy of output; a daemon extends one",
+        (Argument("origin", "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",
         (Argument("uid"),), is_relayed=True, is_slow=True),
 )  # fmt: skip

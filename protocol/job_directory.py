@@ -11,8 +11,20 @@ MANIFEST_NAME = ".flurm-manifest"
 """The snapshot's compressed manifest, which tells what the job has changed. The controllers' copy expires."""
 SUBMISSION_NAME = ".flurm-submission"
 """The job's script, variables and options, for `flurm rerun` after the controllers have dropped them."""
-OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME)
-"""FLURM's own files in a job directory, which are left out of snapshots and copies."""
+ORIGINALS_NAME = ".flurm-originals"
+"""The versions of the files as they were put there before the job started. Those need no second copy."""
+EARLIER_NAME = ".flurm-earlier"
+"""The directory with the files that were here before those of a later run were restored."""
+OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME, ORIGINALS_NAME, EARLIER_NAME)
+"""FLURM's own files in a job directory, which are left out of snapshots and of `flurm cp`."""
+UNPACKING, RESTORING = b"unpacking\n", b"restoring\n"
+"""The marker of a directory that is being filled from the snapshot alone, or also from a copy."""
+EMPTY_SNAPSHOT = "428f0f69f43bc170cb5d0b9a2fff0bacfe532069e25f94854fc16081a4a53d27"
+"""The digest of the snapshot without files, which no controller stores. A job with only inputs has it."""
+INPUTS_VARIABLE = "FLURM_INPUTS"
+"""The variable that gives the unpacker a job's inputs, its node and its working directory, in JSON."""
+NO_ROOM_STATUS = 28
+"""The exit status of the unpacker if a disk is full. Its stdout then has the path and the free and needed bytes."""
 UNPACK_FAILED = 125
 """The exit code of a task without its snapshot or working directory. `env` and container runtimes use it likewise."""
 MISSING_DIRECTORY_TEXT = "cannot enter the working directory"
@@ -44,3 +56,17 @@ def digest_in_marker(text: bytes) -> str:
     """Return the digest in the result of `marker_text`, or "" for any other text."""
     match = re.match(rb"([0-9a-f]{64}) ", text)
     return match[1].decode() if match else ""
+
+
+def run_in_marker(text: bytes) -> int | None:
+    """Return the run in the result of `marker_text`, or None for any other text."""
+    match = re.fullmatch(rb"[0-9a-f]{64} ([0-9]{1,18})\n", text)
+    return int(match[1]) if match else None
+
+
+def rank_of(node: str, nodes: str | None) -> int | None:
+    """Return the position of a node in `CodeSection.nodes`, or None if its directory gets no copy."""
+    from protocol.hostlist import expand  # Only jobs with a snapshot need it.
+
+    names = expand(nodes)
+    return names.index(node) if node in names else None

@@ -17,6 +17,11 @@ SPEC = Supervisor(
             description="renews the leases of this node's fenced jobs",
         ),  # It starts first and stops last.
         Child(
+            "flurmd_copies",
+            "actors.flurmd.copies:Copier",
+            description="copies the directories and output of this node's jobs to another machine",
+        ),
+        Child(
             "flurmd_steps",
             "actors.flurmd.steps:StepTracker",
             shutdown_ms=10_000,
@@ -39,6 +44,11 @@ SPEC = Supervisor(
             description="registers this node with the controller",
         ),
         Child("flurmd_gpus", "actors.flurmd.gpus:GpuReporter", description="reports the use of this node's GPUs"),
+        Child(
+            "flurmd_storage",
+            "actors.flurmd.storage:StorageKeeper",
+            description="holds and fetches data sets, and watches full disks",
+        ),
         Child("flurmd_handler_pool", "supervisors.flurmd_handler_pool:SPEC"),
     ),
 )

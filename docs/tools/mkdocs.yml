@@ -51,6 +51,8 @@ nav:
       - user-guide/gpus.md
       - user-guide/sharing-gpus.md
       - user-guide/code-snapshots.md
+      - user-guide/copies.md
+      - user-guide/data.md
       - user-guide/containers.md
       - user-guide/network-placement.md
       - user-guide/fault-tolerance.md
@@ -165,4 +167,6 @@ nav:
           - decisions/052-voter-placement.md
           - decisions/053-tls-between-hosts.md
           - decisions/055-cluster-upgrades.md
+          - decisions/056-second-copies.md
+          - decisions/057-data-sets.md
   - Changelog: changelog.md

@@ -92,6 +92,8 @@ class Cluster:
                 `notify="slack"` to one. `sync=True` runs the job in a snapshot of the current directory, and
                 `sync=path` in one of another directory. The job gets the Python environment of the snapshot's
                 `uv.lock`, or that of `requirements=path`, unless `venv=False`.
+                `data="corpus"` shows a data set in the job's directory, and `from_=f"{job}:tokens"` copies another
+                job's files there. Both also take a list.
 
         Returns:
             The submitted `Job`.

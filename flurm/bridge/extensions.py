@@ -6,6 +6,7 @@ from typing import Any
 
 from flurm.bridge import (
     authorization,
+    data_sets,
     fault_tolerance,
     gateway_location,
     host_accounts,
@@ -17,11 +18,12 @@ from flurm.bridge import (
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.jobs import retained_jobs, run_history
+from flurm.bridge.jobs import copies, retained_jobs, run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
-from protocol import extensions
+from protocol import extensions, job_copies
 from protocol.constants import MessageType
+from protocol.data_sets import DataRequest, StorageRequest
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
@@ -51,10 +53,16 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     RunReport: run_reports.handle_run_message,
     extensions.GetJobRuns: run_history.job_runs,
     extensions.GetRetainedJob: retained_jobs.handle_request,
+    job_copies.FindHolders: copies.find_holders,
+    job_copies.CopyReport: copies.handle_report,
+    job_copies.GetJobCopies: copies.job_copies,
+    job_copies.CountSingleCopies: copies.count_single_copies,
     extensions.ListQuotas: quotas.show_quotas,
     QuotaRequest: quotas.set_quota,
     extensions.LoginAudit: tokens.audit_login,
     NotifyRequest: notifications.handle_request,
+    DataRequest: data_sets.handle_request,
+    StorageRequest: data_sets.handle_node_request,
     extensions.LocateGateways: gateway_location.handle_request,
     extensions.GetFaultTolerance: fault_tolerance.handle_request,
     IssueRequest: personal_credentials.issue_code,

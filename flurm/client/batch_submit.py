@@ -31,6 +31,8 @@ from flurm.client.sbatch.options import (
 )
 from flurm.client.sbatch.request import Script, build_job_description
 from protocol.constants import MessageType
+from protocol.fault_tolerance import requested_options
+from protocol.job_inputs import input_paths
 from protocol.messages.job_submit import JobDescription, SubmitResponse
 
 __all__ = [
@@ -163,10 +165,13 @@ def build_submission(
     fault_tolerance.add_options(job, [*select_flurm_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
-    if (directory := _sync_directory(given, options.get("chdir"), controller, warn)) is not None:
+    inputs = _check_inputs(job, controller)
+    if (directory := _sync_directory(given, options.get("chdir"), controller, warn, inputs)) is not None:
         attach_project(job, directory, options, given, controller, log, warn)
     elif "requirements" in options:
         raise CommandError("--requirements needs a snapshot; add --sync")
+    elif inputs and options.get("chdir"):
+        raise CommandError("a job with --data or --from runs in a directory of its own, so --chdir must lie in --sync")
     elif "FLURM_GIT_COMMIT" in os.environ:  # The commit of the job that submits this one.
         job.environment = [item for item in job.environment if item and not item.startswith("FLURM_GIT_")]
     return job
@@ -179,23 +184,42 @@ def attach_project(
     """Give a job a snapshot of a directory, with its commit and Python environment. Raises CommandError or RpcError."""
     from flurm.client.sync import origin, upload, venv
 
-    tree = upload.attach_snapshot(job, directory, options, controller, log, warn)
+    tree = upload.attach_snapshot(job, directory, options, controller, log, warn, _input_paths(job))
     origin.record_origin(job, tree.root, is_snapshot=True)
     venv.attach_venv(job, tree, given)
 
 
+def _check_inputs(job: JobDescription, controller: ControllerClient) -> list[str]:
+    """Return the paths of a job's inputs. Raises CommandError if it needs the files of a job that cannot give them."""
+    if files := requested_options(job.script, job.spank_job_env).get("from", ()):
+        from flurm.client.inputs.sources import find_source
+
+        for source in files:
+            find_source(source, controller)
+    return _input_paths(job)
+
+
+def _input_paths(job: JobDescription) -> list[str]:
+    requested = requested_options(job.script, job.spank_job_env)
+    try:
+        return input_paths(requested.get("data", ()), requested.get("from", ()))
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+
+
 def _sync_directory(
-    given: ParsedOptions, chdir: str | None, controller: ControllerClient, warn: Callable[[str], object]
-) -> str | None:
+    given: ParsedOptions, chdir: str | None, controller: ControllerClient, warn: Callable[[str], object],
+    inputs: Sequence[str] = (),
+) -> str | None:  # fmt: skip
     """Return the directory to snapshot, or None.
 
-    A remote login sends the current directory by default, unless --chdir names no directory inside it, or the home
-    directory would be sent.
+    A remote login and a job with inputs send the current directory by default, unless --chdir names no directory inside
+    it, or the home directory would be sent.
     """
     for name, value in reversed(given):
         if name in ("sync", "no_sync"):
             return None if name == "no_sync" else "." if value is None else os.path.expanduser(value)  # noqa: PTH111
-    is_default = controller.session is not None or "requirements" in dict(given)
+    is_default = controller.session is not None or inputs or "requirements" in dict(given)
     return "." if is_default and can_sync_by_default(chdir, warn) else None
 
 

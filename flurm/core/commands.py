@@ -16,6 +16,7 @@ from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, coerce_mask_field
 from flurm.core.records.burst_buffer import BufferPool
 from flurm.core.records.cluster import AccountingSettings, ConfigRevision, EnrolledHost, KeyRotation, Settings
+from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.crontabs import CronSchedule
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.fault_tolerance import IdleGpus, RunCause
@@ -32,6 +33,7 @@ from flurm.core.records.rollout import HostProgress, Rollout
 from flurm.core.records.scheduling import PriorityState, SchedulingSettings
 from flurm.core.records.step_usage import NO_USAGE, StepUsage
 from flurm.core.records.steps import Srun, StepSpec
+from flurm.core.records.storage import DataVersion, FullDisk, Shortage
 from flurm.core.records.triggers import Trigger
 from flurm.core.records.users import HostAccount, HostReport
 
@@ -449,6 +451,57 @@ class NodesProbed(Command, frozen=True):
     rebooted: tuple[str, ...] = ()
 
 
+class RecordFullDisk(Command, frozen=True):
+    """Record that a run has filled a disk, or has found no room on it. Reply: Done."""
+
+    job_id: int
+    run: int
+    disk: FullDisk
+
+
+class RecordInputSupport(Command, frozen=True):
+    """Record that the daemon which a node has started at this time can fetch the inputs of jobs. Reply: Done."""
+
+    node: str
+    daemon_start_s: int
+
+
+class EndShortages(Command, frozen=True):
+    """Forget full disks, each given with its user's uid. Reply: Done."""
+
+    shortages: tuple[tuple[int, Shortage], ...]
+
+
+class BeginUpload(Command, frozen=True):
+    """Let a user upload a new version of a data set to its only holder. Reply: Done or Rejected."""
+
+    upload: DataVersion
+
+
+class PublishUpload(Command, frozen=True):
+    """Make a complete upload the current version of its data set. Reply: Done or Rejected."""
+
+    id: str
+    owner: str
+    digest: str
+
+
+class RemoveData(Command, frozen=True):
+    """Remove a version of a data set, or all of it if `number` is 0. Reply: Done or Rejected."""
+
+    owner: str
+    name: str
+    number: int
+    user_id: int
+    user_name: str
+
+
+class ReviseDataVersions(Command, frozen=True):
+    """Replace or delete records of data sets, each only if it is still the first of its pair. Reply: Done."""
+
+    revisions: tuple[tuple[DataVersion, DataVersion | None], ...]
+
+
 class RecordOutputStart(Command, frozen=True):
     """Record where the output of a job's first run begins in the files to which it appends. Reply: Done."""
 
@@ -464,6 +517,14 @@ class RecordOutputEnd(Command, frozen=True):
     run: int
     stdout_end: int | None
     stderr_end: int | None
+
+
+class RecordCopies(Command, frozen=True):
+    """Record a node's job directories with their copies, by job ID, and its count of copies. Reply: Done."""
+
+    node: str
+    directories: tuple[tuple[int, JobDirectory], ...]
+    count: CopyCount
 
 
 class PrologAccepted(Command, frozen=True, tag="PrologTaken"):
@@ -1095,7 +1156,7 @@ FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
-    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart
+    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart | RecordCopies
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys
@@ -1105,6 +1166,8 @@ AnyCommand = (
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
     | StorePackageChunk | SetRollout | SetHostProgress
+    | RecordFullDisk | EndShortages | BeginUpload | PublishUpload | RemoveData | ReviseDataVersions
+    | RecordInputSupport
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SetQuota | SuspendJob | GangTick | SuspendAcked

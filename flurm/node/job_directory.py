@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import json
 import os
 import shutil
 import stat
@@ -15,14 +16,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node import spool
 from flurm.node.venvs.store import Store
 from flurm.portable.files import list_mount_points
+from flurm.util.disk_space import free_bytes
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
-from protocol.job_directory import MARKER_NAME, OWN_NAMES, marker_text
+from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, OWN_NAMES, marker_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
@@ -37,28 +39,48 @@ __all__ = [
     "remove_tree",
     "save",
     "unpack_code",
+    "write_free_bytes",
 ]
 
 RECORDS_DIR = "directories"
 _UNPACK_MODULE = "flurm.client.sync"
 
 
-def unpack_code(plan: StepPlan) -> str:
-    """Fill the directory of a step's job if it has a snapshot, as the user. Return an error message, or ""."""
+class Unpacked(NamedTuple):
+    """Why a job's directory could not be filled, and what its user should know about where its files came from."""
+
+    error: str = ""
+    notice: str = ""
+    full_disk: dict[str, Any] | None = None
+    """The fields of a `DiskShortage`, if that is the error."""
+
+
+def unpack_code(plan: StepPlan) -> Unpacked:
+    """Fill the directory of a step's job if it has a snapshot, as the user."""
     if (code := plan.get("run", {}).get("code")) is None:
-        return ""
+        return Unpacked()
     digest, directory, run = code["digest"], code["directory"], plan["run"]["number"]
+    inputs, input_dir = plan["run"].get("inputs", []), plan["run"].get("input_dir", "")
+    # If the nodes share the directory, this one may still have to fetch the data sets.
+    links = (Path(input_dir, item["path"]) for item in inputs if item["data_id"])
     with contextlib.suppress(OSError), open(f"{directory}/{MARKER_NAME}", "rb") as marker:
-        if marker.read(256) == marker_text(digest, run):
-            return ""
+        if marker.read(256) == marker_text(digest, run) and all(map(Path.exists, links)):
+            return Unpacked()
+    arguments = [digest, directory, str(run)]
+    if "nodes" in code:
+        outputs = [str(Path(plan["work_dir"], str(path))) for path in (plan.get("stdout"), plan.get("stderr")) if path]
+        arguments.append(json.dumps([plan["job_id"], plan["node"], code["nodes"], outputs]))
     # The job's own variables, such as PYTHONPATH, must not affect the program. It finds the cluster as srun would.
     if slurm_conf := plan["programs"].get("slurm_conf"):
         cluster = {"SLURM_CONF": slurm_conf}
     else:
         cluster = {name: value for name, value in plan["environment"].items() if name == "FLURM_CONF"}
+    if inputs:
+        cluster[INPUTS_VARIABLE] = json.dumps([inputs, plan["node"], input_dir])
+    full_disk = None
     try:
         result = subprocess.run(
-            [sys.executable, "-P", "-s", "-m", _UNPACK_MODULE, digest, directory, str(run)],
+            [sys.executable, "-P", "-s", "-m", _UNPACK_MODULE, *arguments],
             env=package_environment() | cluster | {"FLURM_CLUSTER": "local"},
             cwd="/", stdin=subprocess.DEVNULL, capture_output=True, check=False,
         )  # fmt: skip
@@ -66,10 +88,13 @@ def unpack_code(plan: StepPlan) -> str:
         reason = f"cannot run {sys.executable}: {error.strerror}"
     else:
         if not result.returncode:
-            return ""
+            return Unpacked(notice=os.fsdecode(result.stdout).strip())
+        if result.returncode == NO_ROOM_STATUS:
+            full_disk = json.loads(result.stdout)
         lines = os.fsdecode(result.stderr).splitlines()
         reason = lines[-1] if lines else f"the unpacker ended with status {result.returncode}; --mem may be too low"
-    return f"cannot unpack the code snapshot into {directory} on {plan['node']}: {reason}"
+    action = "put the code snapshot and inputs" if inputs else "unpack the code snapshot"
+    return Unpacked(f"cannot {action} into {directory} on {plan['node']}: {reason}", full_disk=full_disk)
 
 
 def record(spool_dir: Path, plan: StepPlan) -> None:
@@ -133,3 +158,8 @@ def remove_tree(request: dict[str, Any], block_fd: int) -> None:
                 if not child.is_symlink():
                     child.chmod(stat.S_IRWXU)
         shutil.rmtree(path)
+
+
+def write_free_bytes(request: dict[str, Any], block_fd: int) -> None:
+    """Write how much the user may still store at a path. Raises OSError."""
+    os.write(block_fd, b"%d" % free_bytes(request["path"]))

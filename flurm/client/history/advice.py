@@ -23,6 +23,7 @@ _MISSING_PROGRAM = re.compile(
     r"can't open file .*No such file|cannot open .*No such file|\./\S+: (not found|No such file)"
 )
 """The error messages of Python and the shells for a missing script."""
+_NO_SPACE = re.compile("No space left on device|Disk quota exceeded")
 _BY_EXIT_CODE = {
     126: "Exit code 126 usually means that a command is not executable. Check its permissions and its #! line.",
     127: "Exit code 127 usually means that a command or shared library was not found. Check PATH and loaded modules.",
@@ -49,6 +50,10 @@ def advise_on_runs(job: JobRuns, runs: Sequence[RunInfo]) -> Iterator[str]:
 
 
 def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
+    disk = next((each.full_disk for each in job.runs if each.number == run.number - 1), None)
+    if disk or (run.cause == RunCause.EXIT and any(map(_NO_SPACE.search, run.output))):
+        node = disk.node if disk else run.nodes[0]
+        return f"A disk on {node} was full. `flurm clean` and `flurm data list` show what you can delete."
     match run.cause:
         case RunCause.OUT_OF_MEMORY:
             limit = f" of {job.memory_per_node_mib:,} MiB per node" if job.memory_per_node_mib else ""
@@ -65,7 +70,9 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
         case RunCause.GPU_MEMORY:
             return "The job took GPU memory that other jobs on its GPU had asked for. Raise --gpus or --gpu-mem."
         case RunCause.NODE_FAILURE if not job.retries:
-            return "The job lost a node. With checkpoints on shared storage and --retries, it can continue elsewhere."
+            return (
+                "The job lost a node. With --retries, it continues elsewhere from checkpoints in its --sync directory."
+            )
         case RunCause.LAUNCH_FAILURE:
             return "The node could not start the job. Ask an administrator to check the node's log and its Prolog."
         case RunCause.EXIT if job.runs[-1].exit_status == Errno.ESLURMD_IO_ERROR:
@@ -79,11 +86,12 @@ def _advise_on_moved_directory(job: JobRuns) -> str:
     """Return where the files of earlier runs are, if a job with a code snapshot has changed its first node, or ""."""
     if not find_job_directory(job.work_dir or "", job.display_id):
         return ""
-    first_nodes = [run.nodes[0] for run in job.runs if run.nodes] + ([job.running_on] if job.running_on else [])
+    started = (run for run in job.runs if run.nodes and not run.found_no_room)
+    first_nodes = [run.nodes[0] for run in started] + ([job.running_on] if job.running_on else [])
     if not (earlier := [name for name in first_nodes if name != first_nodes[-1]]):
         return ""
     return (
-        f"The job moved from {earlier[-1]} to {first_nodes[-1]}. Unless they share its directory, the earlier files "
+        f"The job moved from {earlier[-1]} to {first_nodes[-1]}. Files that were not in its copy or on shared storage "
         f"stayed behind: `flurm cp --node {earlier[-1]} {job.display_id}:FILE .` fetches one."
     )
 
@@ -96,6 +104,8 @@ def _advise_on_files(job: JobRuns, run: RunInfo) -> str:
     if BUILD_FAILED_TEXT in output:
         return "uv could not build the job's environment. Run `uv lock`, and check that the node reaches your index."
     if find_job_directory(job.work_dir or "", job.display_id):
+        if run.exit_code == UNPACK_FAILED and re.search("--(from|data) ", output):
+            return "The job did not get one of its inputs. `flurm retry` submits it again."
         if run.exit_code == UNPACK_FAILED:
             return "The node may have failed to unpack the code. Check the space and permissions of your home there."
         if _MISSING_PROGRAM.search(output):
@@ -114,7 +124,7 @@ def failures_by_node(runs: Sequence[JobRun]) -> Counter[str]:
 
 def advise_on_nodes(runs: Sequence[JobRun]) -> Iterator[str]:
     """Yield advice on whether repeated failures follow a node or the job."""
-    failed = [run for run in runs if run.cause.is_failure]
+    failed = [run for run in runs if run.cause.is_failure and not run.full_disk]
     if len(failed) <= 1:
         return
     good_nodes = {name for run in runs if run.cause is RunCause.COMPLETED for name in run.nodes}

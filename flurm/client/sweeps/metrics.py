@@ -1,4 +1,4 @@
-"""The values in the `metrics.json` of many tasks, read with one request to each of their nodes."""
+"""The values in the `metrics.json` of many tasks, read with one request to each of their nodes or else from copies."""
 
 from __future__ import annotations
 
@@ -15,10 +15,13 @@ from typing import Any, NamedTuple
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES, NodeEnd, NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.copies import find_directory_copies
+from flurm.client.cp.copy_end import CopyEnd
+from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES, NodeEnd
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
 from flurm.client.cp.transfer import End, call
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.expiry import directory_of
 from flurm.util.file_copy import pages
 from flurm.util.threads import create_thread_pool
@@ -80,6 +83,10 @@ def read_metrics(records: Sequence[JobInfo], controller: ControllerClient) -> di
     return metrics
 
 
+def _explain(error: int) -> Metrics:
+    return Metrics({}, _ERRORS.get(error) or f"cannot read {FILE_NAME}: {os.strerror(error)}")
+
+
 def _directory_name(job: JobInfo) -> str:
     return posixpath.basename(directory_of(job) or "")
 
@@ -110,10 +117,28 @@ class _NodeReader:
         """Return the metrics of all tasks by job ID."""
         try:
             self._read_from_node()
+        except NodeOffError:
+            unread = [job for job in self._tasks if job.job_id not in self._metrics]
+            with create_thread_pool("reads copies of metrics", MAX_CONCURRENT_NODES) as pool:
+                self._metrics |= zip((job.job_id for job in unread), pool.map(self._read_copy, unread), strict=True)
         except CommandError as error:
-            note = f"node {self._node} is off or unreachable" if isinstance(error, NodeOffError) else str(error)
-            return {job.job_id: Metrics({}, note) for job in self._tasks} | self._metrics
+            return {job.job_id: Metrics({}, str(error)) for job in self._tasks} | self._metrics
         return self._metrics
+
+    def _read_copy(self, job: JobInfo) -> Metrics:
+        """Read the second copy of a task's directory. It lacks the files that came with the snapshot."""
+        off = f"node {self._node} is off or unreachable"
+        try:
+            if not (copies := find_directory_copies(self._controller, self._node, _directory_name(job), 0)):
+                return Metrics({}, off)
+            end = CopyEnd(self._node, copies[0], directory_of(job) or "", lambda _: None)
+            file = _read_from(end, self._path)
+        except (CommandError, RpcError) as error:
+            return Metrics({}, f"{off}; {error}")
+        metrics = _explain(file.error) if file.error else parse_metrics(file.data)
+        is_final = copies[0].head.labels.get("is_final")
+        note = f"{off}, so this is {end.describe()}" * (not is_final)
+        return metrics._replace(note="; ".join(filter(None, (metrics.note, note))))
 
     def _read_from_node(self) -> None:
         files, remaining = NodeFiles(self._controller, self._node), self._tasks
@@ -139,7 +164,7 @@ class _NodeReader:
 
     def _parse(self, job: JobInfo, file: JobFile) -> Metrics:
         if file.error:
-            return Metrics({}, _ERRORS.get(file.error) or f"cannot read {FILE_NAME}: {os.strerror(file.error)}")
+            return _explain(file.error)
         self._sample = job
         return Metrics({}, _MISSING) if file.mtime_ns == self._snapshot_mtime_ns else parse_metrics(file.data)
 

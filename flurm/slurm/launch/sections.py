@@ -16,6 +16,16 @@ class CodeSection(TypedDict):
     """The snapshot's file that describes the job's Python environment."""
     work_dir: NotRequired[str]
     """With `venv`, the working directory of the job, which that of a step need not be."""
+    nodes: NotRequired[str]
+    """The run's nodes in the order of their ranks, if their directories are copied and restored."""
+
+
+class InputSection(TypedDict):
+    """A `flurm.core.records.storage.JobInput`, whose path is relative to `RunOptions.input_dir`."""
+
+    path: str
+    source: str
+    data_id: str
 
 
 class RunOptions(TypedDict, total=False):
@@ -37,6 +47,11 @@ class RunOptions(TypedDict, total=False):
     gpu_tres: list[int]
     """The IDs of gres/gpumem and gres/gpuutil, if GPU usage is to be measured."""
     code: CodeSection
+    inputs: list[InputSection]
+    input_dir: str
+    """The job's working directory. That of a step may differ."""
+    waits_for_room: bool
+    """Whether the controller requeues the job if the node reports that it has no room for the directory."""
     image: str
     """The job's --container-* options, in shell syntax. Empty if only its steps name an image."""
 

@@ -19,6 +19,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.versions import NEWEST_VERSION
 from flurm.node.daemon import requests as node_requests
+from protocol import data_sets
 from protocol import extensions as table
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
@@ -26,6 +27,7 @@ from protocol.directory_cleanup import Request
 from protocol.errno import Errno
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
+from protocol.job_copies import CopyReport, CountSingleCopies, FindHolders, GetJobCopies
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
@@ -50,11 +52,17 @@ ON_THE_WIRE = [
     (table.GetJobRuns(7), "runs/7", b""),
     (table.GetJobRuns(7, whole_array=True), "runs/7/array", b""),
     (table.GetRetainedJob(7), "retained/7", b""),
+    (FindHolders("n1"), "holders", b'{"node":"n1","in_use":[]}'),
+    (CopyReport("n1", [], 1, 0, ""), "copied", b'{"node":"n1","directories":[],"jobs":1,"single":0,"reason":""}'),
+    (GetJobCopies(7), "copies/7", b""),
+    (CountSingleCopies(), "singlecopies", b""),
     (table.ListQuotas(), "quotas", b""),
     (QuotaRequest("user", "a", {}), "setquota",
         b'{"scope":"user","name":"a","amounts":{},"force":false,"dry_run":false}'),
     (table.LoginAudit(1, "i", "s"), "login", b'{"uid":1,"issuer":"i","subject":"s"}'),
     (ProbeRequest("a"), "notify", b'{"type":"test","name":"a"}'),
+    (data_sets.ListData(), "data", b'{"type":"ListData","of_all_users":false}'),
+    (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
     (table.LocateGateways(), "gateway", b""),
     (table.GetFaultTolerance(), "tolerance", b""),
     (IssueRequest(DIGEST), "code", f'{{"digest":"{DIGEST}","user":null}}'.encode()),
@@ -65,14 +73,19 @@ ON_THE_WIRE = [
     (HealthChecks(), "health", b'{"mounts":[],"disks":[],"min_free_mib":0,"gpus":0,"timeout_s":30,"gpu_indexes":[],'
         b'"is_in_service":true}'),
     (table.PromptRenewal(), "lease", b""),
+    (data_sets.UseDataCopy(DIGEST[:24], b"x"), f"data/{DIGEST[:24]}", b"x"),
+    (data_sets.CacheData(DIGEST[:24]), f"cache/{DIGEST[:24]}", b""),
     (TimeLeft(1, 2, None), "run", b'{"type":"TimeLeft","job_id":1,"run":2,"left_s":null}'),
     (JobOutputRequest(7, "stdout", 0), "output/7/stdout/0", b""),
     (JobOutputRequest(7, "stderr", 9, True, True), "output/7/stderr/9/third-party/status", b""),
     (table.OpenTunnel(7, True, b"{}"), "tunnel/7/batch", b"{}"),
+    (table.StoredCopy("job-7-ab.0", b"x"), "copy/job-7-ab.0", b"x"),
+    (table.CopiedOutput("n1", b"x"), "copiedoutput/n1", b"x"),
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
     (table.ReadJobFiles(["job-7-ab"], "m"), "gather", b'{"directory_names":["job-7-ab"],"path":"m"}'),
-    (table.CleanDirectories(5, Request()), "clean/5", b'{"after":"","delete":[],"job_ids":[]}'),
+    (table.CleanDirectories(5, Request()), "clean/5",
+        b'{"after":"","delete":[],"job_ids":[],"for_copies":false}'),
 ]  # fmt: skip
 """Each request with the address and data that running daemons and clients of the previous release use."""
 ROWS = [*table.TO_CONTROLLER.values(), *table.TO_NODE.values()]
@@ -119,12 +132,15 @@ def test_every_request_has_one_handler():
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
+    names += " copy copiedoutput holders copies singlecopies"
+    names += " data cache"
     assert {row.name for row in relayed} == set(names.split())
 
 
 def test_only_the_expected_extensions_are_open_to_users():
     open_to_users = {name for name, row in table.TO_CONTROLLER.items() if is_open_to_users(row)}
     assert open_to_users == {
+        "/dev/null/flurm-data",
         "/dev/null/flurm-gateway",
         "/dev/null/flurm-tolerance",
         "/dev/null/flurm-code",
@@ -132,6 +148,9 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-logout/",
         "/dev/null/flurm-runs/",
         "/dev/null/flurm-retained/",
+        "/dev/null/flurm-holders",
+        "/dev/null/flurm-copies/",
+        "/dev/null/flurm-singlecopies",
         "/dev/null/flurm-gpus",
         "/dev/null/flurm-quotas",
         "/dev/null/flurm-notify",
@@ -197,8 +216,11 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
+CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput", "data", "cache")
+
+
 @pytest.mark.parametrize(
-    "row", [row for row in table.TO_NODE.values() if row.name not in ("tunnel", "gather")], ids=lambda r: r.name
+    "row", [row for row in table.TO_NODE.values() if row.name not in CHECKED_BY_HANDLER], ids=lambda r: r.name
 )
 def test_flurmd_refuses_other_users(row, monkeypatch):
     monkeypatch.setattr(node_requests.job_output, "output_owner", lambda request, caller, system: ALICE + 1)

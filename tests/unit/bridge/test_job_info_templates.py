@@ -21,6 +21,7 @@ from flurm.bridge.info.response_cache import ListingFilter, ResponseCache
 from flurm.config.records import Config
 from flurm.core.records.burst_buffer import BufferStage, BurstBuffer
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.copies import JobDirectory
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.fault_tolerance import IdleGpus, JobRun, RunCause
 from flurm.core.records.federation import JobFederationState
@@ -38,6 +39,7 @@ from flurm.core.records.jobs import (
     UndeliveredSignal,
 )
 from flurm.core.records.resources import Resources
+from flurm.core.records.storage import FullDisk
 from flurm.core.records.tables import put_new_jobs
 from flurm.rest import versions
 from flurm.rest.request_context import RequestContext
@@ -98,7 +100,9 @@ JOB_FIELD_VALUES = {
     "federation": (None, JobFederationState(1), JobFederationState(3, active=1), JobFederationState(3, active=2)),
     "ending_steps": ((),),
     "lost_nodes": ((), ("n1",)),
+    "directories": ((), (JobDirectory(0, 0, "n1"),)),
     "output_start": (None, (4, 0)),
+    "full_disk": (None, FullDisk("n1", "/home")),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),
     "retries_used": (0, 1),

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.jobs import clean
-from flurm.client.cp.job_directories import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.config.records import Config
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
@@ -22,7 +22,7 @@ from flurm.node.daemon.allocation_check import JobPhase
 from flurm.node.daemon.directory_cleanup import Cleaner
 from flurm.portable.files import open_anonymous_file
 from protocol.auth.identity import Identity
-from protocol.directory_cleanup import Request
+from protocol.directory_cleanup import Reply, Request
 from protocol.messages import ForwardData
 from tests.support.code_snapshots import write_tree
 
@@ -66,7 +66,7 @@ class Lab:
     def ask(self, end, request):
         if end.node in self.faults:
             raise self.faults[end.node]
-        return self.cleaner(end.node, request.uid).answer(request.data)
+        return Reply() if request.data.for_copies else self.cleaner(end.node, request.uid).answer(request.data)
 
     def clean(self, line=""):
         result = CliRunner().invoke(clean.command, line.split(), standalone_mode=False)
@@ -82,6 +82,7 @@ def lab(tmp_path, monkeypatch):
     lab = Lab(tmp_path)
     monkeypatch.setattr(clean.job_commands, "connect", lambda _: contextlib.nullcontext(SimpleNamespace(uid=ALICE)))
     monkeypatch.setattr(clean, "load_nodes", lambda _: [SimpleNamespace(name=name) for name in ("n1", "n2")])
+    monkeypatch.setattr(clean, "find_dependents", lambda controller, uid: {})
     monkeypatch.setattr(NodeFiles, "ask", lambda end, request: lab.ask(end, request))
     return lab
 
