@@ -15,18 +15,6 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = [
-    "IS_NESTED",
-    "SIBLING_PACKAGES",
-    "convert_module_name",
-    "convert_source",
-    "copy",
-    "is_nested",
-    "packages",
-    "resolve_module_name",
-    "runtime_module_name",
-]
-
 SIBLING_PACKAGES = ("protocol", "actors", "supervisors")
 
 _PACKAGE_PATTERN = rf"(?:flurm\.)?({'|'.join(SIBLING_PACKAGES)})\b"

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from io import BytesIO
 from itertools import chain
 
-__all__ = ["BLOCK_BYTES", "Body", "Chunk", "ChunkedBody", "iter_blocks", "make_body"]
-
 BLOCK_BYTES = 1 << 20
 """The approximate maximum of bytes to join at a time. Smaller bodies are not chunked."""
 MIN_BLOCKS = 8

@@ -20,18 +20,6 @@ from protocol.message_types import FORMER_NAMES
 from protocol.native_compiler import get_native_program
 from protocol.schema import BODIES, Record
 
-__all__ = [
-    "body_class",
-    "decode_body",
-    "decode_body_at",
-    "encode_body",
-    "message_name",
-    "pack",
-    "prepare",
-    "unpack",
-    "unpack_at",
-]
-
 _R = TypeVar("_R", bound=Record)
 _MESSAGE_NAMES: dict[int, str] = {int(number): number.name for enum in (DbdMessageType, MessageType) for number in enum}
 _DECODE_ERRORS = (StructError, ValueError, IndexError, TypeError, OverflowError, MemoryError, RecursionError)

@@ -48,8 +48,6 @@ from protocol.schema import (
     string,
 )
 
-__all__ = ["CodecWriter", "PackWriter", "UnpackWriter"]
-
 
 class CodecWriter:
     """Base class for generators of the source of a record's `pack` or `unpack` function."""

@@ -17,8 +17,6 @@ from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.credentials import CredentialBody
 from protocol.wire import Bits
 
-__all__ = ["NodeCores", "make_credential_body"]
-
 _T = TypeVar("_T")
 
 

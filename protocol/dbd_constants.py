@@ -9,39 +9,6 @@ from __future__ import annotations
 
 from enum import IntEnum, IntFlag
 
-__all__ = [
-    "FEDERATION_STATE_BASE",
-    "PURGE_BASE",
-    "RC_AS_CLUSTER_ID",
-    "AccountFlag",
-    "AdminLevel",
-    "AssocCondFlag",
-    "AssocFlag",
-    "ClusterClass",
-    "ClusterFlag",
-    "CoordSet",
-    "DbJobFlag",
-    "DbdConfFlag",
-    "EventCondFlag",
-    "EventType",
-    "FederationFlag",
-    "FederationState",
-    "JobCondFlag",
-    "NodeStateChange",
-    "Oversubscribe",
-    "PersistFlag",
-    "PersistType",
-    "ProblemType",
-    "PurgeFlag",
-    "QosCondFlag",
-    "QosFlag",
-    "ResourceFlag",
-    "ResourceType",
-    "UpdateType",
-    "UserFlag",
-    "WckeyFlag",
-]
-
 FEDERATION_STATE_BASE = 0x0F
 PURGE_BASE = 0xFFFF
 """Mask for the low 16 bits of a purge age, which count the units selected by `PurgeFlag`."""

@@ -22,8 +22,6 @@ from protocol.messages.dbd_lists import DbdMessages
 from protocol.messages.federation import DbdRelay
 from protocol.schema import Record
 
-__all__ = ["NestedMessage", "pack_messages", "pack_relay", "unpack_messages", "unpack_relay"]
-
 _U16 = Struct(">H")
 _BATCH_TYPES = frozenset({DbdMessageType.DBD_SEND_MULT_MSG, DbdMessageType.DBD_GOT_MULT_MSG})
 _NESTABLE_TYPES = (frozenset(map(int, DbdMessageType)) | {int(MessageType.PERSIST_RC)}) - _BATCH_TYPES

@@ -37,8 +37,6 @@ from protocol.schema import (
 )
 from protocol.wire import Address, Bits
 
-__all__ = ["DisplayNode", "describe", "describe_partial", "format_tree", "to_json"]
-
 MAX_LIST_RECORDS, MAX_LIST_SCALARS, MAX_TEXT_LENGTH = 4, 16, 100
 """Output limits of `format_tree` without `show_all`: records per list, plain values per list and characters per
 value.

@@ -31,8 +31,6 @@ from protocol.describe_values import format_enum_value, format_epoch
 from protocol.frame import AuthSection, Frame
 from protocol.recorded_messages import MalformedMessageError, RecordedMessage
 
-__all__ = ["describe_failure", "describe_message", "format_title", "hexdump"]
-
 _AUTH_PLUGIN_NAMES = {
     AUTH_PLUGIN_NONE: "none",
     AUTH_PLUGIN_MUNGE: "munge",

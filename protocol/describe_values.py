@@ -18,16 +18,6 @@ from enum import Enum, Flag
 from protocol.constants import COMPOSED, MEM_PER_CPU, NICE_OFFSET
 from protocol.schema import Scalar
 
-__all__ = [
-    "decode_enum_names",
-    "format_enum_value",
-    "format_epoch",
-    "format_scalar",
-    "is_known_value",
-    "list_enum_members",
-    "sentinel_name",
-]
-
 _SENTINELS = {
     0xFE: "NO_VAL8",
     0xFF: "INFINITE8",

@@ -25,16 +25,6 @@ from typing import Any
 from protocol.schema import Scalar, WireType, bits
 from protocol.wire import encode_bits
 
-__all__ = [
-    "PER_USER_FIELDS",
-    "STRING_CACHE",
-    "UNCACHED_FIELDS",
-    "FieldRunCache",
-    "NestedRecordCache",
-    "clear_encode_caches",
-    "encode_string",
-]
-
 UNCACHED_FIELDS = frozenset(
     {
         *("argv", "batch_host", "name", "node_addr", "node_hostname", "node_inx", "nodes", "script"),

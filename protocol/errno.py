@@ -9,8 +9,6 @@ from __future__ import annotations
 import os
 from enum import IntEnum
 
-__all__ = ["Errno", "errno_text"]
-
 
 class Errno(IntEnum):
     """A Slurm error code. `text` is the message that clients print for it."""

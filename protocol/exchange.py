@@ -15,8 +15,6 @@ from protocol.frame import Forward, Frame, RetItem, encode_frame
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["SIGNED_REPLIES", "is_signed_reply", "make_reply", "make_request"]
-
 SIGNED_REPLIES = frozenset(
     {
         MessageType.RESPONSE_PING_SLURMD,

@@ -12,16 +12,6 @@ from msgspec.structs import replace
 
 from protocol.messages.steps import JobAccounting
 
-__all__ = [
-    "FAST_COMPLETION_PROFILE",
-    "BatchCompletionInfo",
-    "encode_run_marker",
-    "is_from_other_run",
-    "is_run_marker",
-    "report_delay_s",
-    "with_report_delay",
-]
-
 FAST_COMPLETION_PROFILE = 0x464C524D
 """Value of a batch launch's `profile` field, which flurmd does not otherwise use.
 

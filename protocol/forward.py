@@ -33,21 +33,6 @@ from protocol.hostlist import fold
 from protocol.versions import Version
 from protocol.wire import Address
 
-__all__ = [
-    "MAX_FAILED_HEADS",
-    "MAX_IN_FLIGHT",
-    "MAX_NODES",
-    "BranchRequest",
-    "FanOut",
-    "compute_tree_depth",
-    "make_forward_failure",
-    "make_forward_header",
-    "make_forwarded_frame",
-    "max_relay_timeout_ms",
-    "split_branches",
-    "tree_timeout_ms",
-]
-
 DEFAULT_WIDTH = 16
 DEFAULT_TIMEOUT_MS = 10_000
 MAX_TIMEOUT_MS = 600_000

@@ -33,18 +33,6 @@ from protocol.schema import Record
 from protocol.versions import Version
 from protocol.wire import Address, read_address, write_address
 
-__all__ = [
-    "AuthSection",
-    "Forward",
-    "Frame",
-    "FrameReader",
-    "RetItem",
-    "decode_frame",
-    "decode_frame_head",
-    "encode_frame",
-    "encode_frame_head",
-]
-
 _LENGTH = Struct(">I")
 _HEADER = Struct(">HHHIH")
 _OLD_HEADER = Struct(">HHHHIH")

@@ -16,21 +16,6 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import chain, product
 
-__all__ = [
-    "MAX_HOSTS",
-    "MAX_NAME_LENGTH",
-    "HostlistError",
-    "contains",
-    "count",
-    "difference",
-    "expand",
-    "expand_untrusted",
-    "fold",
-    "fold_sorted",
-    "intersect",
-    "sort_hostnames",
-]
-
 MAX_HOSTS = 1 << 20
 """Larger lists are rejected as a mistake or an attack."""
 

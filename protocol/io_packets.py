@@ -8,8 +8,6 @@ from __future__ import annotations
 from enum import IntEnum
 from struct import Struct
 
-__all__ = ["ALL_TASKS", "HEADER", "MAX_PAYLOAD", "PacketType", "pack_lines"]
-
 HEADER = Struct(">HHHI")
 """Packet type, global task id, local task id and payload length."""
 MAX_PAYLOAD = 1024

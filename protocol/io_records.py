@@ -5,8 +5,6 @@ from __future__ import annotations
 from protocol.schema import Field, Record, rest, u16, u32
 from protocol.stdio import PacketType
 
-__all__ = ["IO_HEADER_SIZE", "IoPacket", "packet_name"]
-
 IO_HEADER_SIZE = 10
 
 

@@ -5,8 +5,6 @@ A federated job id may have ten digits, because its upper bits identify the clus
 
 from protocol.constants import NO_VAL
 
-__all__ = ["HET_ENV_KEYWORDS", "JOB_ID_PATTERN", "format_het_suffix"]
-
 JOB_ID_PATTERN = (
     r"(?:[0-3]?[0-9]{1,9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4})"
 )

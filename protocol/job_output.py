@@ -13,8 +13,6 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-__all__ = ["CHUNK_BYTES", "FileStatus", "JobOutputRequest", "parse_file_status"]
-
 CHUNK_BYTES = 1 << 20
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-__all__ = ["JobReason"]
-
 
 class JobReason(IntEnum):
     """The reason why a job is pending or has failed. `text` is the name that clients print."""

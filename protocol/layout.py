@@ -23,8 +23,6 @@ from protocol.schema import (
     WireType,
 )
 
-__all__ = ["SchemaError", "iter_field_names", "iter_fields", "minimum_size", "resolve_layout"]
-
 
 class SchemaError(Exception):
     """A protocol record's field layout (`WIRE`) is inconsistent with itself or with its class."""

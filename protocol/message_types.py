@@ -11,8 +11,6 @@ from enum import IntEnum
 
 from protocol.versions import Version
 
-__all__ = ["FORMER_NAMES", "MESSAGE_BOUNDS", "DbdMessageType", "MessageType"]
-
 
 class MessageType(IntEnum):
     """Type number of an RPC between Slurm's commands and daemons."""

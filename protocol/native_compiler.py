@@ -37,7 +37,6 @@ from protocol.schema import (
 if TYPE_CHECKING:
     from protocol.native._core import Program
 
-__all__ = ["get_native_program"]
 
 _programs: dict[tuple[type[Record], int], Program | None] = {}
 

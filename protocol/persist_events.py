@@ -13,20 +13,6 @@ from protocol.messages.replies import PersistInit, PersistReply
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = [
-    "CloseReceived",
-    "FiniAction",
-    "InitAccepted",
-    "InitReceived",
-    "InitRefused",
-    "PersistEvent",
-    "PersistState",
-    "PersistTarget",
-    "ReplyReceived",
-    "RequestReceived",
-    "negotiate_version",
-]
-
 
 class PersistTarget(Enum):
     """The kind of daemon that accepts a persistent connection, which sets its framing and message types."""

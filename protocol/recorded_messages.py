@@ -34,20 +34,6 @@ from protocol.messages import DbdMessages, DbdRelay
 from protocol.schema import BODIES, Record
 from protocol.stdio import IoInit, Packet, PacketType, decode_packet, encode_init, encode_packet
 
-__all__ = [
-    "CODECS_BY_KIND",
-    "PERSIST_INIT_TYPES",
-    "KindCodec",
-    "MalformedMessageError",
-    "RecordedMessage",
-    "RoundTripResult",
-    "UnsupportedMessageError",
-    "check_round_trip",
-    "decode_recorded",
-    "encode_recorded",
-    "guess_kind",
-]
-
 _U16 = Struct(">H")
 _HEADER_START = Struct(">HHH")
 _U32 = Struct(">I")

@@ -29,48 +29,6 @@ import msgspec
 
 from protocol.constants import DbdMessageType, MessageType
 
-__all__ = [
-    "BODIES",
-    "EXPRESSION_NAMES",
-    "Array",
-    "Body",
-    "Chain",
-    "Field",
-    "If",
-    "ListOf",
-    "Nested",
-    "Record",
-    "Repeat",
-    "Scalar",
-    "Simple",
-    "Switch",
-    "Tail",
-    "Vector",
-    "Versioned",
-    "WireType",
-    "addr",
-    "array",
-    "bits",
-    "boolean",
-    "declare_empty",
-    "double",
-    "epoch",
-    "list_of",
-    "longdouble",
-    "mem",
-    "message",
-    "repeat",
-    "rest",
-    "string",
-    "tail",
-    "token_string",
-    "u8",
-    "u16",
-    "u32",
-    "u64",
-    "vector",
-]
-
 
 class Record(msgspec.Struct):
     """Base class of all wire records. They are mutable, compare by value and have defaults for all fields."""

@@ -16,8 +16,6 @@ from protocol.errors import DecodeError
 from protocol.messages import BufferItem
 from protocol.schema import Record
 
-__all__ = ["DEPEND_FLAG_OR", "DEPEND_FLAG_REMOTE", "SiblingBatchItem", "SiblingMessageType", "pack_item", "unpack_item"]
-
 DEPEND_FLAG_OR, DEPEND_FLAG_REMOTE = 1, 2
 """Bits of a dependency's `depend_flags`: any one dependency suffices; the job is on another cluster."""
 _MSG_TYPE, _SERIAL = Struct(">H"), Struct(">Q")

@@ -1,7 +1,5 @@
 """Sizes as FLURM's own commands, pages and messages show them."""
 
-__all__ = ["format_size"]
-
 
 def format_size(size: float) -> str:
     """Format a number of bytes, as in "512 MiB" or "1.5 GiB"."""

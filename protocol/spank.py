@@ -9,17 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-__all__ = [
-    "CONTROL_PREFIX",
-    "INHERITED_PREFIX",
-    "NO_ARGUMENT",
-    "OPTION_PREFIX",
-    "OPTION_TYPE",
-    "option_env_name",
-    "sanitize_control_env",
-    "strip_spank_options",
-]
-
 OPTION_TYPE = 0x4400
 """Type code of a SPANK item in a launch request's `options`. The item is named OPTION:PLUGIN."""
 OPTION_PREFIX = "_SLURM_SPANK_OPTION_"

@@ -29,20 +29,6 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-__all__ = [
-    "FAILED",
-    "TASK_STRUCT",
-    "UINT32",
-    "USAGE_STRUCT",
-    "StepSocketRequest",
-    "TaskInfo",
-    "format_socket_name",
-    "pack_string",
-    "pack_tasks",
-    "pack_uint32s",
-    "parse_socket_name",
-]
-
 UINT32, TASK_STRUCT, USAGE_STRUCT = struct.Struct("=I"), struct.Struct("=IIi?i"), struct.Struct("=7Q")
 FAILED = 0xFFFFFFFF
 """The error reply: -1 as an unsigned integer."""

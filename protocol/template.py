@@ -28,8 +28,6 @@ from protocol.layout import SchemaError, resolve_layout
 from protocol.schema import Entry, Field, If, Nested, Record, Scalar, Vector, WireType, bits, double, string, u32
 from protocol.wire import encode_bits
 
-__all__ = ["PACK_ERRORS", "PartialEncoding", "RecordTemplate"]
-
 PACK_ERRORS = (StructError, ValueError, AttributeError, TypeError, OverflowError)
 PartialEncoding = tuple[Any, ...]
 """A record encoded except for its integer fields: a pack function, then the bytes between the integers."""

@@ -23,8 +23,6 @@ from protocol.messages import PersistReply
 from protocol.recorded_messages import PERSIST_INIT_TYPES, guess_kind
 from protocol.stdio import MAX_PAYLOAD, PacketType
 
-__all__ = ["Direction", "PersistVersionTracker", "TrafficParser", "TrafficSegment"]
-
 Direction = Literal["c2s", "s2c"]
 
 _U16 = Struct(">H")

@@ -10,19 +10,6 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-__all__ = [
-    "NEWEST",
-    "OLDEST",
-    "SUPPORTED_RANGE",
-    "Version",
-    "by_name",
-    "describe_unsupported",
-    "is_supported",
-    "name",
-    "spoken_by",
-    "unsupported_release",
-]
-
 
 class Version(IntEnum):
     """The protocol version of one Slurm release. Newer releases compare greater."""

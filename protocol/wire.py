@@ -13,18 +13,6 @@ from struct import Struct
 
 import msgspec
 
-__all__ = [
-    "TOKEN_START",
-    "Address",
-    "Bits",
-    "encode_bits",
-    "read_address",
-    "read_bits",
-    "to_bit_string",
-    "unscale_double",
-    "write_address",
-]
-
 _U16 = Struct(">H")
 _U32 = Struct(">I")
 _TWO_U32 = Struct(">II")

@@ -42,8 +42,6 @@ from protocol.errors import DecodeError, EncodeError
 from protocol.messages import DbdJobs, ReturnCode
 from protocol.persist import CloseReceived, InitReceived, PersistServer, PersistState, PersistTarget, RequestReceived
 
-__all__ = ["Session", "accept_connection"]
-
 SESSIONS = "flurm_accounting_sessions"
 READ = "read"
 POLL_TIMEOUT_S = 0.5

@@ -27,15 +27,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.raft.effects import Reject
 
-__all__ = [
-    "FederationManager",
-    "NotCommittedError",
-    "active_sibling_name",
-    "commit",
-    "confirm_leadership",
-    "outbound_process_name",
-]
-
 OUTBOUND_SUPERVISOR = "flurm_sibling_lines"
 TICK = "tick"
 TICK_INTERVAL_S, COMMIT_TIMEOUT_S, DRAINED_NOTICE_INTERVAL_S = 1.0, 8.0, 15.0

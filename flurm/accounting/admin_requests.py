@@ -20,8 +20,6 @@ from protocol.dbd_nested import NestedMessage
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = ["clear_statistics", "dump_archive", "get_config", "get_statistics", "load_archive", "roll_up_usage"]
-
 _SUCCESS = "SUCCESS"
 
 

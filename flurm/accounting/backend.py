@@ -30,8 +30,6 @@ from protocol.errno import Errno
 from protocol.messages import DbUpdateObject
 from protocol.persist import PersistTarget
 
-__all__ = ["AccountingBackend"]
-
 MAINTENANCE_INTERVAL_S = 60.0
 
 log = structlog.get_logger(__name__)

@@ -18,8 +18,6 @@ from flurm.accounting.store import DIRECTORY, sqlite_file
 from flurm.storage.check import CheckReport, Finding, Severity
 from flurm.util.threads import run_in_thread
 
-__all__ = ["check_history"]
-
 LOCK_TIMEOUT_S = 10.0
 STALL_TIMEOUT_S = 60.0
 MIN_FREE_BYTES = 1 << 20

@@ -30,15 +30,6 @@ from protocol.errno import Errno
 from protocol.versions import Version
 from protocol.wire import Bits
 
-__all__ = [
-    "CONTROLLER_MESSAGE_TYPES",
-    "build_registry_updates",
-    "handle_job_starts",
-    "handle_message_batch",
-    "register_controller",
-    "store_messages",
-]
-
 CONTROLLER_MESSAGE_TYPES = frozenset(
     {Dbd.DBD_JOB_HEAVY, Dbd.DBD_REGISTER_CTLD, *(each for each in event_types.RECORD_TYPES if isinstance(each, Dbd))}
 )

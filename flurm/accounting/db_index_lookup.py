@@ -20,8 +20,6 @@ from protocol.constants import NO_VAL, JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
-__all__ = ["fetch_db_index", "fetch_db_index_map", "find_unrecorded_jobs"]
-
 _ALL_RECORDS = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
 
 

@@ -17,18 +17,6 @@ import msgspec
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = [
-    "RECORD_TYPES",
-    "AccountingEvent",
-    "AuditRecord",
-    "EncodedEvents",
-    "FlurmEventType",
-    "JobAmendment",
-    "JobText",
-    "decode_events",
-    "encode_events",
-]
-
 AccountingEvent = tuple[int, Any]
 """A key of `RECORD_TYPES` and a record of the corresponding type."""
 

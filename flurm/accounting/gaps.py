@@ -17,8 +17,6 @@ import msgspec
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.outbox import EventBatch
 
-__all__ = ["DeliveredRange", "GapInventory", "LostRange", "choose_gap_source"]
-
 
 class GapInventory(msgspec.Struct, frozen=True):
     """One controller's report of which missing accounting records it can supply to another."""

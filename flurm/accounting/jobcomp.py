@@ -13,14 +13,6 @@ from flurm.slurm.sanitize import restore_text
 from protocol.constants import INFINITE
 from protocol.versions import NEWEST
 
-__all__ = [
-    "build_json_document",
-    "build_script_environment",
-    "collect_jobcomp_fields",
-    "format_filetxt_line",
-    "with_owner_names",
-]
-
 JobCompFields = dict[str, Any]
 _FILETXT_FORMAT = (
     "JobId={jobid} UserId={username}({user_id}) GroupId={groupname}({group_id}) Name={job_name} JobState={state} "

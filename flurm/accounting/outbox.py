@@ -19,8 +19,6 @@ from flurm.accounting.event_types import AccountingEvent
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, remove_leftovers, write_atomically
 
-__all__ = ["BATCH_SIZE", "DECODE_ERRORS", "EventBatch", "Outbox"]
-
 BATCH_SIZE = 2000
 """The approximate number of events per file or database transaction."""
 DECODE_ERRORS = (zlib.error, msgspec.DecodeError, KeyError)

@@ -22,8 +22,6 @@ from protocol.codec import pack, unpack
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["QUERIES"]
-
 MAX_RESPONSE_BYTES = 512 << 20
 
 

@@ -38,8 +38,6 @@ from protocol.errno import Errno
 from protocol.hostlist import HostlistError
 from protocol.versions import Version
 
-__all__ = ["REQUESTS", "Role", "handle_request"]
-
 Handler = Callable[[Any, ClientSession], Any]
 
 

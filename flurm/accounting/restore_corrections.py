@@ -18,8 +18,6 @@ from protocol.constants import INFINITE, JOB_STATE_BASE, JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, EventType, JobCondFlag, NodeStateChange
 
-__all__ = ["build_restore_corrections", "reconcile_reservations"]
-
 _UNFINISHED_FLAGS = JobCondFlag.RUNAWAY | JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
 
 

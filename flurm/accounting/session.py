@@ -22,8 +22,6 @@ from flurm.slurm import name_service
 from protocol.errno import Errno
 from protocol.messages import DbdLines
 
-__all__ = ["ClientSession", "is_session_limit_reached"]
-
 MAX_COMMIT_ATTEMPTS = 50
 MAX_CHANGES = 200_000
 MAX_SESSIONS, MAX_SESSIONS_PER_USER = 512, 128

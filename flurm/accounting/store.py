@@ -27,7 +27,6 @@ from flurm.util.threads import run_in_thread
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["DIRECTORY", "AccountingStore", "sqlite_file"]
 
 LOCK_TIMEOUT_S = 30
 STUCK_S = 2.0

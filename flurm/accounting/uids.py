@@ -21,8 +21,6 @@ from flurm.core.records.registry import Registry, User
 from flurm.slurm import name_service
 from flurm.util.threads import run_in_thread
 
-__all__ = ["UidResolver"]
-
 FULL_SCAN_INTERVAL_S, URGENT_SCAN_INTERVAL_S = 60.0, 5.0
 MISSING_USER_GRACE_S = 600.0
 """How long a privileged user who cannot be found keeps the uid."""

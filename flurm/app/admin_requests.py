@@ -30,8 +30,6 @@ from flurm.core.effects import Done, NotifyJob, Rejected, Reply
 from flurm.core.records.enums import Refusal
 from flurm.util.log_levels import LEVELS
 
-__all__ = ["execute_admin_request"]
-
 log = structlog.get_logger(__name__)
 
 

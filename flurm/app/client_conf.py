@@ -27,8 +27,6 @@ from flurm.portable import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import write_atomically
 
-__all__ = ["is_default_cluster", "link", "unlink", "write", "write_cache"]
-
 log = structlog.get_logger(__name__)
 
 

@@ -34,8 +34,6 @@ from flurm.upgrade import handover
 from flurm.upgrade.catalog import running_directory
 from flurm.util.supervised_threads import ServiceThread
 
-__all__ = ["EmbeddedNode", "machine_with_previous_name"]
-
 STOP_TIMEOUT_S = 5.0
 RESTART_DELAY_S = 1.0
 POLL_INTERVAL_S = 0.25

@@ -27,8 +27,6 @@ from flurm.config.toml_source import TomlSource
 from flurm.portable import trusted_paths
 from flurm.storage.files import write_atomically
 
-__all__ = ["install_host", "seed_cluster", "seed_defaults"]
-
 MAX_DEFAULT_MEMORY_PER_CPU_MIB = 1024
 _HEADER = "# The settings of this host. Use `flurm config` for those of the whole cluster.\n"
 _HARDWARE_KEYS = ("cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "features", "gres", "weight")

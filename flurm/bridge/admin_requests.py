@@ -10,18 +10,6 @@ import msgspec
 
 from protocol.messages import DbUpdateObject
 
-__all__ = [
-    "AdminRequest",
-    "Notify",
-    "ReadAccounts",
-    "Reconfigure",
-    "SetDebugFlags",
-    "SetLogLevel",
-    "Show",
-    "Shutdown",
-    "TakeOver",
-]
-
 
 class Reconfigure(msgspec.Struct, frozen=True):
     """A request to reload the configuration."""

@@ -60,24 +60,6 @@ from protocol.dbd_constants import UpdateType
 from protocol.field_constants import RebootFlag
 from protocol.versions import Version
 
-__all__ = [
-    "create_nodes",
-    "create_partition",
-    "delete_nodes",
-    "delete_partition",
-    "reboot_nodes",
-    "reconfigure",
-    "set_dampening_factor",
-    "set_debug_flags",
-    "set_debug_level",
-    "set_schedlog_level",
-    "shutdown",
-    "take_control",
-    "takeover",
-    "update_node",
-    "update_partition",
-]
-
 _NODE_STATE_ACTIONS = {
     NodeState.DOWN: "down",
     NodeState.FUTURE: "future",

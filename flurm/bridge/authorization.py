@@ -27,44 +27,6 @@ from flurm.sched.partition_access import has_allowed_group
 from flurm.slurm import name_service
 from protocol.constants import PrivateData, ShowFlag
 
-__all__ = [
-    "ADMINS",
-    "ADMINS_ACCESS_DENIED",
-    "ADMINS_EACCES",
-    "ANONYMOUS_UID",
-    "ANY_USER",
-    "CONFIG_CLIENTS",
-    "CONTROLLERS",
-    "COORDINATORS",
-    "DAEMONS",
-    "OPERATORS",
-    "OPERATORS_ACCESS_DENIED",
-    "OWNER",
-    "OWNER_ONLY",
-    "RESERVATION_USERS",
-    "SAME_USER",
-    "TRIGGER_USERS",
-    "VIEW_ADDRESSES",
-    "VIEW_JOBS",
-    "VIEW_NODES",
-    "VIEW_PARTITIONS",
-    "VIEW_RESERVATIONS",
-    "Permission",
-    "Role",
-    "check_permission",
-    "describe_permission",
-    "effective_show_flags",
-    "filter_visible_jobs",
-    "is_daemon",
-    "is_hidden_from_caller",
-    "may_see_job",
-    "nodes_hidden_from_caller",
-    "partitions_denied_to_caller",
-    "partitions_denied_to_user",
-    "sees_jobs_by_label",
-    "sees_only_own_jobs",
-]
-
 ANONYMOUS_UID = 0xFFFFFFFF
 """The uid of a web visitor who is not logged in. No user or group has it."""
 

@@ -7,8 +7,6 @@ from protocol import messages as wire
 from protocol.constants import ConfigRequestFlag, MessageType
 from protocol.schema import Record
 
-__all__ = ["build_config_response", "build_node_reconfigure", "build_sackd_reconfigure"]
-
 
 def build_config_response(files: ConfigFiles, version: int, flags: int) -> wire.ConfigResponse:
     """Build the REQUEST_CONFIG response for a client, node daemon or sackd, as selected by `flags`."""

@@ -18,8 +18,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.name_case import ascii_lower
 
-__all__ = ["UsageMeter"]
-
 _HELD = attrgetter("held", "gres")
 
 

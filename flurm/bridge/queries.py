@@ -29,23 +29,6 @@ from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand_untrusted
 from protocol.schema import Record
 
-__all__ = [
-    "build_info",
-    "burst_buffer_status",
-    "config_files",
-    "control_status",
-    "expand_hostlist",
-    "front_end_info",
-    "license_info",
-    "node_info",
-    "node_info_single",
-    "partition_info",
-    "ping",
-    "stats_info",
-    "topology_config",
-    "topology_info",
-]
-
 
 def node_info(request: wire.NodeInfoRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_NODE_INFO (`sinfo`, `scontrol show nodes`)."""

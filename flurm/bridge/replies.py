@@ -28,18 +28,6 @@ from protocol.constants import BATCH_STEP, NO_VAL, KillFlag, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
-__all__ = [
-    "NO_CHANGE",
-    "STANDBY",
-    "ResponseForm",
-    "add_plugin_message",
-    "errno_for",
-    "errno_of_unavailable",
-    "is_unchanged",
-    "rc_response",
-    "to_wire",
-]  # fmt: skip
-
 
 class ResponseForm(Enum):
     """The kind of response that reports the success or rejection of a request."""

@@ -61,8 +61,6 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["TABLE", "RejectingHandler", "RpcSpec", "ServedBy", "authorize_rpc", "lookup_rpc"]
-
 
 class ServedBy(StrEnum):
     """The controller that may serve a request. Other controllers forward it to the active leader."""

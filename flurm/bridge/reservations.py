@@ -25,18 +25,6 @@ from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, MessageType, PrivateData, ReservationFlag
 from protocol.messages.reservations import CoreSpec
 
-__all__ = [
-    "LIST_FIELDS",
-    "SCALAR_FIELDS",
-    "check_reservation_groups",
-    "create",
-    "delete",
-    "flags_from_wire",
-    "flags_to_wire",
-    "info",
-    "update",
-]
-
 _STORED_FLAGS = (
     "MAINT", "HOURLY", "DAILY", "WEEKDAY", "WEEKEND", "WEEKLY", "IGN_JOBS", "ANY_NODES", "STATIC", "PART_NODES",
     "OVERLAP", "FIRST_CORES", "TIME_FLOAT", "REPLACE", "REPLACE_DOWN", "PURGE_COMP", "FLEX", "NO_HOLD_JOBS",

@@ -11,8 +11,6 @@ from typing import NamedTuple
 
 from protocol.messages import ConfigRequest
 
-__all__ = ["Sackd", "SackdTable"]
-
 
 class Sackd(NamedTuple):
     """The listening address, protocol version and authenticated uid of a sackd."""

@@ -32,8 +32,6 @@ from flurm.slurm import tres
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
 
-__all__ = ["assoc_mgr_info", "share_info", "warm_shares"]
-
 _ASSOCIATIONS, _USERS, _QOS = 1, 2, 4
 _MAX_WIRE_VALUE = 1 << 63
 """The product of billing weights and time limits can overflow the wire field."""

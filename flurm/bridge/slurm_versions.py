@@ -10,16 +10,6 @@ from __future__ import annotations
 from flurm.slurm.launch.filenames import default_output_pattern
 from protocol.versions import Version
 
-__all__ = [
-    "controller_sets_tasks_per_node",
-    "default_output",
-    "fills_nodes_with_tasks",
-    "queues_oversized_jobs",
-    "rejects_empty_partition",
-    "rejects_mixed_separators",
-    "rejects_unsatisfiable_jobs",
-]
-
 
 def rejects_unsatisfiable_jobs(version: int) -> bool:
     """Return whether to reject a job that exceeds its partitions or depends on an unknown job.

@@ -19,8 +19,6 @@ from protocol.extensions import LoginAudit, Logout
 from protocol.messages import TokenRequest, TokenResponse
 from protocol.versions import Version
 
-__all__ = ["audit_login", "end_login", "issue_token"]
-
 _MAX_LIFESPAN_S = 0x7FFFFFFF
 
 

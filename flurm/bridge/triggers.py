@@ -21,8 +21,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.field_constants import TriggerFlag
 
-__all__ = ["clear_triggers", "get_triggers", "pull_trigger", "set_trigger", "trigger_from_wire"]
-
 _OFFSET_BIAS = 0x8000
 TRIGGER_DIRECTORY = "/etc/flurm/triggers"
 """The only programs that triggers may run on controllers that hold the CA key. Root on any host can set a trigger."""

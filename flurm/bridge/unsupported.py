@@ -16,8 +16,6 @@ from protocol.constants import NO_VAL16, JobFlag
 from protocol.field_constants import RebootFlag
 from protocol.schema import Record
 
-__all__ = ["UNSUPPORTED_OPTIONS", "UnsupportedOption", "check_supported", "find_unsupported_options", "reject_option"]
-
 
 class UnsupportedOption(NamedTuple):
     """An unsupported request field and the name of the option that sets it."""

@@ -16,8 +16,6 @@ import time
 
 from flurm.util.keepalive import enable_keepalive
 
-__all__ = ["ChannelError", "WorkerChannel"]
-
 _MAC_BYTES = 32
 _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 """The program may have made SIGPIPE fatal, to work with `| head`."""

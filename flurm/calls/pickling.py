@@ -22,8 +22,6 @@ from typing import Any, cast
 
 import cloudpickle
 
-__all__ = ["dumps"]
-
 _LRU_CACHE_TYPE = type(functools.cache(abs))
 _SINGLEDISPATCH_CODE = cast(FunctionType, functools.singledispatch(abs)).__code__
 _is_local_class: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()

@@ -29,8 +29,6 @@ from flurm.calls import pickling
 from flurm.calls.channel import WorkerChannel
 from flurm.util.tls_socket import TlsSocket, pinned_session
 
-__all__ = ["SETTINGS_VARIABLE"]
-
 SETTINGS_VARIABLE = "FLURM_WORKER"
 """Holds a JSON object with `hosts`, `port`, `secret`, `number` and, for TLS, `pin`."""
 CONNECT_TIMEOUT_S, HANDSHAKE_TIMEOUT_S, POLL_INTERVAL_S = 10.0, 120.0, 1.0

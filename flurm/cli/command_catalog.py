@@ -18,8 +18,6 @@ from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.client import help as client_help
 from flurm.client.options import Argument
 
-__all__ = ["CommandInfo", "OptionInfo", "describe_command", "describe_options"]
-
 WRAPPED_COMMANDS = {
     "queue": "squeue",
     "cancel": "scancel",

@@ -11,8 +11,6 @@ import click
 
 from flurm.util.os_errors import NO_THREAD_MESSAGE
 
-__all__ = ["add_suggestion", "format_internal_error", "report_internal_error"]
-
 _UNKNOWN_COMMAND = re.compile(r"No such command '(.*?)'\.", re.S)
 _SYNONYMS = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
 """Command names from other tools, mapped to their FLURM equivalents."""

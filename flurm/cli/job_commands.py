@@ -28,26 +28,6 @@ from flurm.client.version_negotiation import NegotiatingClient
 from protocol import fault_tolerance
 from protocol.messages import JobDescription, JobInfo
 
-__all__ = [
-    "JOB_OPTIONS",
-    "PASSTHROUGH_SETTINGS",
-    "JobCommand",
-    "as_click_errors",
-    "build_job_description",
-    "build_script_job",
-    "cancel_job",
-    "check_command",
-    "connect",
-    "parse_job_args",
-    "print_notice",
-    "require_ended_batch_job",
-    "resolve_config_option",
-    "run_slurm_command",
-    "split_variables",
-    "submit_job",
-    "wants_parsable",
-]
-
 PASSTHROUGH_SETTINGS = {
     "ignore_unknown_options": True,
     "allow_interspersed_args": False,

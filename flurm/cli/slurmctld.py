@@ -22,8 +22,6 @@ from flurm.cli.daemons.options import (
 )
 from flurm.cli.daemons.startup_imports import importing_daemon_code
 
-__all__ = ["main"]
-
 SHORT_OPTIONS = "cDf:hiL:n:qRrsvV"
 """In getopt(3) syntax."""
 USAGE = """\

@@ -21,8 +21,6 @@ from flurm.cli.daemons.options import (
 )
 from flurm.cli.daemons.startup_imports import importing_daemon_code
 
-__all__ = ["main"]
-
 SHORT_OPTIONS = "bcCd:Df:GhL:Mn:N:svVZ"
 """In getopt(3) syntax."""
 LONG_OPTIONS = (

@@ -18,8 +18,6 @@ from flurm.cli.daemons.startup_imports import importing_daemon_code
 from flurm.util.output_errors import run_and_flush
 from flurm.util.signal_reset import reset_inherited_signals
 
-__all__ = ["main"]
-
 USAGE = """\
 Usage: slurmdbd [OPTIONS]
 Run the accounting daemon. It reads slurmdbd.conf from the directory of $SLURM_CONF, or from /etc/slurm.

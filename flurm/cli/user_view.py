@@ -46,8 +46,6 @@ from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.job_copies import CountSingleCopies
 
-__all__ = ["fetch_node_rows", "fetch_plan", "fetch_status", "format_status", "print_view"]
-
 
 def print_view(
     config_path: Path | None,

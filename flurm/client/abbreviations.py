@@ -6,8 +6,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, TypeVar
 
-__all__ = ["Keyword", "lookup_keyword", "parse_keywords", "primary_keywords"]
-
 _T = TypeVar("_T")
 
 

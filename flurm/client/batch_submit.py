@@ -35,20 +35,6 @@ from protocol.fault_tolerance import requested_options
 from protocol.job_inputs import input_paths
 from protocol.messages.job_submit import JobDescription, SubmitResponse
 
-__all__ = [
-    "OPTIONS",
-    "PATH_OPTIONS",
-    "attach_project",
-    "build_submission",
-    "can_sync_by_default",
-    "dedent_script",
-    "is_batch_script",
-    "script_with_ignored_directives",
-    "submit",
-    "windows_script_run_by_shell",
-    "wrap_command",
-]
-
 OPTIONS = (
     *(field.option for field in JOB_FIELDS if field.option),
     with_arg("cpus_per_task", "", "cpus"),

@@ -9,8 +9,6 @@ import os
 
 from flurm.util.output_errors import write_all
 
-__all__ = ["Caller", "commit", "is_terminal", "require_own_process", "session_id", "write"]
-
 
 class Caller:
     """The process that the user started. This base class stands for the current one."""

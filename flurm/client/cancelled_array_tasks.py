@@ -21,8 +21,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState
 from protocol.errno import Errno
 
-__all__ = ["PLACEHOLDER_JOB_ID", "ArrayTaskTracker", "cancelled_placeholder", "requested_task_ids"]
-
 PLACEHOLDER_JOB_ID = 0
 """The job ID of the placeholder record for such tasks."""
 

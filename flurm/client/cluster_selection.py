@@ -28,21 +28,6 @@ from protocol.versions import OLDEST, Version
 if TYPE_CHECKING:
     from flurm.client.connection import ControllerClient
 
-__all__ = [
-    "allocation_cluster",
-    "choose_cluster",
-    "earliest_start_sibling",
-    "federation_members",
-    "fetch_federation",
-    "first_remote_name",
-    "format_working_cluster",
-    "lookup_registered_addresses",
-    "requested_clusters",
-    "show_each_cluster",
-    "show_listing",
-    "single_cluster",
-    "wants_federation",
-]
 
 ControllerFactory = Callable[[], "ControllerClient"]
 Options = Mapping[str, str | None]

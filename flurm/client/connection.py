@@ -54,14 +54,6 @@ if TYPE_CHECKING:
 
 _R = TypeVar("_R", bound=Record)
 
-__all__ = [
-    "VERSION",
-    "ControllerClient",
-    "client_for_login",
-    "client_from_config",
-    "current_user_signer",
-    "find_cluster",
-]
 
 VERSION = Version.V22_05
 """The protocol version that the commands use, and whose output formats they reproduce."""

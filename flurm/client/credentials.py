@@ -25,8 +25,6 @@ from protocol.auth.identity import FrameSigner, Signer
 from protocol.auth.realm import Realm
 from protocol.frame import Frame
 
-__all__ = ["Credentials", "authenticate_sender", "current_user_credentials"]
-
 
 class Credentials(NamedTuple):
     """A credential signer and a description of its source for error messages."""

@@ -9,8 +9,6 @@ from contextlib import contextmanager
 
 from protocol.errno import Errno, errno_text
 
-__all__ = ["STANDBY_ERRORS", "CommandError", "NotConfiguredError", "RpcError", "exit_status_overrides"]
-
 STANDBY_ERRORS = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
 """Errors meaning that another controller is the active leader and that the request had no effect."""
 

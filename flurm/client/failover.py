@@ -31,8 +31,6 @@ from flurm.net.rpc import (
 from flurm.net.transport import PLAIN, Transport
 from protocol.errors import ProtocolError
 
-__all__ = ["Failover"]
-
 Address = tuple[str, int]
 
 MAX_UNCONFIRMED_BYTES = 65_536

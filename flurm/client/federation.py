@@ -20,19 +20,6 @@ from protocol.messages.accounting import DbCluster
 from protocol.messages.common import SelectedStep
 from protocol.messages.job_info import JobIdRequest, JobInfo, JobInfoResponse
 
-__all__ = [
-    "STATES",
-    "fetch_federated_job",
-    "find_sibling",
-    "format_federation_state",
-    "is_federated",
-    "load_federated_jobs",
-    "locate_job",
-    "query_members",
-    "resolve_revoked_job",
-    "show_federation",
-]
-
 T = TypeVar("T")
 _DRAIN, _REMOVE = 16, 32
 _ACTIVE, _INACTIVE = FederationState.ACTIVE, FederationState.INACTIVE

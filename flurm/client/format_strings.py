@@ -11,19 +11,6 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
-__all__ = [
-    "Column",
-    "FormatField",
-    "Truncation",
-    "all_columns",
-    "parse_long_format",
-    "parse_short_format",
-    "print_to_stderr",
-    "render",
-    "required_version",
-]
-
-
 Truncation = Literal["all", "heading", "text", "reason", "nothing"]
 
 

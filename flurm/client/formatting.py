@@ -13,21 +13,6 @@ from flurm.client import users
 from flurm.util.durations import format_full_duration
 from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL16, SHARED_FORCE
 
-__all__ = [
-    "count_or_star",
-    "format_ctime",
-    "format_duration",
-    "format_memory",
-    "format_oversubscribe",
-    "format_quantity",
-    "format_time",
-    "group_name",
-    "is_time_format",
-    "nice_value",
-    "or_null",
-    "user_name",
-]
-
 _UNITS = "KMGTP"
 _MAX_TIMESTAMP_S = 1 << 55
 """The C library cannot represent years much further from 1970."""

@@ -11,16 +11,6 @@ from typing import NamedTuple
 from flurm.client.abbreviations import Keyword
 from flurm.client.options import Argument, Option, ParsedOptions, UsageError, flag, parse
 
-__all__ = [
-    "COMMAND_INFO",
-    "CONFIG_HELP",
-    "command_options",
-    "detect_help_request",
-    "format_option",
-    "help_text",
-    "parse_command_line",
-]
-
 
 class CommandInfo(NamedTuple):
     """A command's summary and operand syntax.

@@ -7,8 +7,6 @@ from typing import NamedTuple
 
 from flurm.client.options import Option, flag
 
-__all__ = ["HelpList", "help_list_options", "print_if_requested"]
-
 
 class HelpList(NamedTuple):
     """A list of valid names that an option such as `--helpformat` prints, and its layout.

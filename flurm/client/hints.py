@@ -5,8 +5,6 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable
 
-__all__ = ["did_you_mean", "terminal_hint"]
-
 
 def terminal_hint(line: str) -> str:
     """Return `line` preceded by a newline if stderr is a terminal, or an empty string otherwise."""

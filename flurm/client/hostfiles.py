@@ -17,8 +17,6 @@ from flurm.client.text_files import read_text_file
 from flurm.util.lazy_pattern import lazy_pattern
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["HOSTFILE_ENV_VAR", "NODE_LIST_OPTIONS", "expand_hostfiles", "read_hostfile"]
-
 NODE_LIST_OPTIONS = ("nodelist", "exclude")
 """Options that accept either a node list or the path of a host file."""
 

@@ -29,21 +29,6 @@ if TYPE_CHECKING:
     from flurm.client.output.reader import OutputReader
     from flurm.slurm.run_records import JobRuns
 
-__all__ = [
-    "fetch_all_jobs",
-    "fetch_job_records",
-    "fetch_with_history",
-    "format_job_summary",
-    "job_exit_status",
-    "kill_job",
-    "open_output",
-    "poll_delays",
-    "show_output",
-    "show_outputs",
-    "single_batch_record",
-    "wait_for_jobs",
-    "wait_for_start",
-]
 
 INITIAL_POLL_DELAY_S, MAX_POLL_DELAY_S = 0.02, 1.0
 PENDING_NOTICE_DELAY_S = 1.0

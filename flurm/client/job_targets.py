@@ -15,8 +15,6 @@ from protocol.errno import Errno
 from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["array_task_ids", "filter_by_target", "is_task_range", "parse_job_target"]
-
 _TRUNCATED_TASK_LIST = re.compile(r"([0-9]+)_\[[^]%]*(?:\.\.\.\])?")
 """A long task list as squeue prints it. Slurm's squeue may truncate it in the middle of a number."""
 

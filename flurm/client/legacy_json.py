@@ -17,8 +17,6 @@ from protocol.messages.job_info import JobInfo
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo
 
-__all__ = ["jobs_document", "nodes_document", "print_document"]
-
 _RELEASE = {"version": {"major": 22, "micro": 8, "minor": 5}, "release": "22.05.8"}
 
 

@@ -9,15 +9,6 @@ from flurm.config.records import Config
 from protocol.auth.tokens import read_unverified_payload
 from protocol.messages.config import TokenRequest, TokenResponse
 
-__all__ = [
-    "JWT_REQUIRED_MESSAGE",
-    "LIFESPAN_CAPPED_MESSAGE",
-    "NoTokenError",
-    "granted_lifespan_s",
-    "login_lifespan_s",
-    "request_login_token",
-]
-
 DEFAULT_LIFESPAN_S = 12 * 3600
 JWT_REQUIRED_MESSAGE = (
     "this cluster's slurm.conf needs AuthAltTypes=auth/jwt (and jwt_key in AuthAltParameters if jwks is set)"

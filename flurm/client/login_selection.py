@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 
-__all__ = ["LOCAL", "SELECTION_FILE", "logins_directory", "overriding_variable", "selected_login"]
-
 LOCAL = "local"
 """The name that selects this host's own cluster."""
 SELECTION_FILE = "current"

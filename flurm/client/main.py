@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from flurm.client.connection import ControllerClient
     from flurm.config.records import Config
 
-__all__ = ["COMMANDS", "run"]
 
 COMMANDS = tuple(COMMAND_INFO)
 _NO_CONTROLLER_HINT = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."

@@ -26,8 +26,6 @@ from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12
 from protocol.errors import DecodeError
 from protocol.frame import AuthSection, Frame
 
-__all__ = ["MungeSocketSigner", "MungeUnavailableError", "encode"]
-
 RESTART_TIMEOUT_S = 30.0
 
 

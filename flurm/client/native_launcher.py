@@ -7,8 +7,6 @@ passes them as arguments. That script imports this module before anything else, 
 import os
 import sys
 
-__all__ = ["COMMANDS", "FLURM_COMMANDS", "PROGRAM", "configured_copy", "hand_over", "restore_process_name"]
-
 PROGRAM = f"{os.path.dirname(__file__)}/_launcher"  # noqa: PTH120
 COMMANDS = ("sacct", "sbatch", "scontrol", "sinfo", "sprio", "squeue", "sshare")
 """The commands that a warm process runs. Each must call `flurm.client.caller` before it changes anything."""

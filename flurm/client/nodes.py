@@ -17,8 +17,6 @@ from protocol.messages.nodes import NodeInfo, NodeInfoRequest, NodeInfoResponse,
 if TYPE_CHECKING:
     from protocol.job_copies import Holders
 
-__all__ = ["describe_unreachable", "fetch_node", "find_holders", "load_nodes", "resolve_node_address"]
-
 
 def load_nodes(controller: ControllerClient, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
     """Fetch all visible nodes, with their state adjusted for allocated CPUs. Raises RpcError."""

@@ -16,7 +16,6 @@ from flurm.client.options import Argument, Option, UsageError
 if TYPE_CHECKING:
     from flurm.client.connection import ControllerClient
 
-__all__ = ["GRES_HELP_VALUES", "gres_help_lines", "handle_option_help"]
 
 GRES_HELP_VALUES = ("help", "list")
 _HELP_VALUE_PATTERN = re.compile(r"(?:^|[=,])(?:help|list)$", re.IGNORECASE)

@@ -15,20 +15,6 @@ from typing import NamedTuple
 from flurm.client.hints import did_you_mean
 from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS, UNSUPPORTED_SHORT_OPTIONS
 
-__all__ = [
-    "JSON_YAML_OPTIONS",
-    "Argument",
-    "Option",
-    "UsageError",
-    "flag",
-    "is_false_value",
-    "optional_arg",
-    "parse",
-    "recent",
-    "shows_all",
-    "with_arg",
-]
-
 
 class Argument(Enum):
     """Whether an option takes no argument, a required one or an optional one."""

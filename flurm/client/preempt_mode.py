@@ -8,8 +8,6 @@ from protocol.messages.common import LastUpdate
 from protocol.messages.config import BuildInfoResponse
 from protocol.messages.partitions import PartitionInfo
 
-__all__ = ["format_preempt_mode", "inherit_preempt_mode"]
-
 _DISPLAY_ORDER = (PreemptMode.GANG, PreemptMode.SUSPEND, PreemptMode.REQUEUE, PreemptMode.CANCEL)
 
 

@@ -21,8 +21,6 @@ from flurm.client.version import VERSION_TEXT
 from flurm.util.deferred_imports import load_deferred_modules
 from protocol.hostlist import HostlistError
 
-__all__ = ["run_interactive"]
-
 _OPTION = re.compile("--?[A-Za-z]")
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?<!\S)#.*""")
 _OPTION_COMMANDS = {"scontrol": (Keyword("clusters", 2), "-M"), "sreport": (Keyword("time", 1), "-t")}

@@ -16,8 +16,6 @@ from protocol.dbd_constants import JobCondFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand
 
-__all__ = ["fetch_finished_history", "fetch_job_history", "fetch_retained_records", "to_job_info"]
-
 
 def fetch_retained_records(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:
     """Return the complete records that the cluster keeps of a job for `job_retention`, if any. Raises RpcError."""

@@ -7,8 +7,6 @@ from flurm.client.connection import ControllerClient
 from flurm.client.steps.step_ids import parse_selected_step
 from protocol.constants import NO_VAL
 
-__all__ = ["resolve_raw_job_id"]
-
 
 def resolve_raw_job_id(name: str, controller: ControllerClient) -> int:
     """Return the numeric ID of job `12`, hetjob component `12+1` or array task `12_3`.

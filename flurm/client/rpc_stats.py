@@ -4,8 +4,6 @@ from typing import NamedTuple
 
 from flurm.client import formatting
 
-__all__ = ["RpcStats", "format_time_with_epoch"]
-
 
 class RpcStats(NamedTuple):
     """The RPC count and total time for one message type or uid, identified by `key`."""

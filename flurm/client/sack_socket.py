@@ -17,8 +17,6 @@ from protocol.auth.tokens import TokenKey
 from protocol.errors import DecodeError
 from protocol.frame import Frame
 
-__all__ = ["SackSigner", "sack_socket_paths"]
-
 
 class SackUnavailableError(NotConfiguredError, NotConnectedError):
     """The local SACK daemon, which issues auth/slurm tokens, is unreachable, as during a restart.

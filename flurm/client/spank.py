@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from flurm.slurm.spank import stack
     from protocol import messages as wire
 
-__all__ = ["load_plugins"]
 
 _HELP_INDENT, _HELP_WIDTH = 30, 79
 

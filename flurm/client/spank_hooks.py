@@ -10,8 +10,6 @@ from flurm.client.options import Option, ParsedOptions
 if TYPE_CHECKING:
     from protocol import messages as wire
 
-__all__ = ["NO_PLUGINS", "SpankHooks"]
-
 
 class SpankHooks:
     """No-op hooks for a site without SPANK plugins. `flurm.client.spank` overrides them."""

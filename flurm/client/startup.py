@@ -11,8 +11,6 @@ import sys
 
 from flurm.util.deferred_imports import defer_imports
 
-__all__ = ["prepare_command"]
-
 DEFERRED_LIBRARIES = (
     "base64", "bz2", "concurrent.futures", "difflib", "glob", "hashlib", "hmac", "json", "msgspec.inspect",
     "msgspec.json", "msgspec.msgpack", "msgspec.toml", "msgspec.yaml", "psutil", "secrets", "tomllib",

@@ -23,8 +23,6 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["VERSIONS", "StructuredPrinter"]
-
 VERSIONS = tuple(versions.BY_NAME)
 _NOT_FOUND_ERRORS = (
     Errno.ESLURM_INVALID_JOB_ID,

@@ -11,8 +11,6 @@ from flurm.client.errors import RpcError
 from flurm.util.backoff import next_delay_s
 from flurm.util.deferred_imports import load_deferred_modules
 
-__all__ = ["TIMEOUT_S", "retry_while_busy"]
-
 TIMEOUT_S = 120.0
 INITIAL_DELAY_S, MAX_DELAY_S = 0.5, 10.0
 RETRY_MESSAGE = "Slurm temporarily unable to accept job, sleeping and retrying"

@@ -7,8 +7,6 @@ from pathlib import Path
 
 from flurm.client.errors import CommandError
 
-__all__ = ["read_text_file", "require_utf8", "to_unix_text"]
-
 
 def read_text_file(path: str) -> str:
     """Return a UTF-8 file's text, with bytes of other encodings preserved. Raises OSError or CommandError."""

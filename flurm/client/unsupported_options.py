@@ -4,8 +4,6 @@ They are rejected explicitly so that they are neither reported as typos nor take
 tests/compat/client/test_option_spellings.py checks that the list is complete.
 """
 
-__all__ = ["UNSUPPORTED_ENV_VARS", "UNSUPPORTED_OPTIONS", "UNSUPPORTED_SHORT_OPTIONS"]
-
 _JOB_OPTIONS = ("container-id", "context", "mem-update")
 UNSUPPORTED_OPTIONS: dict[str, tuple[str, ...]] = {
     "salloc": (*_JOB_OPTIONS, "get-user-env", "gid", "uid"),

@@ -7,8 +7,6 @@ from typing import Protocol
 
 from flurm.slurm import name_service
 
-__all__ = ["Directory", "current_uid", "find_name", "find_uid", "uid_of"]
-
 
 class Directory(Protocol):
     """The users of a cluster to which this host does not belong."""

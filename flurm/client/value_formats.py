@@ -4,8 +4,6 @@ import re
 
 from protocol.fault_tolerance import parse_duration_s
 
-__all__ = ["add_format_hint", "slurm_duration", "to_slurm_value"]
-
 _DURATION_OPTIONS, _SIZE_OPTIONS = ("time", "time_min"), ("mem", "mem_per_cpu", "mem_per_gpu", "gpu_mem", "tmp")
 
 _FORMAT_HINTS = (

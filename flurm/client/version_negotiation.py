@@ -38,8 +38,6 @@ from protocol.schema import Record
 from protocol.versions import Version
 from protocol.versions import name as release_name
 
-__all__ = ["NegotiatingClient"]
-
 PROBE_VERSIONS = (VERSION, Version.V24_11, Version.V23_11)
 """Every supported Slurm release accepts at least one of these versions."""
 _VERSION_MISMATCH_ERRORS = (

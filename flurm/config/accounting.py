@@ -14,16 +14,6 @@ from flurm.core.records import cluster as cluster_records
 from flurm.core.records.registry import GPU_USAGE_TRES
 from protocol.constants import SLURMDBD_PORT
 
-__all__ = [
-    "accounting_addresses",
-    "accounting_backend",
-    "build_accounting_settings",
-    "client_accounting_settings",
-    "has_extern_steps",
-    "job_retention_s",
-    "tracked_tres",
-]
-
 _SLURMDBD_PLUGIN = "accounting_storage/slurmdbd"
 _ENFORCE_ALIASES = {"all": 31, "1": 1, "2": 3, "accounts": 1}
 

@@ -7,8 +7,6 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["advertised_host", "flurmd_port", "is_loopback", "routable_client_host", "uses_ipv6", "wildcard_address"]
-
 _IPV6_INTERFACES = Path("/proc/net/if_inet6")
 
 

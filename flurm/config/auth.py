@@ -36,19 +36,6 @@ from protocol.auth.identity import UserNameLookup
 from protocol.auth.realm import Realm
 from protocol.credential import LaunchSigner
 
-__all__ = [
-    "JWT_KEY_FILE",
-    "create_authenticator",
-    "create_signer",
-    "load_existing_jwt_key",
-    "load_jwt_key",
-    "load_provider_keys",
-    "reload_keys",
-    "slurm_key_path",
-    "supplied_jwt_key_path",
-    "system_slurm_key_path",
-]
-
 SYSTEM_SLURM_KEY = "/etc/slurm/slurm.key"
 JWT_KEY_FILE = "jwt_hs256.key"
 _UNKNOWN_UID = 0xFFFFFFFE

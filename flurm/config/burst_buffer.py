@@ -11,8 +11,6 @@ from flurm.config.slurmconf import Setting, parse_file
 from flurm.config.slurmconf.companions import BURST_BUFFER_CONF
 from flurm.core.records.burst_buffer import PLUGIN, BurstBufferSettings
 
-__all__ = ["apply_burst_buffer_conf", "burst_buffer_conf_path", "burst_buffer_script_path", "burst_buffer_settings"]
-
 MAX_TIMEOUT_S = 24 * 86_400
 _DURATION_FIELDS = {
     "PollInterval": "poll_s", "StageInTimeout": "stage_in_s", "StageOutTimeout": "stage_out_s",

@@ -2,8 +2,6 @@
 
 from protocol.constants import CpuBind
 
-__all__ = ["format_cpu_bind_flags", "has_conflicting_bindings", "parse_cpu_bind", "with_default_binding"]
-
 _BIND_FLAGS = {
     "verbose": CpuBind.VERBOSE, "threads": CpuBind.TO_THREADS, "cores": CpuBind.TO_CORES,
     "sockets": CpuBind.TO_SOCKETS, "ldoms": CpuBind.TO_LDOMS, "none": CpuBind.NONE, "off": CpuBind.OFF,

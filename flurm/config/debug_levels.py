@@ -2,8 +2,6 @@
 
 import flurm.config.option_codes as f
 
-__all__ = ["INFO", "MAX_DEBUG_LEVEL", "from_slurm_level", "to_slurm_level"]
-
 INFO, MAX_DEBUG_LEVEL = f.LEVELS.codes["info"], max(f.LEVELS.codes.values())
 _LOG_LEVELS = ("critical", "critical", "error", "info", "info", "debug")
 """FLURM's levels for Slurm's quiet, fatal, error, info, verbose and debug. Higher levels also map to debug."""

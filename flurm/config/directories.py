@@ -10,8 +10,6 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["SYSTEM_DIRECTORIES", "default_directory", "has_controller_state", "is_spare"]
-
 SYSTEM_DIRECTORIES = {"log_dir": "/var/log/flurm", "spool_dir": "/var/spool/flurm"}
 SPARE_FILE = "spare"
 

@@ -39,27 +39,6 @@ from flurm.config.roles import ConfigRole
 from flurm.config.toml_source import TomlSource
 from flurm.util.threads import background_thread
 
-__all__ = [
-    "CLIENT_CONF",
-    "CONFIGLESS_SLURM_CONF",
-    "CONTROL_SOCKET",
-    "REST_SOCKET",
-    "controller_start_command",
-    "discover_config",
-    "find_shadowed_site",
-    "find_slurmctld_config",
-    "find_uninitialized_site",
-    "identifies_cluster",
-    "is_slurm_conf",
-    "is_started",
-    "is_unconfigured",
-    "load_controller_config",
-    "load_host_config",
-    "other_cluster_slurm_conf",
-    "uses_other_cluster",
-    "with_system_defaults",
-]
-
 CLIENT_CONF = "slurm.conf"
 CONTROL_SOCKET = "flurm.sock"
 """Exists in the state directory from the start of a controller until it is stopped."""

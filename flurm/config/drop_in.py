@@ -17,8 +17,6 @@ from flurm.config.load import find_config_file, load
 from flurm.config.records import Config
 from flurm.config.roles import ConfigRole
 
-__all__ = ["controller_listen_address", "is_controller_host", "load_drop_in", "log_path", "pid_path", "slurm_conf_path"]
-
 SYSTEM_SLURM_CONF = "/etc/slurm/slurm.conf"
 
 

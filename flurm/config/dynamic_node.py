@@ -16,8 +16,6 @@ from flurm.config.from_slurm import parse_node_line
 from flurm.config.records import NodeConfig
 from flurm.config.slurmconf import parse_slurm_conf
 
-__all__ = ["DynamicNode", "dynamic_node_defaults", "parse_dynamic_node", "without_empty_topology"]
-
 _CPU_KEYS = frozenset({"CPUs", "Procs", "Boards", "Sockets", "SocketsPerBoard", "CoresPerSocket", "ThreadsPerCore"})
 _NODE_NAME_KEY = re.compile(r"(?i)(?:^|\s)nodename\s*=")
 _EMPTY_TOPOLOGY = re.compile(r'(?i)(?:^|\s)topology=(?:"")?\s*$')

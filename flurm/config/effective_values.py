@@ -15,8 +15,6 @@ from flurm.config.slurm_values import CLUSTER_PARSERS, parse_key_value
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key
 
-__all__ = ["effective_text", "format_updated_debug_flags", "implied_task_plugin", "with_slurm_setting"]
-
 
 def effective_text(config: Config, key: Key) -> str | None:
     """Return the slurm.conf text for a key's effective value, or None if the key is unset."""

@@ -6,8 +6,6 @@ from contextlib import suppress
 
 from flurm.config.records import NodeConfig
 
-__all__ = ["find_local_nodes"]
-
 
 def find_local_nodes(nodes: Sequence[NodeConfig], hostname: str) -> list[str]:
     """Return the names of the nodes configured for this host, whose short name is `hostname`.

@@ -4,14 +4,6 @@ import os
 import re
 from pathlib import Path
 
-__all__ = [
-    "is_current_job_cluster",
-    "is_inside_job",
-    "read_cluster_name",
-    "started_in_job_comment",
-    "was_started_by_current_job",
-]
-
 _CLUSTER_NAME = re.compile(r'^\s*ClusterName\s*=\s*"?([^\s#"]+)', re.I | re.M)
 
 

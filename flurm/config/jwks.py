@@ -24,8 +24,6 @@ from protocol.auth.jwks import ProviderKeys
 from protocol.auth.munge import ExpiredCredential, ForgedCredential
 from protocol.auth.tokens import TokenKey, read_unverified_header
 
-__all__ = ["JWKS_SUFFIX", "KeySet", "ProviderKeyFile"]
-
 JWKS_SUFFIX = ".jwks"
 _MIN_SECRET_BYTES = 16
 

@@ -9,8 +9,6 @@ from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.slurmconf.value_types import parse_option_set
 from protocol.hostlist import fold
 
-__all__ = ["lint_config"]
-
 _GRES = re.compile(r"(?!\d+(:|$))[^:=\s]+(:[^:=\s]+(:\d+[a-z]*)?)?|", re.IGNORECASE)
 """Matches `name[:type][:count]` or an empty string."""
 _GRES_MODIFIERS = re.compile(r"\(.*?\)|:no_consume")

@@ -8,8 +8,6 @@ from pathlib import Path
 from flurm.config.slurmconf import parse_file
 from flurm.config.slurmconf.companions import OCI_CONF
 
-__all__ = ["load_oci_settings"]
-
 _DEFAULT_RUNTIMES = {"runc": "--rootless=true", "crun": "--cgroup-manager=disabled"}
 """Each runtime and the option that keeps its containers in the job's cgroup."""
 

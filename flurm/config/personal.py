@@ -15,8 +15,6 @@ from flurm.config.machine import is_ordinary_user
 from flurm.config.records import Config
 from flurm.portable.socket_owners import server_uids
 
-__all__ = ["ForeignListenerError", "check_server", "personal_owner", "trusted_uids"]
-
 
 class ForeignListenerError(ConnectionError):
     """Another user's process listens on a port of a cluster that an ordinary user runs for themselves."""

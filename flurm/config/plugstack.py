@@ -15,8 +15,6 @@ from typing import NamedTuple, TypedDict
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
 
-__all__ = ["PluginLine", "Plugstack", "plugstack_file", "read_plugstack"]
-
 _DEFAULT_PLUGIN_DIRS = ("/usr/lib/*/slurm-wlm", "/usr/lib64/slurm", "/usr/lib/slurm", "/usr/local/lib/slurm")
 _MAX_INCLUDE_DEPTH = 16
 

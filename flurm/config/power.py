@@ -8,8 +8,6 @@ from flurm.config.records import Config
 from flurm.core.records.power import EXCLUDABLE_STATES, POWER_SAVING_OFF, PowerSaving, SuspendExclusions
 from flurm.core.records.record import UNLIMITED
 
-__all__ = ["build_power_saving", "check_power_saving"]
-
 
 def build_power_saving(config: Config) -> PowerSaving | None:
     """Return the power saving settings, or None if power saving is disabled.

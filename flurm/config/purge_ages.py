@@ -9,8 +9,6 @@ import re
 
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag
 
-__all__ = ["PURGE_KINDS", "format_purge_age", "parse_purge_age", "parse_purge_ages"]
-
 PURGE_KINDS = {
     "event": ("PurgeEventAfter", "ArchiveEvents"),
     "job": ("PurgeJobAfter", "ArchiveJobs"),

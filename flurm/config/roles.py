@@ -5,8 +5,6 @@ Each reads only the companion files of slurm.conf that it needs, because the oth
 
 import enum
 
-__all__ = ["ConfigRole"]
-
 
 class ConfigRole(enum.Enum):
     """The kind of program that loads the configuration.

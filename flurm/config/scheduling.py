@@ -14,8 +14,6 @@ from flurm.core.records.scheduling import (
     SchedulingSettings,
 )
 
-__all__ = ["build_scheduling_settings"]
-
 MAX_BACKFILL_RESERVATIONS = 500
 """The limit per partition if every job should get a backfill reservation and bf_max_job_test is unset."""
 

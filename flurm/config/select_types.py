@@ -12,8 +12,6 @@ from flurm.config.records import Config
 from protocol.field_constants import SelectPlugin
 from protocol.versions import Version
 
-__all__ = ["incompatible_select_keys", "select_type_warning", "slurmd_select_plugin"]
-
 _CONSUMABLE_CPUS = re.compile("CR_(CPU|Core|Socket)", re.IGNORECASE)
 
 

@@ -11,8 +11,6 @@ from pathlib import Path
 from flurm.config.slurmconf.companions import CGROUP_CONF
 from flurm.config.slurmconf.parser import parse_file
 
-__all__ = ["FILE", "format_cgroup_settings", "is_yes", "read_cgroup_settings"]
-
 FILE = CGROUP_CONF.file
 _NEW_FORMAT_RELEASE = "23.11"
 _OLD_DEFAULTS = {

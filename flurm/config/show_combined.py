@@ -21,8 +21,6 @@ from flurm.config.slurmconf.value_types import parse_option_set, parse_yes_no
 from protocol.constants import SLURMDBD_PORT
 from protocol.field_constants import HealthCheckState
 
-__all__ = ["combined_fields", "encode_memory_limit", "uid_or_no_val"]
-
 CPU_GOVERNORS = 2256535552
 """OnDemand, Performance and UserSpace: the governors that Slurm allows jobs to request by default."""
 

@@ -14,8 +14,6 @@ from flurm.config.roles import ConfigRole
 from flurm.config.show_cgroup import read_cgroup_settings
 from flurm.config.slurmconf import SLURM_CONF, FileReader, parse_file
 
-__all__ = ["load_for_command"]
-
 
 class _RecordingReader(FileReader):
     """A reader that can tell whether the file system would still give the same answers."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["MAX_SCRIPT_BYTES", "SiteSettings"]
-
 MAX_SCRIPT_BYTES = 4 << 20
 """Batch scripts must be smaller than this, regardless of max_script_size."""
 

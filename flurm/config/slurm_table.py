@@ -15,8 +15,6 @@ from flurm.config.slurmconf.keys import Key, Support
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, PARAMETERS
 from flurm.config.toml_source import TomlSource, display_value
 
-__all__ = ["check_option_lists", "parse_shared_settings", "read_cgroup_table", "read_slurm_table"]
-
 _LEGACY_ALLOWED_KEYS = (
     "PropagatePrioProcess",
     "PropagateResourceLimits",

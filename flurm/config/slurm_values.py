@@ -15,15 +15,6 @@ from flurm.config.slurmconf.keys import RELEASES, Key
 from flurm.config.slurmconf.parameters import OPTION_LIST_KEYS, parse_option_settings
 from flurm.config.values import Parser, is_unlimited
 
-__all__ = [
-    "CLUSTER_PARSERS",
-    "RESTART_SETTINGS",
-    "parse_key_settings",
-    "parse_key_value",
-    "parse_site_settings",
-    "slurm_conf_defaults",
-]
-
 CLUSTER_PARSERS = {key.target: key.parse for key in toml_settings.CLUSTER}
 """The flurm.toml parser for each setting."""
 

@@ -21,16 +21,6 @@ from flurm.config.slurmconf.value_types import LEVEL, TEXT, U16, YES_NO, ValueTy
 from protocol.constants import SLURMDBD_PORT
 from protocol.dbd_constants import PurgeFlag
 
-__all__ = [
-    "SLURMDBD_CONF",
-    "UNSUPPORTED_NOTE",
-    "DbdConfig",
-    "includes_this_host",
-    "load_slurmdbd_conf",
-    "read_dbd_hosts",
-    "slurmdbd_conf_path",
-]
-
 UNSUPPORTED_NOTE = "ignored because flurmdbd does not support it"
 _SHARED_KEYS = (
     "AuthAltParameters",

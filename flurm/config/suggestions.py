@@ -7,8 +7,6 @@ import flurm.config.settings as settings
 from flurm.config.errors import closest_match
 from flurm.config.slurmconf import SLURM_CONF, Grammar, RecordKind
 
-__all__ = ["suggest_key", "suggest_line"]
-
 _TABLES: dict[str, tuple[tuple[settings.Key, ...], Grammar | RecordKind]] = {
     "[flurm]": (settings.CLUSTER, SLURM_CONF),
     "[[flurm.partitions]]": (settings.PARTITION, SLURM_CONF.records["PartitionName"]),

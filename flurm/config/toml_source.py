@@ -14,8 +14,6 @@ import flurm.config.toml_lines as toml_lines
 from flurm.config.errors import ConfigError, closest_match
 from flurm.util import bounded_toml
 
-__all__ = ["TomlSource", "display_value"]
-
 
 class TomlSource:
     """The [flurm] table of a configuration file, with the line of each key for error messages."""

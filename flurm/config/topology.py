@@ -21,8 +21,6 @@ from flurm.core.select.topologies import as_switches, configured_topologies
 from flurm.core.select.topology_units import UnitAssignment
 from protocol.hostlist import HostlistError, expand, fold, sort_hostnames
 
-__all__ = ["build_topologies", "load_topology_settings", "node_topology_env", "topology_address_env"]
-
 FILE, YAML_FILE = "topology.conf", "topology.yaml"
 MAX_LEVELS = 64
 _TREE, _BLOCK = "topology/tree", "topology/block"

@@ -16,8 +16,6 @@ from flurm.config.slurmconf.parser import Record, Setting
 from flurm.core.records.topology import BLOCK, FLAT, TREE
 from protocol.hostlist import HostlistError, expand, fold
 
-__all__ = ["TopologyDefinition", "parse_topology_yaml", "read_topology_yaml"]
-
 MAX_BYTES, MAX_DEPTH, MAX_VALUES, MAX_NAMES, MAX_TOPOLOGIES = 4 << 20, 16, 200_000, 1_000_000, 256
 _MAX_NAME_CHARS = 255
 _UNSUPPORTED_KINDS = ("ring", "torus3d")

@@ -15,8 +15,6 @@ from flurm.slurm.name_service import uid_of, user_name
 from flurm.storage.errors import StorageError
 from protocol.admin_requests import AccountingStatus
 
-__all__ = ["Accounting"]
-
 
 class Accounting:
     """The console's `accounting` object, which queries the audit log and repairs the history."""

@@ -11,8 +11,6 @@ from flurm.controller.environment import ControllerSystem
 from flurm.controller.ha.membership import Membership
 from flurm.storage import backup
 
-__all__ = ["Backups"]
-
 CATCH_UP_TIMEOUT_S = 8.0
 POLL_S = 0.05
 

@@ -12,8 +12,6 @@ from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["ConsoleObject"]
-
 
 class ConsoleObject:
     """Base class for a group of console calls with access to the running controller."""

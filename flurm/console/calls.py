@@ -50,8 +50,6 @@ from flurm.slurm.state_names import format_job_state
 from flurm.util.log_levels import LEVELS
 from protocol.hostlist import fold
 
-__all__ = ["build_namespace"]
-
 CALL_TIMEOUT_S = 5.0
 CYCLE_TIMEOUT_S = 35.0
 DEFAULT_JOB_LIMIT = 200

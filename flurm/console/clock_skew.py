@@ -21,8 +21,6 @@ from flurm.controller.ha.membership import Membership
 from flurm.controller.published import ClockSkew
 from flurm.util.threads import background_thread
 
-__all__ = ["ClockSkewMonitor", "assess_clock_skew"]
-
 COMPARE_INTERVAL_S = 5.0
 MAX_SKEW_S = 5
 """Much longer than the query timeout, so that network latency is not mistaken for skew."""

@@ -18,8 +18,6 @@ from flurm.core.commands import RetireHost
 from flurm.core.nodes.host_credentials import automatic_hosts, find_automatic_host
 from flurm.raft.records import Status
 
-__all__ = ["Consensus", "member_role"]
-
 REMOVAL_WAIT_S = 40.0
 
 

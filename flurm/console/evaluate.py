@@ -25,8 +25,6 @@ from flurm.util.os_errors import describe_error
 from flurm.util.threads import background_thread
 from protocol.admin_requests import AdminRequest
 
-__all__ = ["EvalResult", "Evaluator", "find_call"]
-
 DEFAULT_TIMEOUT_S = 10.0
 MAX_TIMEOUT_S = 24 * 3600.0
 INTERRUPT_TIMEOUT_S = 1.0

@@ -13,8 +13,6 @@ from flurm.core.records.notifications import Secret
 from flurm.core.records.record import stored_names
 from flurm.util.terminal_text import align_columns, sanitize_text
 
-__all__ = ["format_value", "to_jsonable"]
-
 WIDTH = 110
 MAX_TEXT = 256 * 1024
 MAX_CELL = 60

@@ -18,8 +18,6 @@ from flurm.core.compat import capabilities
 from flurm.core.records.cluster import Cluster
 from flurm.tls.files import CertificateError, read_certificates
 
-__all__ = ["JoinTokens"]
-
 CALL_TIMEOUT_S = 5.0
 MAX_TTL_S = 366 * 86400
 MAX_USES = 10_000

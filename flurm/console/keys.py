@@ -21,8 +21,6 @@ from flurm.core.records.cluster import EnrolledHost
 from flurm.core.records.jobs import Job
 from protocol.admin_requests import KeyPlan, KeyStatus
 
-__all__ = ["Keys"]
-
 LEADERSHIP_TIMEOUT_S = 10.0
 RECENT_S = 60
 """For how long after a rotation the jobs of root that ended during it are listed."""

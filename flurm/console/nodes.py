@@ -19,8 +19,6 @@ from flurm.core.records.nodes import Node
 from flurm.core.reservations import access
 from flurm.core.select.free_resources import FreeResources
 
-__all__ = ["NodeManagerCalls"]
-
 REGISTRATION_TIMEOUT_S = 5.0
 POLL_S = 0.1
 

@@ -15,8 +15,6 @@ from typing import Any, ClassVar
 
 from flurm.otp import debug
 
-__all__ = ["Observer", "Recon", "Sys", "deep_size", "describe_event", "find_process"]
-
 MAX_OBJECTS = 200_000
 MAX_REPR_LENGTH = 300
 _NOT_DATA = (type, ModuleType, FunctionType, MethodType, threading.Thread)

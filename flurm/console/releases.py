@@ -17,8 +17,6 @@ from flurm.otp.release import MANIFEST
 from flurm.upgrade.manager import translate_errors
 from flurm.upgrade.requests import TIMEOUT_S
 
-__all__ = ["Releases"]
-
 CYCLE_TIMEOUT_S = 35.0
 
 log = structlog.get_logger(__name__)

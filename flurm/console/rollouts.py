@@ -21,8 +21,6 @@ from flurm.core.records.cluster import EnrolledHost
 from flurm.core.records.rollout import HostProgress, Package, Rollout, Stage
 from protocol.admin_requests import PACKAGE_NAME, RolloutStatus
 
-__all__ = ["Rollouts"]
-
 _BUSY = "an upgrade of the cluster is in progress; `flurm upgrade --cluster --rollback` undoes it"
 
 

@@ -17,8 +17,6 @@ from typing import Any
 
 from flurm.util.python_source import parse_source
 
-__all__ = ["GUARDS", "ConsoleSyntaxError", "compile_input", "to_python"]
-
 MAX_BITS = 1 << 20
 MAX_ITEMS = 10_000_000
 MAX_LENGTH = 100_000

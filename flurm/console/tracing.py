@@ -14,8 +14,6 @@ from typing import Any
 from flurm.console.processes import describe_event, find_process
 from flurm.otp import OtpError, debug
 
-__all__ = ["trace_process"]
-
 MAX_QUEUED_EVENTS = 1000
 POLL_S = 0.25
 

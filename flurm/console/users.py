@@ -18,8 +18,6 @@ from flurm.slurm import name_service
 from flurm.util.user_names import is_ordinary_uid
 from protocol.admin_requests import UserListing, UserRow
 
-__all__ = ["Users"]
-
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,31}")
 _SSH_KEY = re.compile(r"(ssh|ecdsa|sk)-[a-z0-9@.-]+ AAAA[A-Za-z0-9+/]{20,4000}={0,2}( [^\x00-\x1f\x7f]{1,200})?")
 

@@ -30,8 +30,6 @@ from flurm.otp import Environment
 from flurm.storage.layout import Store
 from protocol.auth import Authenticator
 
-__all__ = ["ApplicationControl", "BaseEnvironment", "Clock", "RequestIdSource"]
-
 
 class Clock(Protocol):
     """The subset of the `time` module that the controller uses."""

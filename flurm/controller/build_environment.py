@@ -30,8 +30,6 @@ from flurm.storage.layout import Store
 from protocol.auth import Authenticator
 from protocol.auth.jwt import TokenId
 
-__all__ = ["attach_environment"]
-
 
 def attach_environment(
     system: ControllerSystem,

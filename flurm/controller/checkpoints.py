@@ -26,8 +26,6 @@ from flurm.storage.state import AppliedState
 from flurm.util.os_errors import describe_error
 from flurm.util.throttle import PauseTimer, throttled
 
-__all__ = ["CheckpointSchedule", "CheckpointWriter", "CheckpointedState"]
-
 COOLDOWN_FACTOR = 100
 """Checkpoints are spaced by at least this multiple of the time that the last one took, without throttling pauses."""
 MAX_COOLDOWN_S = 900.0

@@ -18,8 +18,6 @@ from flurm.controller.failure_tracker import FailureTracker
 from flurm.util.backoff import next_delay_s
 from flurm.util.supervised_threads import ServiceThread
 
-__all__ = ["DeliveryQueue", "close_queues"]
-
 FIRST_DELAY_S, MAX_DELAY_S = 1.0, 30.0
 POLL_S = 1.0
 """How often an idle thread asks `next_batch` and `is_needed` again."""

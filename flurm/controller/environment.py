@@ -37,8 +37,6 @@ from flurm.otp.upgrade import Upgrader
 from flurm.upgrade.manager import ReleaseManager
 from flurm.watchdog.monitor import Watchdog
 
-__all__ = ["ControllerEnvironment", "ControllerSystem"]
-
 
 class ControllerEnvironment(BaseEnvironment):
     """The dependencies of the controller's actors: the base environment plus the services built on it."""

@@ -15,8 +15,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import iter_changed_jobs
 from flurm.util.throttle import backing_off
 
-__all__ = ["JobCount", "JobCountCache"]
-
 MAX_IDLE_SWEEPS = 30
 _COUNTED_STATES = (JobState.PENDING, JobState.RUNNING)
 

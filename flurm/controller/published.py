@@ -26,8 +26,6 @@ from flurm.storage.state import AppliedState
 from flurm.storage.writer import LogWriter, WriterStats
 from protocol.schema import Record
 
-__all__ = ["ClockSkew", "Published", "PublishedState", "WebUiStatus"]
-
 
 class Decoder(Protocol):
     """A thread-safe decoder of the bodies of Slurm RPC requests."""

@@ -25,8 +25,6 @@ from flurm.slurm import name_service
 from protocol.auth import FrameSigner, Identity, TokenSigner, sack
 from protocol.auth.identity import TokenIdentity
 
-__all__ = ["SackSocket", "start_sack_socket"]
-
 log = structlog.get_logger(__name__)
 
 

@@ -16,8 +16,6 @@ from flurm.storage.errors import StorageError
 from flurm.util.threads import run_in_thread
 from flurm.util.throttle import yielding
 
-__all__ = ["snapshot_now", "write_snapshot"]
-
 TIMEOUT_S = 20.0
 
 log = structlog.get_logger(__name__)

@@ -7,8 +7,6 @@ from flurm.core.commands import AnyCommand
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["ChangeSet", "apply_tracked"]
-
 
 class ChangeSet(NamedTuple):
     """An applied command with the previous state, its outcome and the records that it wrote."""

@@ -28,8 +28,6 @@ from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 
-__all__ = ["Digester", "canonical"]
-
 DIGEST_BYTES = 16
 ROWS_BETWEEN_PAUSES = 20
 SCANNED_ROWS_BETWEEN_PAUSES = 1000

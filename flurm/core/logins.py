@@ -11,8 +11,6 @@ from flurm.core.commands import RevokeLogin
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster, RevokedLogins
 
-__all__ = ["is_login_revoked", "revoke_login"]
-
 MAX_REVOKED_PER_USER = 100
 
 

@@ -11,8 +11,6 @@ from collections.abc import Mapping
 from flurm.core.compat.dispatch import versioned
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["admits", "admits_job", "reserve_of"]
-
 
 def reserve_of(capacity: int) -> int:
     """Return the headroom above a shared resource pool's capacity that is kept for light users."""

@@ -33,8 +33,6 @@ from protocol.errors import ProtocolError
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["MigrationError", "SlurmctldClient", "fetch_accounting_ids"]
-
 _R = TypeVar("_R", bound=Record)
 _ALL = int(ShowFlag.ALL | ShowFlag.DETAIL)
 _ASSOCIATIONS_AND_QOS = 1 | 4

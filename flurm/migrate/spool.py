@@ -10,8 +10,6 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-__all__ = ["is_slurm_state_directory", "job_directory", "parse_environment", "read_environment", "read_job_state"]
-
 _COUNT = struct.Struct("=I")
 
 

@@ -31,19 +31,6 @@ from protocol.frame import Frame, encode_frame
 from protocol.gateway import CLUSTER_SCHEME, REPEATED_HEADER, SERVER_NAME, SOCKET_NAME, Failure, signed_text
 from protocol.versions import NEWEST
 
-__all__ = [
-    "GatewayClient",
-    "GatewayError",
-    "GatewayUnreachableError",
-    "cluster_authorization",
-    "cluster_gateway",
-    "describe_network_error",
-    "gateway_endpoints",
-    "parse_failure",
-    "split_certificates",
-    "trust_only",
-]
-
 CONNECT_TIMEOUT_S = 3.0
 HANDSHAKE_TIMEOUT_S = 15.0
 """The first connection waits for the gateway's process to start."""

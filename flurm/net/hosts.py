@@ -7,8 +7,6 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 
-__all__ = ["LOCALHOST", "ServerCheck", "connect_any", "is_ip_address", "local_address_for", "resolve_host"]
-
 ServerCheck = Callable[[socket.socket], None]
 """Inspects a new connection before anything is sent, and raises OSError to reject its server."""
 

@@ -12,7 +12,6 @@ from flurm import __version__
 if TYPE_CHECKING:
     import urllib3
 
-__all__ = ["HttpPoster"]
 
 MAX_RESPONSE_BYTES = 64 << 10
 

@@ -14,8 +14,6 @@ from protocol.auth.munged import (
     encode_request,
 )
 
-__all__ = ["call_munged", "exchange"]
-
 _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 _MAX_RESPONSE_BYTES = 1 << 22
 """Larger than any response from munged."""

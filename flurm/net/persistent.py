@@ -23,8 +23,6 @@ from protocol.persist import InitAccepted, InitRefused, PersistClient, PersistSt
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST, Version
 
-__all__ = ["PersistentConnection", "PersistentRpcError", "connect_to_accounting"]
-
 RESPONSE_TIMEOUT_S = 900.0
 _Event = TypeVar("_Event")
 _FATAL_ERRORS = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.ESLURM_NOT_SUPPORTED, Errno.ESLURM_ACCESS_DENIED)

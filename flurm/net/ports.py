@@ -14,19 +14,6 @@ from flurm.net.hosts import LOCALHOST, resolve_host
 from flurm.portable.socket_owners import TCP_ESTABLISHED, query_sock_diag
 from flurm.util import inherited_fds
 
-__all__ = [
-    "address_families",
-    "bind_address",
-    "listen_on",
-    "listen_on_families",
-    "listen_on_first_free",
-    "listen_on_path",
-    "local_peer_uid",
-    "local_peer_uid_by_address",
-    "socket_inode",
-]
-
-
 _MAX_PROC_READS = 3
 """A read of /proc/net/tcp can skip a row while other rows change."""
 

@@ -7,8 +7,6 @@ import socket
 
 from flurm.util.threads import background_thread
 
-__all__ = ["splice"]
-
 
 def splice(first: socket.socket, second: socket.socket) -> None:
     """Copy data in both directions between two sockets until either one closes."""

@@ -11,8 +11,6 @@ from flurm.portable.sockets import NO_SIGNAL, connect_unix
 from protocol.step_socket import TASK_STRUCT, UINT32, USAGE_STRUCT, StepSocketRequest, TaskInfo, pack_uint32s
 from protocol.versions import Version
 
-__all__ = ["list_step_pids", "list_step_tasks", "read_step_usage"]
-
 TIMEOUT_S = 5.0
 
 

@@ -17,8 +17,6 @@ from flurm.util.file_stamp import file_stamp
 from flurm.util.tls_socket import POLLED_READ_BYTES, Session, TlsSocket, client_context
 from protocol.tls_streams import READY, encode_greeting
 
-__all__ = ["DaemonClient"]
-
 Address = tuple[str, int]
 
 MAX_IDLE, MAX_IDLE_PER_PEER = 128, 8

@@ -23,18 +23,6 @@ if TYPE_CHECKING:
     from flurm.net.tls_client import DaemonClient
     from flurm.util.tls_socket import TlsSocket
 
-__all__ = [
-    "AUTHORITIES_FILE",
-    "PLAIN",
-    "ClusterTransport",
-    "Transport",
-    "count_idle_connections",
-    "for_any_server",
-    "for_command",
-    "for_config",
-    "set_default",
-    "switched_cluster",
-]
 
 Address = tuple[str, int]
 

@@ -10,8 +10,6 @@ import os
 from pathlib import Path
 from typing import Any
 
-__all__ = ["decompress_lz4", "resolve_bcast_path", "write_block"]
-
 
 def resolve_bcast_path(path: str, job_id: int, step: str, node: str) -> str:
     """Return the destination file, named after the step if `path` ends with a slash."""

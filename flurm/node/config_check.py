@@ -14,8 +14,6 @@ from flurm.config.slurmconf import Grammar, parse_file
 from flurm.config.slurmconf.companions import CGROUP_CONF, GRES_CONF, JOB_CONTAINER_CONF, OCI_CONF
 from flurm.node.gres.conf import gres_conf_errors
 
-__all__ = ["check_node_config_files", "node_config_grammars"]
-
 
 def node_config_grammars(config: Config) -> tuple[Grammar, ...]:
     """Return the grammars of the auxiliary files that nodes read under this configuration."""

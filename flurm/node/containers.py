@@ -22,7 +22,6 @@ from flurm.node import scratch
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["delete_containers", "prepare_container_command"]
 
 SCRIPT = "/tmp/slurm/startup"  # noqa: S108  # The path inside the container, as in Slurm.
 _ENV_FILE_TERMINATORS = {"null": "\0", "true": "\0", "yes": "\0", "newline": "\n"}

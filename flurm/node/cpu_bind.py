@@ -15,8 +15,6 @@ import msgspec
 
 from protocol.constants import CpuBindType, TaskDistribution
 
-__all__ = ["CpuBindError", "CpuBinding", "CpuLayout", "compute_cpu_binding"]
-
 _MAX_CPUS = 1 << 16
 _BIND_TYPE_NAMES = {"MAP ": "map_cpu:", "MASK": "mask_cpu:", "RANK": "rank", "NONE": "none"}
 _BIND_TYPE_NAMES |= {"LDMAP ": "map_ldom:", "LDMASK": "mask_ldom:", "LDRANK": "rank_ldom"}

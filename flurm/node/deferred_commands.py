@@ -15,8 +15,6 @@ from typing import Any
 from flurm.node import spool
 from flurm.slurm.launch.spec import StepKey
 
-__all__ = ["DeferredCommands"]
-
 StepCommand = dict[str, Any]
 
 

@@ -15,8 +15,6 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-__all__ = ["deny_devices", "is_supported"]
-
 _BPF_SYSCALL_BY_ARCH = {"x86_64": 321, "ppc64le": 361, "s390x": 351}
 _BPF_SYSCALL_DEFAULT = 280
 _PROG_LOAD, _PROG_ATTACH, _PROG_TYPE_CGROUP_DEVICE, _CGROUP_DEVICE = 5, 8, 15, 6

@@ -10,8 +10,6 @@ import contextlib
 import functools
 from pathlib import Path
 
-__all__ = ["EnergyMeter"]
-
 POWERCAP = Path("/sys/class/powercap")
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import select
 from collections.abc import Callable, Iterable
 
-__all__ = ["EventLoop", "wait_readable"]
-
 Handler = Callable[[int], None]
 """A callback that receives the `select.poll` event mask."""
 

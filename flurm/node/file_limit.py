@@ -11,8 +11,6 @@ import contextlib
 import functools
 import resource
 
-__all__ = ["max_concurrent_scripts", "original_soft_limit", "raise_soft_limit", "set_soft_limit"]
-
 TARGET_LIMIT = 1 << 17
 
 

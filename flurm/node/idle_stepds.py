@@ -12,8 +12,6 @@ import msgspec
 
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["IdleStepdPool", "wake_stepd"]
-
 MAX_IDLE = 64
 
 

@@ -18,8 +18,6 @@ from flurm.node.cgroups import Cgroup
 from flurm.node.launch.plan_types import CgroupSection
 from flurm.slurm.launch.spec import StepKey
 
-__all__ = ["JobCgroups"]
-
 
 class JobCgroups:
     """The job cgroups of one node. Methods take the parent cgroup that the daemon found at startup as `root`."""

@@ -29,18 +29,6 @@ from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS,
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = [
-    "copy_files",
-    "forget",
-    "list_records",
-    "load_record",
-    "load_records",
-    "record",
-    "remove_tree",
-    "save",
-    "unpack_code",
-    "write_free_bytes",
-]
 
 RECORDS_DIR = "directories"
 _UNPACK_MODULE = "flurm.client.sync"

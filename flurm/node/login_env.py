@@ -20,7 +20,6 @@ from flurm.node.event_loop import wait_readable
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["LOGIN_STAGE", "LOGIN_TIMEOUT_S", "LoginEnvironmentError", "extend_path", "login_environment"]
 
 LOGIN_TIMEOUT_S = 120.0
 """Matches slurmd's timeout."""

@@ -24,18 +24,6 @@ from protocol.job_output import CHUNK_BYTES
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import BatchPlan, StepPlan
 
-__all__ = [
-    "append_error",
-    "build_append_error_request",
-    "build_read_request",
-    "load_paths",
-    "open_recorded_output",
-    "opened_file",
-    "read_output_chunk",
-    "record_opened",
-    "record_paths",
-    "stale_before_ns",
-]
 
 RECORDS_DIR = "outputs"
 MAX_RECORDS = 10_000

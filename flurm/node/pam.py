@@ -17,8 +17,6 @@ from typing import Any
 
 from flurm.portable import files
 
-__all__ = ["SERVICE", "PamError", "PamSession"]
-
 SERVICE = "slurm"
 _LIBRARY = "libpam.so.0"
 _RHOST, _RUSER = 4, 8

@@ -22,18 +22,6 @@ from flurm.util.os_errors import is_resource_exhausted
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = [
-    "NEW_NAMESPACE",
-    "PrivateDirsError",
-    "ensure_for_job",
-    "enter_namespace",
-    "enter_step_namespace",
-    "has_private_dirs",
-    "host_path",
-    "mark_for_removal",
-    "pending_removals",
-    "remove",
-]
 
 NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
 _MAX_LINKS = 40

@@ -22,20 +22,6 @@ from flurm.portable import files, kernel
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, UserIdentity
 
-__all__ = [
-    "NON_DEFAULT_SIGNALS",
-    "become_user",
-    "close_fds_except",
-    "compute_rlimits",
-    "enter_job",
-    "fork_with_signals_blocked",
-    "ignore_signals",
-    "limit_address_space",
-    "reset_signals",
-    "set_oom_score",
-    "set_supplementary_groups",
-    "unmet_limit_warnings",
-]  # fmt: skip
 
 _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
 _INHERITED = {signum for signum in signal.valid_signals() if signal.getsignal(signum) not in (signal.SIG_DFL, None)}

@@ -19,16 +19,6 @@ from flurm.node.launch.propagation import Propagation
 from flurm.slurm.launch.environment import compress_counts, expand_counts
 from flurm.slurm.launch.sections import SpankStackSettings
 
-__all__ = [
-    "SPANK_MARKER",
-    "ProgramSettings",
-    "PrologJobInfo",
-    "epilog_environment",
-    "health_environment",
-    "program_settings",
-    "prolog_environment",
-]
-
 HEALTH_CHECK_TIMEOUT_S = 60.0
 DEFAULT_UNKILLABLE_TIMEOUT_S = 60.0
 SPANK_MARKER = "SPANK"

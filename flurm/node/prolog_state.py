@@ -15,8 +15,6 @@ from typing import Any
 from flurm.node import spool
 from flurm.portable.machine import boot_id
 
-__all__ = ["RECORDS_DIR", "discard", "has_run", "job_owner", "mark_done"]
-
 RECORDS_DIR = "prologs"
 
 

@@ -14,8 +14,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import DisplaySection, StepPlan
 
-__all__ = ["create", "new_path", "remove", "write_xauthority", "xauthority_path"]
-
 
 def new_path() -> str:
     """Return an unguessable path for a step's scratch directory."""

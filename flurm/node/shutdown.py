@@ -16,8 +16,6 @@ from typing import Any
 from flurm.node import processes
 from flurm.portable.machine import boot_id
 
-__all__ = ["SIGTERM_STATUSES", "SigtermWatch", "boot_record", "killed_by_shutdown"]
-
 SIGNAL_SKEW_S = 0.5
 """Init signals one process after another, so a task can exit this long before its stepd receives SIGTERM."""
 MAX_SHUTDOWN_S = 900.0

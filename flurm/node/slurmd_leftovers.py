@@ -10,8 +10,6 @@ from pathlib import Path
 from flurm.node.daemon_startup import SpoolLockedError
 from flurm.portable import processes, sockets
 
-__all__ = ["check_no_slurmstepd"]
-
 
 def check_no_slurmstepd(spool_dir: Path, node: str) -> None:
     """Raise SpoolLockedError if a slurmstepd is still running a step of this node."""

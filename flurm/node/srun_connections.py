@@ -11,8 +11,6 @@ from flurm.node.event_loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
 from flurm.util.tls_socket import TlsSocket, pinned_session
 
-__all__ = ["ConnectionAttempt", "send_async"]
-
 
 class ConnectionAttempt:
     """The opening of a connection, with TLS if the command has a `pin`, driven by the event loop."""

@@ -22,7 +22,6 @@ from flurm.portable.sockets import message_pair
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
 
-__all__ = ["PROGRAM", "SOURCES", "is_available", "spawn"]
 
 PROGRAM = str(Path(__file__).with_name("_starter"))
 SOURCES = "706a8573ef8b3a47"

@@ -21,14 +21,6 @@ from flurm.node.stepd.step_socket import remove_stale_socket
 from flurm.portable.machine import boot_id
 from flurm.slurm.launch.spec import StepKey
 
-__all__ = [
-    "parse_task_event",
-    "record_stepd_failure",
-    "record_unstarted_step",
-    "resolve_step_result",
-    "task_events_from_status",
-]
-
 log = structlog.get_logger(__name__)
 
 

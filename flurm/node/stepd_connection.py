@@ -14,8 +14,6 @@ from flurm.node.step_events import StepAbortRequested, StepEvent, StepOpenedOutp
 from flurm.portable.sockets import NO_SIGNAL, connect_unix
 from flurm.slurm.launch.spec import StepKey
 
-__all__ = ["StepdConnection", "connect_to_stepd"]
-
 _CONNECT_TIMEOUT_S = 5.0
 _MAX_UNSENT_BYTES = 64 * 1024
 

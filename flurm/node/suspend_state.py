@@ -12,8 +12,6 @@ from pathlib import Path
 
 from flurm.node import spool
 
-__all__ = ["SuspendedJobs"]
-
 _MAX_AGE_S = 3600.0
 """Longer than the lifetime of any credential."""
 

@@ -27,8 +27,6 @@ import structlog
 
 from flurm.node import cgroups
 
-__all__ = ["attach", "ensure", "is_system_service", "job_cgroup_root", "own_scopes", "own_service", "release"]
-
 TIMEOUT_S = 20.0
 _SYSTEMD_RUNTIME_DIR = Path("/run/systemd/system")
 _STEPD_CGROUP = "system"

@@ -14,8 +14,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["GPU_PREFIX", "UsageHistory", "read_usage_history"]
-
 USAGE_DIR = "usage"
 GPU_PREFIX = "gpu "
 MAX_FILES, MAX_FILE_BYTES = 1000, 128 << 10

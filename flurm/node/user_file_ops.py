@@ -25,7 +25,6 @@ from flurm.portable.sockets import NO_SIGNAL
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import UserIdentity
 
-__all__ = ["TIMEOUT_S", "WATCH_OP", "run_file_op"]
 
 TIMEOUT_S = 60
 """How long the file system may take for one block."""

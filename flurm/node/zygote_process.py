@@ -17,8 +17,6 @@ from flurm.node import file_limit, systemd_scope
 from flurm.portable.sockets import message_pair, send_message
 from flurm.util.interpreter import package_environment
 
-__all__ = ["ZygoteProcess"]
-
 _STOP_TIMEOUT_S = 5.0
 
 log = structlog.get_logger(__name__)

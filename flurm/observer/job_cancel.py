@@ -16,8 +16,6 @@ from flurm.config import Config
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import KillStep, StepId
 
-__all__ = ["ConfirmDialog", "cancel_job"]
-
 _SIGKILL = 9
 
 

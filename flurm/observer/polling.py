@@ -14,8 +14,6 @@ from flurm.cli.control import ask
 from flurm.config import Config
 from protocol import admin_requests as admin
 
-__all__ = ["ControllerSnapshot", "fetch_process_details", "fetch_snapshot", "stop_recording"]
-
 MAX_RECORDED_MESSAGES = 30
 MAX_JOBS = 500
 

@@ -14,26 +14,6 @@ from typing import BinaryIO
 from flurm.portable import IS_LINUX, syscalls
 from flurm.util.output_errors import write_all
 
-__all__ = [
-    "O_LOOKUP",
-    "allocate",
-    "chmod_socket",
-    "chown",
-    "drop_page_cache",
-    "is_on_network_file_system",
-    "list_mount_points",
-    "list_open_fds",
-    "make_parent_dirs",
-    "open_anonymous_file",
-    "overwrite_in_place",
-    "read_small_file",
-    "read_symlink",
-    "sync",
-    "sync_data",
-    "sync_file_system",
-    "try_lock",
-]
-
 O_LOOKUP = os.O_PATH if IS_LINUX else os.O_RDONLY
 """The flag for opening a directory only to look up names. Only Linux allows this without read permission."""
 _NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "lustre", "ceph", "gpfs", "beegfs", "fuse.glusterfs")

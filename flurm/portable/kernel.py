@@ -13,22 +13,6 @@ import signal
 
 from flurm.portable import IS_LINUX
 
-__all__ = [
-    "ADVISORY_MEMORY_RLIMIT",
-    "become_subreaper",
-    "bind_cpus",
-    "die_with_parent",
-    "forbid_tracing",
-    "is_clock_synchronized",
-    "join_new_keyring",
-    "raise_locked_memory_limit",
-    "required_address_space_limit",
-    "set_process_file_limit",
-    "set_process_name",
-    "trim_heap",
-    "tune_malloc",
-]  # fmt: skip
-
 ADVISORY_MEMORY_RLIMIT = resource.RLIMIT_RSS if IS_LINUX else None
 """An unenforced limit from which programs can read their memory allocation.
 

@@ -9,19 +9,6 @@ from pathlib import Path
 
 from flurm.portable import IS_LINUX
 
-__all__ = [
-    "CPU_ROOT",
-    "boot_id",
-    "core_cpus",
-    "cpu_topology",
-    "disk_mib",
-    "free_memory",
-    "socket_id",
-    "total_memory",
-    "up_time_s",
-    "usable_cpus",
-]
-
 CPU_ROOT = Path("/sys/devices/system/cpu")
 
 

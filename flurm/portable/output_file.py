@@ -19,8 +19,6 @@ import sys
 from collections.abc import Iterator
 from typing import NamedTuple
 
-__all__ = ["FOREIGN_LINK", "OutputFile", "describe_file", "make_os_error", "open_output", "read"]
-
 FOREIGN_LINK = "the path leads through another user's symbolic link, or through too many links"
 """The meaning of ELOOP for a job's output."""
 _MAX_LINKS = 40

@@ -11,8 +11,6 @@ from typing import Any, Protocol
 
 from flurm.portable import IS_LINUX, processes, syscalls
 
-__all__ = ["POLL_EXCLUSIVE", "POLL_ONESHOT", "Poller", "WakeupFd", "create_poller", "open_exit_fd", "open_own_exit_fd"]
-
 POLL_EXCLUSIVE = select.EPOLLIN | syscalls.EPOLLEXCLUSIVE if IS_LINUX else 0
 """Watch a descriptor that other threads also watch. On Linux only one of them wakes up."""
 POLL_ONESHOT = select.EPOLLIN | select.EPOLLONESHOT if IS_LINUX else 1

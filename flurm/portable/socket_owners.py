@@ -9,8 +9,6 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["TCP_ESTABLISHED", "listener_uids", "query_sock_diag", "server_uids"]
-
 TCP_ESTABLISHED = 1
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY = 4, 20

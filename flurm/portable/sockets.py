@@ -18,24 +18,6 @@ from typing import Protocol
 
 from flurm.portable import IS_LINUX
 
-__all__ = [
-    "MAX_SOCKET_PATH_BYTES",
-    "NO_SIGNAL",
-    "POLL_HANGUP",
-    "UnixSocket",
-    "admit_new_connections",
-    "connect_unix",
-    "connection_age_s",
-    "drop_new_connections",
-    "get_peer_ids",
-    "has_hung_up",
-    "has_unsent",
-    "message_pair",
-    "receive_message",
-    "send_message",
-    "unacknowledged_bytes",
-]  # fmt: skip
-
 MAX_SOCKET_PATH_BYTES = 107 if IS_LINUX else 103
 """The maximum length of a Unix socket's path."""
 NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)

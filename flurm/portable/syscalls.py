@@ -7,8 +7,6 @@ import functools
 import os
 import signal
 
-__all__ = ["EPOLLEXCLUSIVE", "call_libc", "has_pidfd", "memfd_create", "pidfd_getfd", "pidfd_open", "pidfd_send_signal"]
-
 EPOLLEXCLUSIVE = 1 << 28
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN, _PIDFD_GETFD = 424, 434, 438  # On all architectures except Alpha and MIPS.
 _MFD_CLOEXEC = 1

@@ -17,8 +17,6 @@ from pathlib import Path
 
 from flurm.portable import files
 
-__all__ = ["chown_file", "chown_tree", "is_same_file", "make_directory", "open_file", "open_log"]
-
 _MAX_LOG_MODE = 0o640
 """The widest mode allowed on an existing log. A site may have made it group-readable."""
 _MAX_SYMLINKS = 40

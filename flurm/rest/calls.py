@@ -19,8 +19,6 @@ from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["NO_QUERY", "OMITTED", "ApiCall", "ControllerRpc", "Operation", "Result"]
-
 ControllerRpc = Callable[[int, Record | None, int], Record]
 """Sends (message type, request, release) to the controller and returns the response, whose `jobs` may be an iterator.
 

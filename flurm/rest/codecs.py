@@ -18,34 +18,6 @@ from flurm.slurm.times import parse_timestamp
 from protocol import hostlist
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, NO_VAL64
 
-__all__ = [
-    "BOOL",
-    "CSV",
-    "EMPTY_LIST",
-    "EMPTY_OBJECT",
-    "GROUP",
-    "HOSTS",
-    "LIMIT16",
-    "LIMIT32",
-    "LIMIT64",
-    "PAST_TIME",
-    "RATIO",
-    "REAL",
-    "TEXT",
-    "TEXTS",
-    "TIMESTAMP",
-    "U16",
-    "U32",
-    "U64",
-    "UNIX_TIME",
-    "USER",
-    "Codec",
-    "Schemas",
-    "ValueCodec",
-    "read_csv",
-    "read_int",
-]
-
 Schemas = dict[str, Any]
 """The named schemas of an OpenAPI document. A codec adds each schema that it references."""
 

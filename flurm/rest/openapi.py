@@ -14,8 +14,6 @@ from flurm.rest.calls import Operation
 from flurm.rest.codecs import Schemas
 from flurm.rest.operations import AREAS
 
-__all__ = ["openapi_document"]
-
 _AREA_DESCRIPTIONS = {
     "slurm": "Jobs, nodes, partitions, reservations and controller status",
     "slurmdb": "Accounting and job history",

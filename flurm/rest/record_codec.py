@@ -16,8 +16,6 @@ from flurm.rest.request_context import ApiError, RequestContext
 from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64
 from protocol.errno import Errno
 
-__all__ = ["Deferred", "Flag", "FlagSet", "ListOf", "RecordCodec", "Row", "enum_flags", "no_effect", "whole_record"]
-
 
 def whole_record(record: Any) -> Any:
     """Return the record itself. This is the getter of a JSON field that derives from several fields."""

@@ -11,8 +11,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag, QosCondFlag
 from protocol.errno import Errno
 
-__all__ = ["ApiError", "Diagnostic", "RequestContext"]
-
 MAX_WARNINGS = 100
 _MAX_SINGLE_LOOKUPS = 20
 

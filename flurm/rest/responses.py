@@ -20,8 +20,6 @@ from flurm.rest.request_context import RequestContext
 from protocol.errno import errno_text
 from protocol.versions import name as release_name
 
-__all__ = ["ResponseMeta", "response_codec", "response_entries", "round_trip_codec", "stream_json", "stream_yaml"]
-
 CHUNK_RECORDS = 200
 """The number of list items that are encoded in one chunk."""
 _MIN_LISTING_RECORDS = 8

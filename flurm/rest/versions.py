@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from protocol.versions import Version
 
-__all__ = ["BY_NAME", "NEWEST", "OLDEST", "format_version", "slurm_release"]
-
 OLDEST, NEWEST = 40, 45
 
 

@@ -10,8 +10,6 @@ from typing import Any
 
 import yaml
 
-__all__ = ["parse_yaml_body"]
-
 MAX_DEPTH, MAX_VALUES = 50, 500_000
 _LITERALS = {"true": True, "false": False, "null": None, "~": None, "": None}
 _STRING_TAG = "tag:yaml.org,2002:str"

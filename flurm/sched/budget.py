@@ -17,8 +17,6 @@ from flurm.core.jobs.budget import HOLD_REASON, SCHEDULING_BUDGET
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 
-__all__ = ["OverBudget", "find_over_budget"]
-
 DEFERRED_REASON = "earlier jobs of this user take up the scheduling budget"
 
 

@@ -19,8 +19,6 @@ from flurm.core.select.exclusive_blocks import widen
 from flurm.core.select.placement import Demand, FreeResources
 from flurm.sched.job_shapes import JobShape
 
-__all__ = ["place_components"]
-
 
 def place_components(
     shapes: Sequence[JobShape], candidates: Sequence[int], free: FreeResources, at_s: int

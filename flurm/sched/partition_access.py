@@ -21,20 +21,6 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.reservations import Reservation, access_list_allows
 from flurm.sched.queue import PackedOrder, partitions_to_try
 
-__all__ = [
-    "AdmittedQueue",
-    "access_key",
-    "admit_queue",
-    "allowed_partitions",
-    "check_partition_access",
-    "completing_partitions",
-    "expand_reservation_groups",
-    "has_allowed_group",
-    "has_reservation_group_access",
-    "restricted_partitions",
-    "without_completing",
-]
-
 
 class UserGroups(Protocol):
     """The Unix groups of one user. A set of group names satisfies this protocol."""

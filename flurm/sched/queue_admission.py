@@ -24,8 +24,6 @@ from flurm.sched import partition_access as access
 from flurm.sched.partition_access import AdmittedQueue, GroupLookup
 from flurm.sched.queue import StandardOrder
 
-__all__ = ["QueueAdmission"]
-
 _Memberships = dict[tuple[int, tuple[str, ...]], frozenset[str]]
 """For a uid and a list of Unix group names, the names of the groups that the user is in."""
 

@@ -8,8 +8,6 @@ from itertools import pairwise
 
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["format_id_ranges", "format_task_expression", "parse_array_throttle", "parse_task_ids"]
-
 _MIN_STEPPED_SPAN = 10
 _THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,10})")
 _MAX_THROTTLE = 0x7FFFFFFF

@@ -8,8 +8,6 @@ from typing import Any, NamedTuple
 from protocol.hostlist import expand
 from protocol.messages.common import JobResources
 
-__all__ = ["JobNodeResources", "iter_job_nodes"]
-
 
 class JobNodeResources(NamedTuple):
     """A job's resources on one node.

@@ -13,8 +13,6 @@ from typing import Any
 
 from flurm.core.records.gres import parse_gres_count
 
-__all__ = ["GresSpelling", "choose_spelling", "mixes_spellings", "respell", "respell_fields"]
-
 _FIELDS = frozenset({
     "cpus_per_tres", "gres", "mem_per_tres", "tres_bind", "tres_per_job", "tres_per_node", "tres_per_socket",
     "tres_per_task",

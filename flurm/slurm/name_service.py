@@ -38,36 +38,6 @@ from protocol.messages.common import UserIdentity
 if TYPE_CHECKING:
     from flurm.slurm.cluster_accounts import ClusterAccounts
 
-__all__ = [
-    "Lookups",
-    "UserGroups",
-    "clear_cache",
-    "current_directory",
-    "current_user_name",
-    "display_host_name",
-    "get_passwd_entry",
-    "group_name",
-    "group_names",
-    "groups_of",
-    "has_case_variant",
-    "has_group",
-    "identity_of",
-    "invalidate_if_uid_reassigned",
-    "is_identity_cached",
-    "local_entry",
-    "local_group_name",
-    "prefetch_token_identity",
-    "resolve_group",
-    "resolve_host_name",
-    "set_lifetimes",
-    "token_identity",
-    "uid_and_gid",
-    "uid_ignoring_case",
-    "uid_of",
-    "use_directory",
-    "user_exists",
-    "user_name",
-]
 
 CACHE_TTL_S = 600.0
 ACCOUNT_TTL_S = 15.0

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from datetime import date, datetime, timedelta
 
-__all__ = ["DAY", "HOUR", "HOUR_S", "MONTH", "day_start", "hour_start", "month_start"]
-
 HOUR, DAY, MONTH = range(3)
 HOUR_S = 3600
 

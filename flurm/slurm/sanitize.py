@@ -18,8 +18,6 @@ from typing import Any, TypeVar
 from protocol.native import core
 from protocol.schema import Record
 
-__all__ = ["restore_record", "restore_text", "sanitize_record", "sanitize_text", "transform_strings"]
-
 _Text = TypeVar("_Text", str, str | None)
 
 _VERBATIM_FIELDS = frozenset({"script", "environment"})

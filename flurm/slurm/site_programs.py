@@ -28,14 +28,6 @@ from flurm.portable.polling import open_exit_fd
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import run_in_thread
 
-__all__ = [
-    "ProgramNotFoundError",
-    "expand_program_patterns",
-    "retry_on_shortage",
-    "run_site_program",
-    "run_site_programs",
-]
-
 SHORTAGE_TIMEOUT_S, _RETRY_DELAY_S = 60.0, 0.2
 _MIN_TMP_FREE_BYTES = 16 << 20
 _T = TypeVar("_T")

@@ -4,17 +4,6 @@ from __future__ import annotations
 
 from protocol.constants import JOB_STATE_BASE, NODE_STATE_BASE, JobState, JobStateFlag, NodeState, NodeStateFlag
 
-__all__ = [
-    "format_job_state",
-    "format_job_state_compact",
-    "format_node_state",
-    "format_node_state_complete",
-    "format_partition_state",
-    "job_base_state",
-    "parse_job_state",
-    "with_cpu_usage",
-]
-
 _J, _JF, _N, _NF = JobState, JobStateFlag, NodeState, NodeStateFlag
 
 _JOB_BASES = {

@@ -11,8 +11,6 @@ from protocol.constants import NO_VAL
 from protocol.messages.common import SelectedStep, StepId
 from protocol.wire import Bits
 
-__all__ = ["format_selected_job", "from_wire", "het_component_of", "to_selected_step", "to_wire"]
-
 
 def to_wire(job_id: int, step_id: int, sluid: int = 0) -> StepId:
     """Build a Slurm `StepId` from a `step_id` that packs the number and the heterogeneous component.

@@ -12,8 +12,6 @@ from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL64
 from protocol.messages import DbStepStats, JobAccounting
 
-__all__ = ["from_wire", "pad_tres_arrays", "to_step_stats", "to_wire", "tres_record"]
-
 _STATISTICS = ("tot", "max", "max_nodeid", "max_taskid", "min", "min_nodeid", "min_taskid")
 _FIELDS = {direction: [f"tres_usage_{direction}_{part}" for part in _STATISTICS] for direction in ("in", "out")}
 _STANDARD_TRES_IDS = range(1, len(STANDARD_TRES) + 1)

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 
 from protocol.constants import INFINITE64
 
-__all__ = ["format_amounts", "format_name", "parse_amounts"]
-
 _AMOUNT = re.compile(r"([0-9]{1,9})=(-?[0-9]{1,20})")
 
 

@@ -23,8 +23,6 @@ from flurm.storage.install_state import find_old_state_dir
 from flurm.storage.layout import Store, check_holds_state
 from flurm.storage.lock import StateDirLock
 
-__all__ = ["SKIPPED_JOB_IDS", "AcceptedLoss", "accept_loss", "open_after_power_failure"]
-
 SKIPPED_JOB_IDS = 1_000_000
 
 

@@ -17,8 +17,6 @@ from pathlib import Path
 from flurm.storage.files import atomic_writer
 from flurm.util.throttle import yield_cpu, yielding
 
-__all__ = ["CompressedContent", "write_archive"]
-
 _COMPRESSION_LEVEL = 3
 _BUFFER_BYTES = 256 * 1024
 

@@ -16,8 +16,6 @@ from flurm.storage.install_state import RESTORED_HISTORY, check_empty, staged_in
 from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 
-__all__ = ["bootstrap_state_dir", "check_can_bootstrap"]
-
 _STAGING = "founding.tmp"
 _INDEX = _TERM = 1
 _ADVICE = "start the controller with that state, or use --force to move it aside"

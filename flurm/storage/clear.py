@@ -21,8 +21,6 @@ from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state
 
-__all__ = ["CLEARED", "clear"]
-
 CLEARED = "cleared"
 _STAGING = "clearing.tmp"
 

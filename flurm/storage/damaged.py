@@ -17,8 +17,6 @@ import structlog
 from flurm.storage.errors import from_os_error
 from flurm.storage.files import TEMP_SUFFIX, link_or_copy, make_directory, sync_directory
 
-__all__ = ["DIRECTORY", "MAX_RECENT", "Part", "RepairStatus", "preserve", "prune"]
-
 DIRECTORY = "damaged"
 MAX_RECENT = 2
 """How many recent repairs of each part are kept. The first is kept as well, because it is closest to the cause."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Set
 
-__all__ = ["DigestSet"]
-
 
 class DigestSet(Set[str]):
     """An immutable set of hexadecimal digests, sharded by their first two digits. It iterates in sorted order."""

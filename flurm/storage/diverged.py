@@ -14,8 +14,6 @@ from flurm.storage.files import atomic_writer, make_directory
 from flurm.storage.layout import Store
 from flurm.storage.state import AppliedState
 
-__all__ = ["BACKUP", "DIRECTORY", "archive_state"]
-
 DIRECTORY = "diverged"
 BACKUP = "state.tar.gz"
 MAX_RECENT = 4

@@ -18,8 +18,6 @@ import msgspec
 from flurm.raft.records import Hints
 from flurm.storage.errors import from_os_error
 
-__all__ = ["PATH", "HintFile"]
-
 PATH = "raft/hints"
 _HEADER = struct.Struct("<II")
 

@@ -22,15 +22,6 @@ from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.layout import RESTORE_MARKER
 from flurm.util.deferred_signals import defer_signals
 
-__all__ = [
-    "RESTORED_HISTORY",
-    "STATE_SUBDIRS",
-    "StateExistsError",
-    "check_empty",
-    "find_old_state_dir",
-    "staged_install",
-]
-
 RESTORED_HISTORY = "restored-history"
 """Holds a backup's history pages until accounting has imported them and the history agrees with the state."""
 STATE_SUBDIRS = ("raft", "snapshots", "blobs", code_store.DIRECTORY, RESTORED_HISTORY)

@@ -17,8 +17,6 @@ import msgspec
 from flurm.storage.errors import LostEntriesError
 from flurm.storage.recovery import TornTail
 
-__all__ = ["LostTail", "find_lost_tail"]
-
 
 class LostTail(msgspec.Struct, frozen=True):
     """Synced entries that are missing at the end of the log. `lost_index` is set if there is exactly one."""

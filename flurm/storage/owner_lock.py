@@ -20,8 +20,6 @@ from flurm.portable import trusted_paths
 from flurm.portable.files import try_lock
 from flurm.util import inherited_fds
 
-__all__ = ["acquire"]
-
 _GROUP_OTHER_BITS = 0o077
 
 

@@ -27,20 +27,6 @@ from flurm.storage.files import TEMP_SUFFIX, sync_directory, write_atomically
 from flurm.storage.records import HEADER_SIZE, InvalidRecordError, decode_record
 from flurm.storage.recovery import DAMAGE_ADVICE
 
-__all__ = [
-    "MARKER",
-    "Rejoin",
-    "check_has_log",
-    "discard_state",
-    "discard_tail",
-    "discard_vote",
-    "is_sole_voter",
-    "read_marker",
-    "read_membership",
-    "unfinished_repair",
-    "without_vote",
-]
-
 MARKER = "raft/repair"
 _HARD_STATE = "raft/hard_state"
 

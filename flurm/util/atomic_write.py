@@ -10,8 +10,6 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["replace_file", "temp_path_for"]
-
 
 @contextlib.contextmanager
 def temp_path_for(path: Path) -> Iterator[Path]:

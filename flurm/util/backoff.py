@@ -1,7 +1,5 @@
 """Exponential backoff between retries."""
 
-__all__ = ["next_delay_s"]
-
 
 def next_delay_s(previous_s: float, first_s: float, max_s: float) -> float:
     """Return the delay after another failure. `previous_s` is the last delay, or 0 after a success."""

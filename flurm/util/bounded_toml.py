@@ -10,8 +10,6 @@ import re
 import tomllib
 from typing import Any
 
-__all__ = ["TOKEN", "TomlError", "check_limits", "loads"]
-
 MAX_DEPTH = 12
 """The limit on the parts of a dotted key, and on the nesting of arrays and inline tables."""
 MAX_WORD_LENGTH = 1000

@@ -17,8 +17,6 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from threading import RLock
 from types import ModuleType
 
-__all__ = ["defer_imports", "is_deferred", "load_deferred_modules"]
-
 _IMPORT_ATTRIBUTES = frozenset(
     ("__cached__", "__class__", "__file__", "__loader__", "__name__", "__package__", "__path__", "__spec__")
 )

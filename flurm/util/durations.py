@@ -6,8 +6,6 @@ machine version.
 
 import re
 
-__all__ = ["format_full_duration", "parse_seconds"]
-
 _DURATION = r"(?:([0-9]+)-)?([0-9]+)(?::([0-9]+))?(?::([0-9]+))?"
 _DAY_S = 86_400
 

@@ -7,14 +7,6 @@ import importlib
 import os
 from pathlib import Path
 
-__all__ = [
-    "interpreter_environment",
-    "loaded_libraries",
-    "needed_library_path",
-    "package_environment",
-    "without_relative_paths",
-]
-
 _SEARCH_PATHS = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "PYTHONHOME")
 
 

@@ -2,8 +2,6 @@
 
 import socket
 
-__all__ = ["enable_keepalive"]
-
 _TCP_OPTIONS = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import cast
 
-__all__ = ["lazy_pattern"]
-
 
 def lazy_pattern(pattern: str, flags: int = 0) -> re.Pattern[str]:
     """Return an object with the methods of `re.compile(pattern, flags)`. The functions of `re` do not accept it."""

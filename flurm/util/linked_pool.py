@@ -18,8 +18,6 @@ import structlog
 from flurm.util.supervised_threads import LinkedThread, call_if_killed, current_actor
 from flurm.util.threads import format_thread_name
 
-__all__ = ["LinkedPool"]
-
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 

@@ -14,8 +14,6 @@ from typing import Any
 
 import structlog
 
-__all__ = ["LEVELS", "LEVEL_NAMES", "LogLevels", "NamedLogger", "filter_by_module_level", "level_number"]
-
 LEVEL_NAMES = ("debug", "info", "warning", "error", "critical")
 
 

@@ -7,8 +7,6 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import TypeVar
 
-__all__ = ["merge_sorted"]
-
 RUN_LENGTH = 8192
 
 K = TypeVar("K", int, str)

@@ -10,8 +10,6 @@ import shlex
 import sys
 from importlib.util import find_spec
 
-__all__ = ["EXTRAS", "missing_extra_message"]
-
 EXTRAS = {
     "observer": "textual>=1",
     "sim": "greenlet>=3.0",

@@ -5,8 +5,6 @@ from __future__ import annotations
 import errno
 import re
 
-__all__ = ["NO_THREAD_MESSAGE", "describe_error", "format_os_error", "is_resource_exhausted"]
-
 NO_THREAD_MESSAGE = "can't start new thread"
 """Python's error message when it cannot create a thread."""
 _EXHAUSTION_ERRNOS = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM)

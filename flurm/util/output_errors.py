@@ -16,8 +16,6 @@ from typing import Any, TextIO
 
 from flurm.util.os_errors import format_os_error
 
-__all__ = ["BROKEN_PIPE", "INTERRUPTED", "format_output_error", "has_unwritable_output", "run_and_flush", "write_all"]
-
 BROKEN_PIPE = 128 + 13
 """The exit status of a program that was killed by SIGPIPE."""
 INTERRUPTED = 128 + 2

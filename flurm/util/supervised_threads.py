@@ -25,20 +25,6 @@ import structlog
 from flurm.util.os_errors import is_resource_exhausted
 from flurm.util.threads import APPLICATION, ProcessThread, adopt_library_threads, background_thread, format_thread_name
 
-__all__ = [
-    "LinkedThread",
-    "RestartIntensity",
-    "ServiceThread",
-    "ThreadFailedError",
-    "call_if_killed",
-    "count_service_restarts",
-    "current_actor",
-    "handle_uncaught_exception",
-    "link_library_threads",
-    "link_service_threads",
-    "release_actor",
-]
-
 MAX_RESTARTS: Final = 10
 PERIOD_S: Final = 60.0
 FIRST_DELAY_S: Final = 0.01

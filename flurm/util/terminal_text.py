@@ -10,8 +10,6 @@ from collections.abc import Sequence
 
 from flurm.util.lazy_pattern import lazy_pattern
 
-__all__ = ["align_columns", "sanitize_text"]
-
 _CONTROL_CHARACTERS = r"\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069"
 _UNSAFE_IN_TEXT = lazy_pattern(f"[{_CONTROL_CHARACTERS}]")
 _UNSAFE_IN_LINE = lazy_pattern(rf"[\t\n{_CONTROL_CHARACTERS}]")

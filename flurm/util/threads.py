@@ -18,22 +18,6 @@ from collections.abc import Callable, Iterator
 from concurrent import futures
 from typing import Any, TypeVar
 
-__all__ = [
-    "APPLICATION",
-    "ProcessThread",
-    "ThreadCounts",
-    "adopt_library_threads",
-    "background_thread",
-    "blocking_section",
-    "count_threads_by_owner",
-    "create_thread_pool",
-    "format_thread_name",
-    "hand_off_dispatcher",
-    "rename_current_thread",
-    "run_in_thread",
-    "set_blocking_hook",
-]
-
 APPLICATION = "application"
 ThreadCounts = dict[str, Counter[str]]
 """The number of threads by owner and purpose."""

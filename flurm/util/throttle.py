@@ -19,8 +19,6 @@ from typing import TypeVar
 
 from flurm.util.threads import blocking_section
 
-__all__ = ["LargeDict", "PauseTimer", "backing_off", "stop_backing_off", "throttled", "yield_cpu", "yielding"]
-
 SLICE_S = 0.002
 """The CPU time that a throttled thread may use between two pauses."""
 CPU_SHARE = 1 / 3

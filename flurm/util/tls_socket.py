@@ -23,19 +23,6 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any, Self
 
-__all__ = [
-    "POLLED_READ_BYTES",
-    "Session",
-    "TlsSocket",
-    "accept_tls",
-    "client_context",
-    "pin_of",
-    "pinned_session",
-    "server_context",
-    "server_context_from_pem",
-    "starts_handshake",
-]
-
 _RECORD_BYTES = 1 << 14
 POLLED_READ_BYTES = 2 * _RECORD_BYTES
 """A `recv` of at least this size leaves no decrypted data behind, of which `poll` would know nothing."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import threading
 import time
 
-__all__ = ["charge_delegated", "work_time_s"]
-
 
 class _Delegated(threading.local):
     """The CPU seconds that other processes have used for the calling thread."""

@@ -27,8 +27,6 @@ from flurm.net.hosts import is_ip_address
 from flurm.net.server.http_servers import PEER
 from flurm.web.auth import HTTPS_REQUIRED, TOKEN_HEADER, HttpUser, is_missing_tls
 
-__all__ = ["AccessControl", "is_allowed_host", "may_view"]
-
 _FOR_ANY_HOST = ("/health", "/health/live", "/health/ready", "/metrics")
 _FOR_ANY_USER = re.compile(r"/(health(/live|/ready)?|login(/oidc(/callback)?)?|static/[^/]+)")
 _HOST_HEADER = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+))(?::[0-9]*)?")

@@ -20,8 +20,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from flurm.net.server.http_callers import Caller
 from flurm.util.work_time import work_time_s
 
-__all__ = ["CallerLimiter", "CpuBudget", "RequestLimits"]
-
 MAX_URL_BYTES, MAX_HEADER_BYTES = 16 << 10, 64 << 10
 MAX_QUERY_FIELDS = 1000
 MAX_CPU_SHARE = 1 / 2

@@ -12,8 +12,6 @@ from starlette.routing import Route
 from flurm.controller.environment import ControllerSystem
 from flurm.otp.specs import resolve_start
 
-__all__ = ["FORMS", "PAGES", "web_ui_routes"]
-
 PAGES = {
     "/": "jobs",
     "/jobs/{job}": "job",

@@ -51,16 +51,6 @@ from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
-__all__ = [
-    "AccessDenied",
-    "Authenticator",
-    "NoneSigner",
-    "UnknownUser",
-    "UserIdLookup",
-    "UserNameConflict",
-    "get_forwarded_identity",
-]
-
 UserIdLookup = Callable[[str], tuple[int, int] | None]
 """Function that returns (uid, gid) for a user name, or None if the user is unknown."""
 

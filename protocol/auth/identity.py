@@ -37,23 +37,6 @@ from protocol.constants import AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, HASH_K12, HA
 from protocol.frame import AuthSection, Frame
 from protocol.versions import OLDEST
 
-__all__ = [
-    "BodyMismatch",
-    "FrameSigner",
-    "Identity",
-    "NoCredential",
-    "Origin",
-    "Signer",
-    "TokenIdentity",
-    "UnsupportedPlugin",
-    "UserNameLookup",
-    "authenticate",
-    "check_body_hash",
-    "check_uid_restriction",
-    "credential_id",
-    "sign",
-]
-
 _K12_PREFIX = bytes((HASH_K12,))
 _NO_NAMES = Realm()
 _U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]

@@ -16,7 +16,6 @@ from protocol.auth.tokens import check_not_in_future, decode_verified_claims, re
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 
-__all__ = ["ALGORITHM", "ProviderKeys"]
 
 ALGORITHM = "RS256"
 

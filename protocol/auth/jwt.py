@@ -18,19 +18,6 @@ from protocol.chunked_body import Body
 from protocol.constants import AUTH_PLUGIN_JWT
 from protocol.frame import AuthSection
 
-__all__ = [
-    "DEFAULT_LIFESPAN_S",
-    "MAX_USER_NAME",
-    "JwtSigner",
-    "TokenId",
-    "get_claimed_user_name",
-    "make_user_token",
-    "parse_token_lineage",
-    "resolve_effective_user_name",
-    "token_times",
-    "verify_user_token",
-]
-
 DEFAULT_LIFESPAN_S = 1800
 MAX_USER_NAME = 256
 _ANCESTORS_CLAIM = "flurm_ancestors"

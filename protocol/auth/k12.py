@@ -11,8 +11,6 @@ from functools import lru_cache
 from protocol.chunked_body import Body, ChunkedBody, iter_blocks
 from protocol.native import core
 
-__all__ = ["DIGEST_SIZE", "body_digest", "body_with_digest", "clear_digest_cache"]
-
 DIGEST_SIZE = 32
 
 

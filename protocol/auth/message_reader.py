@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-__all__ = ["SingleMessageReader"]
-
 
 class SingleMessageReader:
     """A buffer that accumulates stream data until it holds one complete message.

@@ -43,29 +43,6 @@ from protocol.auth.munge_algorithms import (
 from protocol.errors import ProtocolError
 from protocol.native import core, load_libcrypto
 
-__all__ = [
-    "ANY",
-    "DEFAULT_TTL_S",
-    "MAX_TTL_S",
-    "Credential",
-    "CredentialError",
-    "ExpiredCredential",
-    "ForgedCredential",
-    "MalformedCredential",
-    "MungeKey",
-    "ReplayedCredential",
-    "RestrictedCredential",
-    "RewoundCredential",
-    "UnsupportedMeans",
-    "check_age",
-    "check_algorithms",
-    "check_restrictions",
-    "get_credential_serial",
-    "inspect_credential",
-    "seal",
-    "unseal",
-]
-
 ANY = 0xFFFFFFFF
 """No restriction to a uid or gid."""
 DEFAULT_TTL_S = 300

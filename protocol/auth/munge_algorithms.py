@@ -18,19 +18,6 @@ from struct import Struct
 from struct import error as StructError
 from typing import Any, NamedTuple
 
-__all__ = [
-    "CIPHERS",
-    "MACS",
-    "ZIPS",
-    "BlockCipher",
-    "CipherType",
-    "Mac",
-    "MacType",
-    "ZipType",
-    "compress",
-    "decompress",
-]
-
 
 class CipherType(IntEnum):
     """MUNGE cipher ids. DEFAULT occurs only in requests to munged."""

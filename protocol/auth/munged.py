@@ -39,23 +39,6 @@ from protocol.auth.realm import LocalHost, Realm
 from protocol.auth.replay_cache import ReplayCache, TooManyCredentials
 from protocol.errors import DecodeError
 
-__all__ = [
-    "MAX_BODY",
-    "DecodeRequest",
-    "DecodeResponse",
-    "EncodeRequest",
-    "EncodeResponse",
-    "MungeErrno",
-    "MungeReader",
-    "Munged",
-    "Peer",
-    "decode_request",
-    "decode_response",
-    "encode_request",
-    "encode_response",
-    "to_munge_errno",
-]
-
 MAX_BODY = 1 << 20
 """The largest message body that munged accepts, in bytes."""
 

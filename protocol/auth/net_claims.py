@@ -12,8 +12,6 @@ import msgspec
 from protocol.hostlist import fold
 from protocol.wire import Address
 
-__all__ = ["LegacyNetClaim", "NetClaim"]
-
 _UNRESOLVED = "0.0.0.0"  # noqa: S104 Slurm rejects the whole token if one entry has no IP address.
 
 

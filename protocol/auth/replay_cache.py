@@ -11,8 +11,6 @@ from collections import Counter
 
 from protocol.auth.munge import MAX_TTL_S, Credential, CredentialError, ReplayedCredential
 
-__all__ = ["ReplayCache", "TooManyCredentials"]
-
 _SERIAL_BYTES = 16
 """Length of the MAC prefix that uniquely identifies a credential."""
 

@@ -21,18 +21,6 @@ from protocol.auth.slurm_token import AUTH_CONTEXTS, MAX_AUTH_TOKEN, TokenSigner
 from protocol.errors import DecodeError
 from protocol.versions import NEWEST
 
-__all__ = [
-    "SLURMCTLD_SOCKET",
-    "SLURMD_SOCKET",
-    "SOCKETS",
-    "VERIFY_OK",
-    "SackReader",
-    "decode_create_response",
-    "encode_create_request",
-    "encode_verify_request",
-    "handle_request",
-]
-
 SLURMD_SOCKET, SLURMCTLD_SOCKET, _SLURMDBD_SOCKET = SOCKETS = (
     "/run/slurm/sack.socket", "/run/slurmctld/sack.socket", "/run/slurmdbd/sack.socket",
 )  # fmt: skip

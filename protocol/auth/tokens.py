@@ -23,17 +23,6 @@ from protocol.auth.munge import (
 if TYPE_CHECKING:
     from jwt import Key, PyJWS
 
-__all__ = [
-    "LEEWAY_S",
-    "MAX_TOKEN_LENGTH",
-    "TokenKey",
-    "check_not_in_future",
-    "decode_verified_claims",
-    "read_unverified_header",
-    "read_unverified_payload",
-    "sign_jwt",
-    "verify_jwt",
-]
 
 MAX_TOKEN_LENGTH = 16 << 10
 """Default limit on the length of a token."""

@@ -20,8 +20,6 @@ import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["BuildError", "build", "build_launcher", "build_spank", "build_starter", "digest"]
-
 HERE = Path(__file__).parent
 NODE_DIR = HERE.parents[1] / "flurm" / "node"
 CLIENT_DIR = HERE.parents[1] / "flurm" / "client"

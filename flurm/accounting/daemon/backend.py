@@ -36,8 +36,6 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 
-__all__ = ["DbdBackend"]
-
 HANDOVER_TIMEOUT_S = 1.5
 """How long a controller may stay connected after its successor has taken over."""
 

@@ -23,8 +23,6 @@ from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import AccountingUpdate, ReturnCode
 
-__all__ = ["PUSH_TIMEOUT_S", "UpdateSender"]
-
 PUSH_TIMEOUT_S = 5.0
 MIN_RETRY_DELAY_S, MAX_RETRY_DELAY_S = 1.0, 60.0
 

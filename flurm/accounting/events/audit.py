@@ -20,8 +20,6 @@ from flurm.core.records.triggers import Trigger, TriggerKind, TriggerResource
 from protocol.constants import DebugFlag
 from protocol.personal_credentials import ID_LENGTH
 
-__all__ = ["ACTIONS", "audit_events"]
-
 ACTIONS: dict[type, str] = {
     c.KillJob: "cancel job", c.KillJobs: "cancel job", c.UpdateJob: "update job", c.RequeueJob: "requeue job",
     c.TopJobs: "top job", c.KillStep: "cancel step", c.UpdateStep: "update step",

@@ -46,17 +46,6 @@ from protocol.hostlist import fold
 from protocol.messages import DbdJobComplete, DbdJobStart, DbdJobSuspend
 from protocol.versions import NEWEST
 
-__all__ = [
-    "format_job_tres",
-    "format_node_indexes",
-    "is_running_or_suspended",
-    "job_events",
-    "make_db_index",
-    "revocation_events",
-    "run_end_s",
-    "stored_digests",
-]
-
 _REPORTED_FIELDS = attrgetter(
     "state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s"
 )

@@ -20,8 +20,6 @@ from protocol.dbd_constants import NodeStateChange
 from protocol.hostlist import fold
 from protocol.messages import DbdClusterTres, DbdNodeState
 
-__all__ = ["cluster_tres_record", "down_node_events", "node_events"]
-
 _UNAVAILABLE_FLAGS = int(NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWERED_DOWN)
 
 

@@ -22,8 +22,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
 from protocol.messages import DbReservation
 
-__all__ = ["reservation_events"]
-
 
 def reservation_events(change: ChangeSet) -> Iterator[AccountingEvent]:
     """Yield events for the reservations that were added, modified or removed."""

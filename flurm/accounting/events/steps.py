@@ -32,8 +32,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
 from protocol.messages import DbdStepComplete, DbdStepStart
 
-__all__ = ["step_events"]
-
 _BATCH_SPEC = StepSpec(name="batch")
 
 

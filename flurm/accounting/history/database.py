@@ -21,8 +21,6 @@ from flurm.accounting.errors import REPAIR_ADVICE, AccountingUnavailableError, C
 from flurm.accounting.history import schema
 from flurm.util.optional_deps import missing_extra_message
 
-__all__ = ["Database", "check_packet_size", "columns_equal", "create_engine", "upsert"]
-
 _DRIVERS = {
     "sqlite": "sqlite",
     "postgresql": "postgresql+psycopg",

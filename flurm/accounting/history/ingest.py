@@ -27,8 +27,6 @@ from protocol.constants import INFINITE, JOB_STATE_BASE, MAX_NORMAL_STEP, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import NodeStateChange
 
-__all__ = ["EventWriter"]
-
 _PRIMARY_KEYS = {table: table.primary_key.columns.keys() for table in t.HISTORY_TABLES}
 _RESIZING = int(JobStateFlag.RESIZING)
 _PENDING_AND_COMPLETING = JobState.PENDING | int(JobStateFlag.COMPLETING)

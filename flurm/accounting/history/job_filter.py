@@ -18,15 +18,6 @@ from protocol.constants import NO_VAL
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.messages import DbJobCond, SelectedStep
 
-__all__ = [
-    "in_numbers",
-    "is_job_selected",
-    "job_conditions",
-    "parse_numbers",
-    "selected_array_task",
-    "with_default_window",
-]
-
 job = t.jobs.c
 
 

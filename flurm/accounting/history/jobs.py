@@ -41,8 +41,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import JobCondFlag
 from protocol.errno import Errno
 
-__all__ = ["ActiveJob", "end_runaway_jobs", "find_active_jobs", "find_jobs", "modify_jobs"]
-
 FETCH_BATCH_SIZE = 100
 _JOB_COLUMNS = [name for name in t.jobs.c.keys() if name in wire.DbJob.__struct_fields__]  # noqa: SIM118
 _STEP_COLUMNS = [name for name in t.steps.c.keys() if name in wire.DbStep.__struct_fields__]  # noqa: SIM118

@@ -24,8 +24,6 @@ from protocol import messages as wire
 from protocol.constants import NODE_STATE_BASE
 from protocol.dbd_constants import EventCondFlag, EventType
 
-__all__ = ["get_audit_records", "get_events", "get_reservations", "get_transactions"]
-
 _JOB_ID_ITEM = re.compile(r"[^,\[]+(?:\[[^]]*])?")
 """Matches one item of a job list such as `7,12_[1,3]`."""
 _NUMBER_BOUNDARY = r"(?!(?<=\d)\d)"

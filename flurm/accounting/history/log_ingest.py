@@ -19,8 +19,6 @@ from flurm.core.records.enums import JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.messages import DbdJobStart, DbdJobSuspend, DbReservation
 
-__all__ = ["applied_index", "cancel_runs", "ingest_batches", "resync_history"]
-
 _BAD_VALUE_ERRORS = (sa.exc.StatementError, OverflowError, ValueError)
 
 

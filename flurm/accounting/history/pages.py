@@ -13,17 +13,6 @@ from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
 from flurm.slurm.periods import DAY, HOUR, MONTH, day_start, hour_start, month_start
 
-__all__ = [
-    "Page",
-    "PageCursor",
-    "drop_outdated_rows",
-    "dump_pages",
-    "initial_cursor",
-    "load_page",
-    "make_page",
-    "read_page",
-]
-
 PAGE_ROWS = 1000
 MAX_PAGE_BYTES = 4 << 20
 MAX_ROWS_SCANNED = 100_000

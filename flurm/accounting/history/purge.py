@@ -25,8 +25,6 @@ from flurm.slurm.periods import HOUR_S, day_start, hour_start, month_start
 from flurm.storage.files import make_directory, write_atomically
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag
 
-__all__ = ["load_archive_file", "purge_next_batch"]
-
 _AGE_COLUMNS: dict[str, list[Any]] = {
     "event": [t.events.c.end],
     "job": [t.jobs.c.end, t.texts.c.time],

@@ -15,8 +15,6 @@ from flurm.accounting.history.database import Database, upsert
 from flurm.accounting.history.ingest import EventWriter
 from flurm.core.records.registry import INITIAL_REGISTRY, Registry, Row
 
-__all__ = ["RegistryRolledBackError", "check_continuity", "check_writable", "commit_rows", "load_latest"]
-
 _row_decoder: msgspec.json.Decoder[Row] = msgspec.json.Decoder(Row)
 
 

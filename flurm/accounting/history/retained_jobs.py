@@ -16,8 +16,6 @@ from flurm.accounting.registry.transaction import RegistryTransaction
 from flurm.core.records import encoding
 from flurm.core.records.jobs import Job
 
-__all__ = ["IS_RETAINED", "RetainedJobs", "expire", "find_retained_jobs"]
-
 MAX_BYTES_PER_USER = 256 << 20
 """Beyond this, a user's oldest rows expire early."""
 MAX_RECORDS, MAX_RECORD_BYTES = 10_000, 32 << 20

@@ -28,8 +28,6 @@ from flurm.slurm import tres
 from flurm.slurm.periods import DAY, HOUR, HOUR_S, MONTH, day_start, hour_start, month_start
 from protocol.constants import NODE_STATE_BASE
 
-__all__ = ["ASSOCIATION", "CLUSTER", "SECONDS_COLUMNS", "WCKEY", "roll_up_due", "roll_up_range"]
-
 CLUSTER, ASSOCIATION, WCKEY = range(3)
 """Values of the `whose` column. `id` and `part` hold the association and QOS ids, or the uid and wckey name."""
 SECONDS_COLUMNS = ("alloc_secs", "down_secs", "pdown_secs", "idle_secs", "plan_secs", "over_secs")

@@ -17,8 +17,6 @@ from protocol import messages as wire
 from protocol.constants import JOB_STATE_BASE, NO_VAL, SIG_OOM, JobStateFlag
 from protocol.dbd_constants import DbJobFlag
 
-__all__ = ["job_end_row", "job_start_row", "step_end_row", "step_start_row"]
-
 Row = dict[str, Any]
 _JOB_FIELDS = """
     account alloc_nodes array_job_id array_max_tasks array_task_id array_task_pending array_task_str constraints

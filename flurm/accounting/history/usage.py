@@ -22,8 +22,6 @@ from protocol import messages as wire
 from protocol.dbd_constants import AssocCondFlag
 from protocol.versions import Version
 
-__all__ = ["attach_association_usage", "get_clusters", "get_wckeys"]
-
 u = t.usage.c
 _MAX_ZONE_SPREAD_S = 26 * HOUR_S
 """The largest difference between two time zones."""

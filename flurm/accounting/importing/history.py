@@ -19,8 +19,6 @@ from flurm.core.records.registry import CPU, Registry
 from flurm.slurm import tres
 from protocol.constants import INFINITE, NO_VAL
 
-__all__ = ["convert_rows", "read_tables"]
-
 _RENAMED_COLUMNS = {
     "job_db_inx": "db_index", "id_job": "jobid", "job_name": "jobname", "id_assoc": "associd", "id_qos": "qosid",
     "id_array_job": "array_job_id", "id_array_task": "array_task_id", "id_resv": "resvid", "id_user": "uid",

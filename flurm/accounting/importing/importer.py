@@ -20,8 +20,6 @@ from flurm.accounting.importing.registry import read_registry
 from flurm.accounting.importing.source import open_slurmdbd_database
 from flurm.core.records.registry import INITIAL_REGISTRY, TABLES, Registry
 
-__all__ = ["ImportCounts", "import_slurmdbd"]
-
 BATCH_SIZE = 2000
 _SCHEMA_TABLES = {"convert_version_table", "table_defs_table"}
 _NOT_EMPTY_MESSAGE = "flurmdbd's database already contains accounts; import into an empty database"

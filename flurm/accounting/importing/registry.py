@@ -14,8 +14,6 @@ from flurm.util.comma_lists import split_commas
 from protocol.dbd_constants import AccountFlag, AssocFlag
 from protocol.messages import DbAssocMembers, DbQos
 
-__all__ = ["read_registry"]
-
 _WIRE_FIELD_BY_COLUMN = {
     "shares": "shares_raw", "max_jobs_per_user": "max_jobs_pu", "max_submit_jobs_per_user": "max_submit_jobs_pu",
     "max_wall_duration_per_job": "max_wall_pj",

@@ -15,8 +15,6 @@ from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, create_engine
 
-__all__ = ["NOT_IMPORTED", "SlurmdbdReader", "needs_import", "open_slurmdbd_database", "url_needs_import"]
-
 NOT_IMPORTED = "this database contains slurmdbd's data: import it with `flurm import --accounting`"
 _SLURMDBD_MARKER_TABLE = "acct_coord_table"
 

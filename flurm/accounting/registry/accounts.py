@@ -20,8 +20,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AccountFlag
 from protocol.errno import Errno
 
-__all__ = ["add", "add_coordinators", "add_on_clusters", "get", "modify", "remove", "remove_coordinators"]
-
 
 def _find_matching(cond: wire.DbAccountCond, txn: RegistryTransaction) -> list[Account]:
     """Return the accounts that match a sacctmgr filter's names, descriptions and organizations."""

@@ -32,19 +32,6 @@ from protocol.dbd_constants import AssocFlag, ProblemType
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = [
-    "add",
-    "add_all",
-    "format_association",
-    "get_problems",
-    "modify",
-    "remove",
-    "remove_rows",
-    "target_clusters",
-    "update",
-    "validate_qos_ids",
-]
-
 
 def format_association(row: Association, width: int = 20) -> str:
     """Format an association as a line of sacctmgr's list of changes."""

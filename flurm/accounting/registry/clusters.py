@@ -13,8 +13,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
-
 
 def _find_matching(cond: wire.DbClusterCond, txn: RegistryTransaction) -> list[ClusterRecord]:
     """Return the clusters that match a filter's names, versions, federations, classification and flags."""

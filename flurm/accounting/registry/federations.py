@@ -17,8 +17,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import FederationState
 from protocol.errno import Errno
 
-__all__ = ["NO_MEMBERSHIP", "add", "get", "modify", "remove", "requested_membership"]
-
 NO_MEMBERSHIP = {"federation": "", "fed_id": 0, "fed_state": int(FederationState.NA)}
 """The membership fields of a cluster that is in no federation."""
 

@@ -32,8 +32,6 @@ from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 
-__all__ = ["diff_rows", "fetch_changed_rows", "fetch_registry_rows"]
-
 
 def fetch_registry_rows(
     call_dbd: Callable[[int, Any], Any],

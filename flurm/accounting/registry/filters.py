@@ -13,8 +13,6 @@ from flurm.core.records.registry import Association, Registry
 from protocol.dbd_constants import AssocCondFlag as Flag
 from protocol.messages import DbAssocCond, DbAssocMembers
 
-__all__ = ["condition_flags", "find_associations", "visible_associations", "wants_usage", "with_descendants"]
-
 _FLAG_BY_LEGACY_FIELD = {
     "with_deleted": Flag.WITH_DELETED,
     "with_usage": Flag.WITH_USAGE,

@@ -17,8 +17,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import QosCondFlag, QosFlag
 from protocol.errno import Errno
 
-__all__ = ["add", "apply_flag_changes", "get", "modify", "remove"]
-
 _MAX_JOBS_LISTED = 20
 
 

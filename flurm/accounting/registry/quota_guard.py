@@ -10,8 +10,6 @@ from flurm.accounting.registry.transaction import access_denied_error
 from flurm.core.policy.quotas import quota_in, quotas_by_user
 from flurm.core.records.registry import Association, Registry
 
-__all__ = ["check_quotas_kept"]
-
 
 def check_quotas_kept(before: Registry, after: Registry) -> None:
     """Raise `PersistentRpcError` if a change sets, alters or removes a quota, or takes an account out of one."""

@@ -15,8 +15,6 @@ from protocol.dbd_constants import ResourceFlag
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = ["add", "get", "modify", "remove"]
-
 
 def _matches_name_and_server(row: SharedResource, cond: wire.DbResCond) -> bool:
     """Return whether the resource's `name@server` matches the filter.

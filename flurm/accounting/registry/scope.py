@@ -18,8 +18,6 @@ from flurm.core.records.registry import Registry
 from protocol.dbd_constants import UpdateType
 from protocol.messages import DbUpdateObject
 
-__all__ = ["EVERYTHING", "NOTHING", "Scope", "scope_of_updates"]
-
 MAX_NAMES = 1000
 """A change to more users and accounts than this is read without a filter."""
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9_.@$+ -]+")

@@ -19,14 +19,6 @@ from protocol.errno import Errno
 from protocol.messages import DbdLines, DbTxn
 from protocol.versions import NEWEST
 
-__all__ = [
-    "RegistryTransaction",
-    "access_denied_error",
-    "list_reply",
-    "no_change_error",
-    "validate_name",
-]
-
 MAX_NAME_LENGTH = 128
 
 

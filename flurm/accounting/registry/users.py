@@ -28,8 +28,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 from protocol.errno import Errno
 
-__all__ = ["add", "add_on_clusters", "get", "modify", "remove"]
-
 
 def _find_matching(cond: wire.DbUserCond, txn: RegistryTransaction, clusters: NameList = None) -> list[User]:
     """Return the users that match a filter, comparing defaults on `clusters` or on all clusters."""

@@ -15,8 +15,6 @@ from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
 
-__all__ = ["add", "add_all", "find_wckeys", "format_wckey", "remove", "resolve_job_wckey"]
-
 
 def format_wckey(row: WcKey) -> str:
     """Format a wckey as a line of sacctmgr's list of changes."""

@@ -19,8 +19,6 @@ from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers, DbQos
 from protocol.versions import Version
 
-__all__ = ["apply_record", "changed_names", "exceeds_ancestors", "resolve_relative", "to_wire_fields", "with_inherited"]
-
 _UNSET: dict[type, dict[str, Any]] = {
     DbAssocMembers: {"shares_raw": 1, "def_qos_id": 0, "priority": INFINITE},
     DbQos: {

@@ -10,8 +10,6 @@ from typing import TypeVar
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Association, Row, WcKey
 
-__all__ = ["NameList", "capitalized_names", "list_rows", "lowercase_names", "matches_filter", "rows_of_users"]
-
 R = TypeVar("R", bound=Row)
 _Owned = TypeVar("_Owned", Association, WcKey)
 NameList = Sequence[str | None] | None

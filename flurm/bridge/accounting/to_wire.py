@@ -25,11 +25,6 @@ from protocol.dbd_constants import ClusterFlag, ResourceType
 from protocol.versions import OLDEST, Version
 from protocol.wire import Bits
 
-__all__ = [
-    "RegistryView",
-    "resource_record",
-]
-
 _BOUNDS_CACHE = StateCache[None, dict[str, list[int]]]("associations")
 
 

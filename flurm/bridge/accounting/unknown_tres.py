@@ -12,8 +12,6 @@ from flurm.net.persistent import PersistentRpcError
 from protocol.errno import Errno
 from protocol.messages import DbAssocMembers, DbQos
 
-__all__ = ["omit", "reject"]
-
 
 def reject(request: DbAssocMembers | DbQos, registry: Registry) -> None:
     """Raise `PersistentRpcError` if the request sets a limit on an unknown TRES. Removing such a limit is allowed."""

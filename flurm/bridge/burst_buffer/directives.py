@@ -17,8 +17,6 @@ from flurm.slurm import name_service
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = ["MAX_BUFFER_BYTES", "expand_directives", "insert_directives", "parse_buffer_request"]
-
 MAX_DIRECTIVES_LENGTH = 8192
 MAX_BUFFER_BYTES = 1 << 60
 _LEADING_COMMENTS = re.compile(r"(?:#.*|\n)*+")

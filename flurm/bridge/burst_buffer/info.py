@@ -13,8 +13,6 @@ from flurm.core.records.jobs import Job
 from protocol import messages as wire
 from protocol.constants import NO_VAL, BurstBufferFlag, BurstBufferState, MessageType, PrivateData
 
-__all__ = ["burst_buffer_info"]
-
 
 def burst_buffer_info(request: object, context: Context) -> RpcResponse:
     """Handle REQUEST_BURST_BUFFER_INFO. If buffers or jobs are private, users see only their own."""

@@ -21,8 +21,6 @@ from flurm.slurm.sanitize import restore_record, restore_text
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 
-__all__ = ["ScriptCall", "ScriptResult", "build_job_call", "result_to_command"]
-
 MAX_POOLS, MAX_ERROR_LENGTH = 1000, 1024
 """Bounds on the script output that is written to the replicated log."""
 _DEFAULT_ARGUMENTS = "job_id script uid gid job_info"

@@ -11,8 +11,6 @@ from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, DependencyState, DependencyType
 from protocol.siblings import DEPEND_FLAG_OR, DEPEND_FLAG_REMOTE
 
-__all__ = ["dependencies_from_wire", "dependencies_to_wire", "parse_remote_dependencies"]
-
 _KINDS = {
     "after": DependencyType.AFTER,
     "afterany": DependencyType.AFTER_ANY,

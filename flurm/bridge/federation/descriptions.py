@@ -15,8 +15,6 @@ from protocol.constants import NO_VAL, SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription, StepId
 from protocol.versions import Version
 
-__all__ = ["build_job_description", "build_partial_description", "clear_controller_defaults", "rebuild_request"]
-
 _MEMORY_FIELDS = ("memory_per_node_mib", "memory_per_cpu_mib")
 _ALWAYS_SENT = {"min_cpus", "min_nodes", "requeue", "mail_type"}
 """Sent even if they have their default value, because the sibling's default may differ."""

@@ -33,8 +33,6 @@ from protocol.constants import JOB_STATE_BASE, NICE_OFFSET, NO_VAL, JobStateFlag
 from protocol.siblings import SiblingBatchItem, SiblingMessageType
 from protocol.versions import Version, is_supported
 
-__all__ = ["SubmitPluginRunner", "parse_sibling_item"]
-
 SubmitPluginRunner = Callable[[wire.JobDescription, Job | None, Context], PluginResult]
 """Runs the site's job submit plugins on a job description."""
 _PLUGIN_REJECTION = Rejected(Refusal.ACCESS_DENIED)

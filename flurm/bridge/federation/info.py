@@ -10,8 +10,6 @@ from flurm.core.records.registry import ClusterRecord
 from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES, MessageType
 
-__all__ = ["cluster_record", "federation_info"]
-
 
 def federation_info(request: None, context: Context) -> RpcResponse:
     """Handle REQUEST_FED_INFO (`scontrol show federation`)."""

@@ -30,8 +30,6 @@ from protocol.constants import (
 from protocol.schema import Record
 from protocol.siblings import SiblingBatchItem, SiblingMessageType
 
-__all__ = ["UNBATCHED_TYPES", "build_sibling_item", "build_sync_item"]
-
 UNBATCHED_TYPES = (MessageType.REQUEST_SIB_JOB_LOCK, MessageType.REQUEST_SIB_JOB_UNLOCK)
 """Message types that are never sent in a batch."""
 

@@ -14,8 +14,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, JobStateFlag, MessageType
 from protocol.schema import Record
 
-__all__ = ["reroute_request"]
-
 _NUMBER = re.compile(r"\+?([0-9]{1,10})")
 
 

@@ -16,8 +16,6 @@ from protocol.layout import iter_fields, resolve_layout
 from protocol.messages import BuildInfoResponse, ConfigKeyPair, ConfigPluginParams, JobDefaults
 from protocol.schema import u8, u16, u32, u64
 
-__all__ = ["build_info"]
-
 
 def build_info(config: Config, version: int, now_s: int, *, started_s: int, next_job_id: int) -> BuildInfoResponse:
     """Build the RESPONSE_BUILD_INFO record for a client of `version`."""

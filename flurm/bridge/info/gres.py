@@ -12,8 +12,6 @@ from flurm.core.select.gres_select import remap_grants
 from flurm.core.select.partition_cpu_limits import socket_masks
 from protocol.versions import Version
 
-__all__ = ["format_gres_used", "format_job_gres_detail", "format_job_gres_total", "format_node_gres"]
-
 _T = TypeVar("_T", Device, Grant)
 
 

@@ -25,8 +25,6 @@ from protocol.chunked_body import Body, make_body
 from protocol.codec import unpack
 from protocol.messages import JobInfo, JobInfoResponse
 
-__all__ = ["MIN_JOBS", "export_jobs", "is_export", "read_export"]
-
 MIN_JOBS = 500
 """A shorter listing is not worth serializing the nodes and accounts."""
 BATCH_SIZE = 256

@@ -12,8 +12,6 @@ from protocol.constants import (
     ShowFlag,
 )
 
-__all__ = ["in_listing_order", "is_hidden", "is_revoked", "without_hidden_jobs"]
-
 
 def is_hidden(cluster: Cluster, job: Job, show_flags: int, denied: frozenset[str] = frozenset()) -> bool:
     """Return whether a job info response (`squeue`) omits a job.

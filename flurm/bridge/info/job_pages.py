@@ -20,8 +20,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import iter_changed_jobs
 from flurm.util.throttle import LargeDict, backing_off
 
-__all__ = ["JobPage", "JobPages"]
-
 PAGE_SIZE = 128
 
 _serials = count()

@@ -21,8 +21,6 @@ from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry
 from flurm.util.throttle import LargeDict
 
-__all__ = ["JobRecords"]
-
 K = TypeVar("K")
 V = TypeVar("V")
 

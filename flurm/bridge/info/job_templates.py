@@ -35,8 +35,6 @@ from protocol.errors import EncodeError
 from protocol.messages import JobInfo
 from protocol.template import PACK_ERRORS, PartialEncoding, RecordTemplate
 
-__all__ = ["UNENCODABLE_COMMENT", "JobEncoder"]
-
 UNENCODABLE_COMMENT = "some fields of this job cannot be shown"
 MAX_TEMPLATES = 1024
 """The maximum number of cached templates (2 KiB each), and of cached placements.

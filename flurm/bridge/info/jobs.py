@@ -52,24 +52,6 @@ from protocol.messages import JobInfo, JobResources, StepId
 from protocol.versions import Version
 from protocol.wire import Bits
 
-__all__ = [
-    "REASON_CODES",
-    "SpecInfoCache",
-    "expected_duration_s",
-    "has_unknown_eligible_time",
-    "job_info",
-    "job_run_time_s",
-    "placement_values",
-    "reason_code",
-    "remaining_nodes",
-    "script_values",
-    "set_placement_values",
-    "set_script_values",
-    "shared_job_info",
-    "time_limit_min",
-    "wire_array_throttle",
-]
-
 UserNameLookup = Callable[[int], str | None]
 
 REASON_CODES: dict[str, int] = {}

@@ -14,9 +14,6 @@ from collections.abc import Callable
 
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["ChangeTracker", "job_tables", "node_tables", "partition_tables"]
-
-
 TrackedTables = tuple[int, tuple[object, ...]]
 """The cluster's time of the last change, and the tables that a listing is built from."""
 

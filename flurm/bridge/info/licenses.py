@@ -6,8 +6,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.select import licenses
 from protocol.messages import LicenseInfo, LicenseInfoResponse
 
-__all__ = ["licenses_response"]
-
 
 def licenses_response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
     """List every configured license with its usage, sorted by name."""

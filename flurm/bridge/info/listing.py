@@ -14,8 +14,6 @@ from flurm.core.records.jobs import Job
 from flurm.util.throttle import LargeDict, backing_off
 from protocol.chunked_body import Body, Chunk, make_body
 
-__all__ = ["JobListing", "build_listing", "encode_header"]
-
 encode_header = Struct(">Iqq").pack
 """Encodes the record count, the update time and the time of the last backfill cycle."""
 

@@ -34,19 +34,6 @@ from protocol.messages import AcctGatherEnergy, ExtSensorsData, NodeInfo, NodeIn
 from protocol.versions import Version
 from protocol.wire import Bits
 
-__all__ = [
-    "NEXT_STATES",
-    "NodeInfoCache",
-    "NodeLoad",
-    "derived_node_flags",
-    "hidden_nodes",
-    "node_alias_list",
-    "node_info",
-    "nodes_response",
-    "one_node_response",
-    "wire_node_state",
-]
-
 
 class NodeLoad(NamedTuple):
     """A node's last reported load average (in hundredths), free memory and power consumption."""

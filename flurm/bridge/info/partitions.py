@@ -23,8 +23,6 @@ from protocol.constants import (
 from protocol.messages import JobDefaults, PartitionInfo, PartitionInfoResponse
 from protocol.versions import Version
 
-__all__ = ["PartitionInfoCache", "in_configured_order", "partition_info", "partitions_response"]
-
 _CONFIGURATION = attrgetter("node_order", "partitions", "settings", "scheduling", "registry.tres", "registry.resources")
 _HARDWARE = attrgetter("cpus", "job_cpus", "real_memory_mib", "devices")
 

@@ -17,8 +17,6 @@ from flurm.core.records.jobs import Job
 from flurm.util.throttle import LargeDict, backing_off
 from protocol.chunked_body import Body, Chunk, make_body
 
-__all__ = ["PriorityListing", "factors_body"]
-
 _INPUTS = attrgetter(
     *("machine_version", "settings", "scheduling", "partitions", "registry"),
     *(f"priority_state.{name}" for name in ("calculated_s", "fair_shares", "highest", "totals")),

@@ -20,16 +20,6 @@ from protocol.constants import (
 from protocol.field_constants import JobOversubscribe
 from protocol.messages import JobInfo
 
-__all__ = [
-    "SPLIT_SHARING_MODES",
-    "fill_requested_resources",
-    "job_sharing_mode",
-    "reported_memory",
-    "requested_cpus",
-    "requested_memory",
-    "requested_memory_mib",
-]
-
 SPLIT_SHARING_MODES: dict[int, tuple[int, int]] = {
     JobShared.NONE: (1, 0), JobShared.OK: (0, 1), JobShared.USER: (2, 0), JobShared.MCS: (3, 0), JobShared.TOPO: (4, 0),
 }  # fmt: skip

@@ -24,19 +24,6 @@ from protocol.hostlist import fold
 from protocol.messages import JobResources
 from protocol.wire import Bits
 
-__all__ = [
-    "NodeSizes",
-    "NodeSizesCache",
-    "cpu_groups",
-    "format_tres_amounts",
-    "format_tres_memory",
-    "has_default_cpus",
-    "job_resources",
-    "node_bits",
-    "node_list",
-    "node_sizes_for",
-]
-
 
 class NodeSizes(NamedTuple):
     """The extreme per-node sizes and the distinct device sets of a group of nodes. Sizes are 0 if empty."""

@@ -49,8 +49,6 @@ from protocol.chunked_body import Body, Chunk, ChunkedBody
 from protocol.constants import MessageType, ShowFlag
 from protocol.versions import Version
 
-__all__ = ["ListingFilter", "ResponseCache"]
-
 MAX_VARIANTS = 8
 """The number of (version, flags) combinations to cache. The least recently used is evicted first."""
 MAX_WARM_VARIANTS = 2

@@ -12,8 +12,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from protocol.messages import StatsResponse
 
-__all__ = ["BackfillStats", "Counters", "RpcStats", "SchedulerStats", "stats_response"]
-
 _EXIT_REASONS = 6
 _BACKFILL_EXIT_REASONS = 6
 _MAX_UINT32 = 0xFFFFFFFF

@@ -55,17 +55,6 @@ from protocol.messages import (
 from protocol.versions import Version, spoken_by
 from protocol.wire import Bits
 
-__all__ = [
-    "NameResolver",
-    "build_allocation_record",
-    "build_step_layout",
-    "end_time",
-    "job_states",
-    "ready_bits",
-    "step_layout",
-    "steps_response",
-]
-
 
 class NameResolver(Protocol):
     """A cached lookup of user and group names that never blocks for long."""

@@ -19,8 +19,6 @@ from protocol.messages import (
 )
 from protocol.versions import Version
 
-__all__ = ["format_topology_yaml", "topology_response"]
-
 _PLUGINS = {
     "topology/tree": TopologyPlugin.TREE,
     "topology/block": TopologyPlugin.BLOCK,

@@ -13,8 +13,6 @@ from flurm.core.jobs.defaults import partition_names, with_defaults
 from flurm.core.records.jobs import JobSpec
 from protocol.constants import NO_VAL16
 
-__all__ = ["is_sampling_too_rare"]
-
 
 def is_sampling_too_rare(spec: JobSpec, context: Context) -> bool:
     """Return whether a job with a memory limit samples its tasks less often than the site allows."""

@@ -23,16 +23,6 @@ from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno
 from protocol.tls_streams import split_pin
 
-__all__ = [
-    "allocate",
-    "allocate_het_job",
-    "build_allocation_response",
-    "cancel_if_immediate",
-    "immediate_error",
-    "initial_response",
-    "is_evaluated",
-]
-
 _PENDING_ERRORS = {
     Reason.PARTITION_CONFIG: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
     Reason.PARTITION_NODE_LIMIT: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,

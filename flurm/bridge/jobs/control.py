@@ -51,8 +51,6 @@ from protocol.fault_tolerance import STOP_WAITING_FLAG
 from protocol.hostlist import HostlistError, expand_untrusted
 from protocol.versions import Version
 
-__all__ = ["cancel_step", "jobs_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
-
 _HOLD_KINDS = {ALLOC_SID_ADMIN_HOLD: "admin", ALLOC_SID_USER_HOLD: "user"}
 
 

@@ -6,8 +6,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from protocol.constants import CpuBind
 
-__all__ = ["default_cpu_bind"]
-
 
 def default_cpu_bind(job: Job, cluster: Cluster, config: Config) -> int:
     """Return the CpuBind that the job's nodes agree on, else the partition's, else TaskPluginParam's.

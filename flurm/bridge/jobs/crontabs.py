@@ -22,8 +22,6 @@ from protocol.errno import Errno
 from protocol.fault_tolerance import directive_lines, line_number
 from protocol.field_constants import CronFlag
 
-__all__ = ["get_crontab", "job_descriptions", "parse_cron_entry", "update_crontab"]
-
 MAX_ENTRIES, MAX_CHARACTERS = 500, 256 * 1024
 
 

@@ -24,18 +24,6 @@ from protocol.container_images import IMAGE_COMMENT
 from protocol.fault_tolerance import DIRECTIVE, INPUTS_COMMENT, format_arguments
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
-__all__ = [
-    "FIELDS",
-    "SPECIAL_FIELDS",
-    "Changes",
-    "JobField",
-    "fields_from_desc",
-    "fields_from_info",
-    "script_from_desc",
-    "spec_to_info",
-    "split_fields",
-]
-
 Changes = dict[str, object]
 _MULTI_CORE = "boards_per_node"
 """The field of JobInfo that holds the nested MultiCoreData record."""

@@ -32,8 +32,6 @@ from protocol.constants import NO_VAL16
 from protocol.hostlist import HostlistError, expand_untrusted, fold, fold_sorted
 from protocol.messages import JobDescription
 
-__all__ = ["MAX_FIELD_LENGTHS", "has_ordinary_texts", "is_too_long", "parse_dependencies", "parse_job_desc"]
-
 MAX_NAME_LEN, MAX_PATH_LEN, MAX_LINE_LEN = 1024, 4096, 128 * 1024
 """The maximum lengths of a name, a path and a command line, in characters."""
 MAX_FIELD_LENGTHS = {

@@ -12,8 +12,6 @@ from flurm.core.records.jobs import Job
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import CrontabUpdateRequest, JobDescription, JobDescriptionList
 
-__all__ = ["is_het_request", "join_plugin_messages", "plugin_targets"]
-
 
 def is_het_request(record: object) -> bool:
     """Return whether a request is for a heterogeneous job."""

@@ -24,8 +24,6 @@ from protocol.constants import NICE_OFFSET, NO_VAL
 from protocol.credential import format_sluid
 from protocol.versions import NEWEST
 
-__all__ = ["job_rec", "part_list", "qos_priority", "read_job_script", "reservations"]
-
 Fields = dict[str, Any]
 _JOB_ALIASES = {
     "gres": "tres_per_node", "gres_req": "tres_req_str", "gres_used": "gres_total",

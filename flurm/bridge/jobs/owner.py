@@ -43,20 +43,6 @@ from protocol.constants import NO_VAL, NOBODY
 from protocol.messages import JobDescription
 from protocol.versions import Version
 
-__all__ = [
-    "Owner",
-    "authorize_owner",
-    "check_job_group",
-    "check_job_user",
-    "check_targets",
-    "group_approval_changes",
-    "hold_for_unknown_user",
-    "hold_for_unverified_group",
-    "note_unknown_user",
-    "requested_owner",
-    "with_unverified_group",
-]
-
 _UNKNOWN_USER_NOTE = re.compile(r"run \d+ failed to launch because uid \d+ ")
 
 

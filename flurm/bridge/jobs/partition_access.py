@@ -14,8 +14,6 @@ from flurm.sched.partition_access import check_partition_access
 from flurm.slurm import name_service
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["client_host", "client_host_for_display", "filter_allowed_partitions"]
-
 
 def client_host(context: Context) -> str | None:
     """Return the client's host name as this controller resolves it, ignoring the name in the request."""

@@ -24,8 +24,6 @@ from protocol.codec import pack
 from protocol.constants import NICE_OFFSET, NO_VAL, MessageType, PrivateData, ShowFlag
 from protocol.messages.stats import PriorityFactors, PriorityFactorsObject
 
-__all__ = ["priority_factors"]
-
 _FACTOR_INPUTS = attrgetter(
     *("spec", "state", "flags", "partition", "priority", "has_fixed_priority"),
     *("eligible_s", "accrue_s", "resubmitted_s", "submit_s", "retries_used"),

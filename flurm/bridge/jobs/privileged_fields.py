@@ -13,8 +13,6 @@ from flurm.core.records.enums import Refusal
 from protocol.constants import NICE_OFFSET, NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = ["check_before_plugins", "check_submission", "check_update", "grants_priority"]
-
 
 def check_before_plugins(record: JobDescription, context: Context, *, is_update: bool) -> Rejected | None:
     """Reject operator-only job fields from an ordinary user before the job submit plugins run.

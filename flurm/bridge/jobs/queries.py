@@ -31,20 +31,6 @@ from protocol.constants import ARRAY_NO_TASK, NO_VAL, MessageType, PrivateData, 
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = [
-    "allocation_info",
-    "batch_script",
-    "het_allocation_info",
-    "job_end_time",
-    "job_info",
-    "job_info_single",
-    "job_ready",
-    "job_state",
-    "job_user_info",
-    "step_info",
-    "step_layout",
-]
-
 _NO_SUCH_JOB = rc_response(Errno.ESLURM_INVALID_JOB_ID)
 
 

@@ -13,8 +13,6 @@ from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES
 from protocol.versions import NEWEST
 
-__all__ = ["remote_cluster_name", "with_remote_addresses"]
-
 
 def remote_cluster_name(name: str | None, cluster: Cluster) -> str | None:
     """Return the cluster name from a request, or None if it is missing or names this cluster."""

@@ -21,8 +21,6 @@ from flurm.core.records.state_cache import StateCache
 from flurm.slurm import name_service
 from protocol.messages import JobDescription
 
-__all__ = ["PER_JOB_FIELDS", "translate_once"]
-
 PER_JOB_FIELDS = (
     "name", "comment", "submit_line", "work_dir", "std_in", "std_out", "std_err", "argv", "script", "environment",
     "array_inx", "dependency", "step_id", "crontab_entry",

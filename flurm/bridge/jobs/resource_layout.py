@@ -16,8 +16,6 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.wire import Bits
 
-__all__ = ["get_resource_layout"]
-
 
 def get_resource_layout(request: wire.JobIdRequest, context: Context) -> RpcResponse:
     """Handle REQUEST_RESOURCE_LAYOUT from the job's owner or an operator."""

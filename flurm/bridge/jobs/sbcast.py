@@ -23,8 +23,6 @@ from protocol.credential import sign_sbcast_credential
 from protocol.errno import Errno
 from protocol.hostlist import fold
 
-__all__ = ["issue_credential"]
-
 
 def issue_credential(record: wire.SelectedStep, context: Context) -> RpcResponse:
     """Handle REQUEST_JOB_SBCAST_CRED: sign a credential for a job's or step's nodes until the job ends."""

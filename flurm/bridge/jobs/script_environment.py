@@ -29,8 +29,6 @@ from protocol.constants import JobExclusive
 from protocol.hostlist import expand, fold, fold_sorted
 from protocol.spank import sanitize_control_env
 
-__all__ = ["build_script_request"]
-
 _FALLBACK_MAIL_PROGRAM = "/usr/bin/mail"
 
 

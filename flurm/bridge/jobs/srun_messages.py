@@ -8,8 +8,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.schema import Record
 
-__all__ = ["build_srun_messages"]
-
 
 def build_srun_messages(
     event: SrunEvent, job_id: int, step_id: int | None, text: str, now_s: int

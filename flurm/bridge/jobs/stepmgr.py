@@ -16,8 +16,6 @@ from protocol.constants import MessageType
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["reroute_to_stepmgr", "stepmgr_to_forward_to"]
-
 
 def reroute_to_stepmgr(msg_type: int, record: Record | None, context: Context) -> RpcResponse | None:
     """Return a response that redirects the client to the job's stepmgr.

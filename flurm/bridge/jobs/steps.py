@@ -44,8 +44,6 @@ from protocol.schema import Record
 from protocol.tls_streams import split_pin
 from protocol.versions import Version
 
-__all__ = ["build_create_response", "create", "subscribe_drained", "update"]
-
 _INFINITE16 = 0xFFFF
 _NO_SWITCH = 100
 _MAX_DISPLAY_LEN = 1024

@@ -16,8 +16,6 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.select.licenses import may_request
 
-__all__ = ["check_job_request", "check_license_totals", "check_step_licenses", "check_syntax"]
-
 _COUNT = r"\+?[0-9]{1,15}(?i:[kmgtp](?:i?b)?)?"
 _ITEM = re.compile(
     rf"""

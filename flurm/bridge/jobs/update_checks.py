@@ -19,11 +19,6 @@ from flurm.slurm.array_tasks import parse_array_throttle
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = [
-    "check_gres_node_count",
-    "check_values",
-]
-
 
 def check_values(record: JobDescription, target: Target, jobs: list[Job], context: Context) -> Rejected | None:
     """Return a rejection if a job update's values are invalid for the selected jobs, otherwise None.

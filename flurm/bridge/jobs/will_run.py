@@ -24,8 +24,6 @@ from flurm.slurm import name_service
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, PrivateData
 
-__all__ = ["existing_job_id", "explain_for_caller", "handle_will_run"]
-
 
 def existing_job_id(record: wire.JobDescription) -> int | None:
     """Return the ID of the existing job that a will-run test refers to, or None for a new job."""

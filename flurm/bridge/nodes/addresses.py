@@ -22,8 +22,6 @@ from protocol.errno import Errno
 from protocol.hostlist import HostlistError, count, expand, fold
 from protocol.wire import Address
 
-__all__ = ["node_alias_addrs", "resolve_node_address"]
-
 
 def node_alias_addrs(request: wire.NodeAliasAddrs, context: Context) -> RpcResponse:
     """Handle REQUEST_NODE_ALIAS_ADDRS. With PrivateData=nodes, the caller needs a job on every node."""

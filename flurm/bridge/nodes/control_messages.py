@@ -29,16 +29,6 @@ from protocol.credential import make_job_credential
 from protocol.hostlist import fold
 from protocol.versions import Version
 
-__all__ = [
-    "build_notify",
-    "build_reboot",
-    "build_signal",
-    "build_step_timeout",
-    "build_subtree_complete",
-    "build_suspend",
-    "build_termination",
-]
-
 _ALL_STEPS_22_05 = 40001
 """22.05 selects all steps of a job with the ID after the last possible one (MaxStepCount is 40000)."""
 

@@ -28,8 +28,6 @@ from protocol.credential import NodeCores, make_credential_body
 from protocol.hostlist import fold
 from protocol.versions import Version
 
-__all__ = ["format_tasks_per_node", "job_credential", "sluid_of", "step_credential", "task_count"]
-
 _YEAR_S = 365 * 24 * 3600
 
 

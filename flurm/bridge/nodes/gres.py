@@ -32,8 +32,6 @@ from protocol.errors import DecodeError
 from protocol.messages.gres import FORMER_TYPE_PREFIX, GRES_MAGIC, plugin_id
 from protocol.wire import Bits
 
-__all__ = ["job_gres_states", "parse_registered_devices", "prolog_gres", "step_gres_states"]
-
 MAX_DEVICES = 1024
 """The maximum number of devices with one GRES name on a node."""
 

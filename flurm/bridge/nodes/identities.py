@@ -20,14 +20,6 @@ from protocol import messages as wire
 from protocol.auth.identity import TokenIdentity
 from protocol.versions import Version
 
-__all__ = [
-    "identity_for_nodes",
-    "job_user_identity",
-    "login_from_token",
-    "missing_groups_error",
-    "with_launch_identity",
-]
-
 
 def login_from_token(identity: TokenIdentity | None) -> UserIdentity | None:
     """Convert a token's identity to the record stored with a job. Return None if there is no identity."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 from flurm.core.records.jobs import JobSpec
 from protocol.field_constants import CpuFrequency, ProfileFlag
 
-__all__ = ["option_variables"]
-
 _FREQUENCY_NAMES = "Low Medium High Highm1 Conservative OnDemand Performance PowerSave UserSpace SchedUtil"
 _FREQUENCIES = {int(CpuFrequency[word.upper()]): word for word in _FREQUENCY_NAMES.split()}
 

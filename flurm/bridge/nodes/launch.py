@@ -42,12 +42,6 @@ from protocol.job_ids import HET_ENV_KEYWORDS
 from protocol.tls_streams import with_pin
 from protocol.versions import NEWEST
 
-__all__ = [
-    "allow_fast_completion",
-    "batch_launch",
-    "prolog_launch",
-]
-
 
 class BlobReader(Protocol):
     """Read access to stored job scripts and environments."""

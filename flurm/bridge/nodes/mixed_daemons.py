@@ -5,8 +5,6 @@ from __future__ import annotations
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 
-__all__ = ["pmi2_variables"]
-
 _MIN_TREE_WIDTH = 2
 
 

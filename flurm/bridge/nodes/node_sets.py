@@ -8,8 +8,6 @@ from flurm.core.nodes.partitions import SIGNS
 from flurm.core.records.nodes import Partition
 from flurm.core.select.node_names import NodeListError, compress, split
 
-__all__ = ["expand_node_sets", "node_set_changes"]
-
 
 def expand_node_sets(text: str | None, context: Context) -> str:
     """Replace each NodeSet in a node list with its nodes, repeating the set's + or - sign for each."""

@@ -24,15 +24,6 @@ from protocol.field_constants import UpdateMode
 from protocol.hostlist import expand, fold
 from protocol.messages import SuspendExcUpdate
 
-__all__ = [
-    "effective_config",
-    "exclude_nodes",
-    "exclude_partitions",
-    "exclude_states",
-    "oversubscribe_name",
-    "resume_file",
-]
-
 
 def exclude_nodes(record: SuspendExcUpdate, context: Context) -> Action:
     """Handle REQUEST_SET_SUSPEND_EXC_NODES."""

@@ -14,14 +14,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 
-__all__ = [
-    "HealthCheckSchedule",
-    "awaits_prologs",
-    "health_check_schedule",
-    "is_check_due_after_boot",
-    "launches_prologs",
-]
-
 
 def launches_prologs(config: Config) -> bool:
     """Return whether the controller must request prologs, as with any PrologFlags value except Serial."""

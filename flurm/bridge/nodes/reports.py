@@ -57,8 +57,6 @@ from protocol.registration_flags import (
     TLS_FLAG,
 )
 
-__all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
-
 _MAX_STATUS, _FAILED = 0xFFFF, 1 << 8
 """A value that is not a valid wait status is treated as a failure."""
 

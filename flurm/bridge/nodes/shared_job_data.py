@@ -15,8 +15,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.hostlist import fold
 
-__all__ = ["SharedJobData", "get_shared_job_data"]
-
 _MIN_CACHED_NODES = 16
 """For jobs with at least this many nodes, the data is computed once instead of per node."""
 

@@ -12,8 +12,6 @@ from flurm.bridge.context import Context
 from protocol.auth import NoneSigner
 from protocol.credential import LaunchSigner
 
-__all__ = ["NULL_SIGNER", "signer_for"]
-
 NULL_SIGNER = NoneSigner(0, 0, "")
 """The signer for credentials that no node verifies."""
 

@@ -29,8 +29,6 @@ from protocol.credential import LaunchSigner, sign_launch_credential
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = ["ACCEPTED_CODES", "RETRYABLE_CODES", "build_step_launch", "encode_launch_blobs", "supports_async_steps"]
-
 STORED_VERSION = Version.V26_05
 ACCEPTED_CODES = (0, Errno.ESLURMD_CREDENTIAL_REPLAYED)
 """A retry uses the same credential, so a node that already has the step reports a replay."""

@@ -11,8 +11,6 @@ from flurm.core.records.enums import NodeFlag, Refusal
 from flurm.core.select.topologies import effective_topologies, unit_assignment
 from flurm.core.select.topology_units import TopologyError
 
-__all__ = ["check_partition_topology", "resolve_node_topology", "with_reported_topology"]
-
 _SETTING = re.compile(r'(?i)(?:^|\s)topology\s*=\s*"?([^\s"]+)')
 
 

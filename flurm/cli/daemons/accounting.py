@@ -44,8 +44,6 @@ from protocol.auth import Authenticator
 from protocol.persist import MAX_INIT_BYTES
 from supervisors import stall_rules
 
-__all__ = ["run"]
-
 ROOT_SUPERVISOR = "flurmdbd_sup"
 
 log = structlog.get_logger(__name__)

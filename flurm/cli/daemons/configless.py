@@ -21,8 +21,6 @@ from protocol.errors import ProtocolError
 from protocol.messages import ConfigRequest, ConfigResponse
 from protocol.versions import Version
 
-__all__ = ["ConfiglessCache", "fetch_config_files", "find_servers"]
-
 CONFIGLESS_DIR = Path("/run/slurm/conf")
 """The directory in which Slurm's commands look for the files that a configless slurmd received."""
 DEFAULT_PORT = 6817

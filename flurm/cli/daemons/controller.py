@@ -44,8 +44,6 @@ from flurm.upgrade import handover
 from flurm.util import inherited_fds, systemd
 from flurm.util.gc_tuning import tune_controller_gc
 
-__all__ = ["CODE_PATHS", "check_munge_key_readable", "run"]
-
 CODE_PATHS = (Path(os.__file__), Path(flurm.__file__))
 """Code that the daemon's user must be able to read, because modules are imported on demand."""
 

@@ -27,19 +27,6 @@ from flurm.portable.processes import send_signal
 from flurm.util import systemd
 from flurm.util.threads import background_thread
 
-__all__ = [
-    "DaemonError",
-    "DaemonUser",
-    "PidFile",
-    "detach",
-    "install_signal_handlers",
-    "make_systemd_notifier",
-    "noop_notifier",
-    "set_process_name",
-    "set_safe_umask",
-    "set_umask_and_nice",
-]
-
 OLD_DAEMON_TIMEOUT_S = 60.0
 _POLL_S = 0.02
 _PIPE_BYTES = 4096

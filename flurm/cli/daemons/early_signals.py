@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import signal
 
-__all__ = ["NOOP_SIGNALS", "defer_signals", "take_pending_signal"]
-
 NOOP_SIGNALS = (signal.SIGUSR1, signal.SIGALRM, signal.SIGXCPU)
 """Signals that slurmctld catches and discards."""
 

@@ -13,8 +13,6 @@ import structlog
 
 from flurm.util.repeat_limiter import RepeatLimiter
 
-__all__ = ["MAX_REPEATS", "WINDOW_S", "LogRateLimiter"]
-
 MAX_REPEATS, WINDOW_S = 1000, 60.0
 
 

@@ -8,8 +8,6 @@ from pathlib import Path
 
 from flurm.portable import trusted_paths
 
-__all__ = ["rotate"]
-
 
 def rotate(path: Path, expected_stat: os.stat_result, max_files: int) -> None:
     """Rotate the log at `path`, if it is still the file that `expected_stat` describes.

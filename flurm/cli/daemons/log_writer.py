@@ -14,8 +14,6 @@ import structlog
 
 from flurm.util.threads import APPLICATION, background_thread
 
-__all__ = ["BackgroundLogWriter"]
-
 WRITE_TIMEOUT_S = 0.05
 IDLE_TIMEOUT_S = 1.0
 """How long an idle writer thread is kept. When all CPUs are busy, a new thread waits much longer to run."""

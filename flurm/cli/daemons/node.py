@@ -47,8 +47,6 @@ from flurm.portable import trusted_paths
 from flurm.upgrade import handover
 from flurm.util import systemd
 
-__all__ = ["print_gres", "resolve_node_name", "run"]
-
 DEFAULT_SPOOL_DIR = "/var/spool/slurmd"
 
 log = structlog.get_logger(__name__)

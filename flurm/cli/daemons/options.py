@@ -12,22 +12,6 @@ from typing import NamedTuple
 from flurm.client.version import VERSION_TEXT
 from flurm.util.os_errors import format_os_error
 
-__all__ = [
-    "SLURMCTLD",
-    "SLURMD",
-    "SLURMDBD",
-    "DaemonUsageError",
-    "SlurmctldOptions",
-    "SlurmdOptions",
-    "SlurmdbdOptions",
-    "handle_help_and_version",
-    "parse_daemon_args",
-    "parse_int_option",
-    "report_fatal_error",
-    "report_usage_error",
-    "wait_for_file",
-]
-
 SLURMCTLD, SLURMD, SLURMDBD = "slurmctld", "slurmd", "slurmdbd"
 CONFIG_TIMEOUT_S = 60.0
 """How long to wait for a missing configuration file, as Slurm does. Its file system may be mounted late."""

@@ -20,7 +20,6 @@ if TYPE_CHECKING:  # Neither daemon imports the other's code.
     from flurm.app.flurmd import NodeDaemon
     from flurm.app.login_daemon import LoginDaemon
 
-__all__ = ["format_listen_address", "log_readiness", "serve_login_host", "serve_node", "start_controller"]
 
 CONTROLLER_BYTES, CONTROLLER_THREADS = 160 << 20, 44
 """The memory and thread count of a mostly idle controller. Each thread has a stack of `ulimit -s`."""

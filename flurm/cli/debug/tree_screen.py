@@ -11,8 +11,6 @@ from typing import Any
 
 from protocol.sizes import format_size
 
-__all__ = ["format_uptime", "render_screen"]
-
 Row = dict[str, Any]
 _STATS_FORMAT = "{:>7} {:>8} {:>7} {:>7} {:>9}"
 _HEADING = _STATS_FORMAT.format("UP", "RESTARTS", "MAILBOX", "MSG/S", "MEMORY")

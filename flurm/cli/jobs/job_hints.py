@@ -15,8 +15,6 @@ from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, PartitionInfoRequest, PartitionInfoResponse
 
-__all__ = ["after_submission", "explain_rejection"]
-
 _RESOURCE_ERRORS = (
     Errno.ESLURM_INVALID_CPU_COUNT,
     Errno.ESLURM_INVALID_GRES,

@@ -16,8 +16,6 @@ from flurm.config.drop_in import slurm_conf_path
 from flurm.config.slurmdbd import SLURMDBD_CONF, load_slurmdbd_conf
 from flurm.slurm.name_service import uid_of
 
-__all__ = ["run"]
-
 
 def run(url: str, slurm_conf: str | None, *, dry_run: bool, as_json: bool) -> None:
     """Copy slurmdbd's database at `url` into flurmdbd's database and print a summary.

@@ -18,8 +18,6 @@ from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.optional_deps import missing_extra_message
 from flurm.util.os_errors import format_os_error
 
-__all__ = ["find_script_problems", "find_script_warnings"]
-
 _JOB_SUBMIT = {"lua": "job_submit.lua", "python": "job_submit.py"}
 
 

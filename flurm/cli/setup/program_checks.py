@@ -24,8 +24,6 @@ from flurm.slurm.name_service import uid_of
 from flurm.slurm.site_programs import ProgramNotFoundError, expand_program_patterns
 from flurm.util.terminal_text import sanitize_text
 
-__all__ = ["find_unrunnable_programs"]
-
 _SRUN_KEYS = ("SrunProlog", "SrunEpilog")
 _JOB_USER_KEYS = ("TaskProlog", "TaskEpilog", *_SRUN_KEYS)
 _NODE_KEYS = ("Prolog", "Epilog", "HealthCheckProgram", "UnkillableStepProgram", "RebootProgram", *_JOB_USER_KEYS)

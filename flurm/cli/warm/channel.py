@@ -26,8 +26,6 @@ from typing import Any, TextIO
 
 from flurm.client.caller import Caller
 
-__all__ = ["PROTOCOL", "Channel", "Declined"]
-
 PROTOCOL = "1"
 WRITE_STDOUT, WRITE_STDERR, ACCEPT, READ_STDIN, COMMIT, EXIT = range(1, 7)
 MAX_REQUEST_BYTES = 8 << 20

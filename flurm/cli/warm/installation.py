@@ -7,8 +7,6 @@ import time
 
 from flurm.util.file_stamp import FileStamp, file_stamp
 
-__all__ = ["Installation"]
-
 FULL_CHECK_INTERVAL_S = 1.0
 
 

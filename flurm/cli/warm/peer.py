@@ -10,8 +10,6 @@ import os
 import socket
 import struct
 
-__all__ = ["describe_process", "own_user_pid"]
-
 _LINKS = ("ns/cgroup", "ns/ipc", "ns/mnt", "ns/net", "ns/pid", "ns/time", "ns/user", "ns/uts", "root")
 _FILES = ("cgroup", "attr/current", "loginuid")
 _STATUS_LINES = (b"Uid:", b"Gid:", b"Groups:", b"Cap", b"NoNewPrivs:", b"Seccomp")

@@ -19,8 +19,6 @@ from flurm.cli.warm import peer
 from flurm.cli.warm.installation import Installation
 from flurm.cli.warm.worker import IDLE, MAX_CPU_S, OUTDATED, Worker
 
-__all__ = ["Server"]
-
 DEFAULT_IDLE_S, MAX_IDLE_S = 300, 86_400
 MAX_WORKERS = 16
 LISTENER_FD, SLOT_FD = 3, 4

@@ -28,8 +28,6 @@ from flurm.net.transport import count_idle_connections
 from flurm.util.deferred_imports import is_deferred
 from flurm.util.output_errors import run_and_flush
 
-__all__ = ["IDLE", "MAX_CPU_S", "OUTDATED", "Worker", "preload"]
-
 IDLE, OUTDATED = b"i", b"o"
 """A worker's messages to the server."""
 MAX_CPU_S = 60.0

@@ -28,16 +28,6 @@ from protocol.versions import NEWEST
 if TYPE_CHECKING:
     from flurm.client.remote.session import AccountingSession
 
-__all__ = [
-    "TRES_IN_MIB",
-    "AccountingClient",
-    "open_accounting",
-    "parse_gid",
-    "parse_past_time",
-    "parse_uid",
-    "split_commas",
-    "strip_quotes",
-]
 
 _NO_PLUGIN = (
     "You are not running a supported accounting_storage plugin\nOnly 'accounting_storage/slurmdbd' is supported."

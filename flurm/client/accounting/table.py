@@ -12,17 +12,6 @@ from flurm.client.help_lists import HelpList
 from flurm.client.options import ParsedOptions, flag
 from flurm.util.terminal_text import sanitize_text
 
-__all__ = [
-    "LAYOUT_OPTIONS",
-    "Column",
-    "collect_options",
-    "format_float",
-    "help_format_list",
-    "match_keyword",
-    "print_table",
-    "select_columns",
-]
-
 T = TypeVar("T")
 LAYOUT_OPTIONS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
 

@@ -6,8 +6,6 @@ from collections import defaultdict
 
 from protocol.messages.accounting import DbAssocMembers
 
-__all__ = ["nested_set_bounds", "walk_tree"]
-
 
 def walk_tree(associations: list[DbAssocMembers]) -> list[tuple[int, DbAssocMembers]]:
     """Return `(depth, association)` in depth-first order, with users before subaccounts and each sorted by name."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from flurm.client import formatting
 
-__all__ = ["AUTO_UNIT", "format_size", "parse_display_unit"]
-
 AUTO_UNIT = "fitting"
 NO_CONVERT = "as kept"
 _UNITS = ("", "K", "M", "G", "T", "P")

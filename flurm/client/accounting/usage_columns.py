@@ -15,8 +15,6 @@ from protocol import hostlist
 from protocol.constants import NO_VAL
 from protocol.messages.dbd_jobs import DbStep
 
-__all__ = ["CPU_FREQ_COLUMNS", "USAGE_COLUMNS", "disk_columns"]
-
 Formatter = Callable[[int], object] | None
 """None formats the value as a size in the selected display unit."""
 _SIZE_TRES = (MEMORY, VIRTUAL_MEMORY, PAGES, DISK)

@@ -6,8 +6,6 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["cli_filter_script_path"]
-
 
 def cli_filter_script_path(config: Config) -> Path | None:
     """Return the path of cli_filter.lua, or None if CliFilterPlugins does not name the Lua plugin."""

@@ -17,8 +17,6 @@ from flurm.slurm.gres_spelling import GresSpelling, respell
 from flurm.slurm.times import format_full_duration
 from protocol.constants import INFINITE
 
-__all__ = ["OptionView"]
-
 _UNSET = {
     name: text
     for text, names in {

@@ -30,8 +30,6 @@ from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.optional_deps import missing_extra_message
 from protocol.constants import NO_VAL
 
-__all__ = ["CliFilter"]
-
 _FUNCTIONS = ("slurm_cli_setup_defaults", "slurm_cli_pre_submit", "slurm_cli_post_submit")
 _PRELUDE = b"""
 local json_env = ...

@@ -10,8 +10,6 @@ from protocol.constants import NO_VAL
 from protocol.hostlist import fold
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["allocation_detail_lines"]
-
 
 def allocation_detail_lines(job: JobInfo, view: FormatContext) -> list[str]:
     """Return the per-node CPU, memory and GRES lines of `scontrol -d show job`, or [] without -d.

@@ -16,8 +16,6 @@ from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["COMMAND_KEY", "apply_counts"]
-
 COMMAND_KEY = "asking_command"
 """A pseudo-option that names the command if it is not sbatch.
 

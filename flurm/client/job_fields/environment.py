@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["add_job_env"]
-
 
 def add_job_env(job: JobDescription, **variables: str) -> None:
     """Append variables to the job's environment."""

@@ -29,8 +29,6 @@ from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
 from protocol.versions import Version
 
-__all__ = ["FIELDS", "SWITCH_WAIT"]
-
 SWITCH_WAIT = "wait_for_switch"
 """A pseudo-option for the `--switches` wait time when it comes from an environment variable."""
 

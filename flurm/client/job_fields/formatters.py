@@ -7,8 +7,6 @@ from typing import Any
 from flurm.client.formatting import format_time
 from protocol.constants import INFINITE16, NO_VAL16
 
-__all__ = ["or_empty", "or_na", "or_na16", "or_none", "str_or_null", "time_or_na"]
-
 
 def str_or_null(value: Any) -> str:
     """Return the value as a string, or `(null)` if it is None."""

@@ -13,18 +13,6 @@ from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, JobFlag
 from protocol.messages.job_submit import JobDescription
 
-__all__ = [
-    "apply_gpu_options",
-    "count_gpus",
-    "gres_gpu_entries",
-    "parse_gpu_bind",
-    "parse_gpu_freq",
-    "parse_gpu_memory",
-    "parse_gres_flags",
-    "tasks_implied_by_gpus",
-    "with_gpu_part",
-]
-
 _BIND = lazy_pattern(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
 _LEVEL = r"(low|medium|high|highm1|\d+)"
 _FREQUENCY = lazy_pattern(rf"({_LEVEL}(,memory={_LEVEL})?|memory={_LEVEL})(,verbose)?", re.IGNORECASE)

@@ -14,8 +14,6 @@ from flurm.slurm.state_names import format_job_state, format_job_state_compact
 from protocol.constants import NICE_OFFSET, NO_VAL, JobFlag
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["FIELDS"]
-
 _HIGHEST_PRIORITY = 0xFFFFFFFF
 _DEFAULT_NICE = 100
 _MAX_NICE = NICE_OFFSET - 3

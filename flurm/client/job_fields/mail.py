@@ -8,8 +8,6 @@ from flurm.client.options import with_arg
 from protocol.constants import MailFlag
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["FIELDS"]
-
 _MAIL = {
     "INVALID_DEPEND": MailFlag.INVALID_DEPEND,
     "BEGIN": MailFlag.JOB_BEGIN,

@@ -14,24 +14,6 @@ from typing import Any
 from flurm.client.errors import CommandError
 from flurm.slurm.times import parse_minutes, parse_timestamp
 
-__all__ = [
-    "InvalidCountError",
-    "InvalidTimeError",
-    "ValueParser",
-    "always",
-    "nonempty_text",
-    "parse_count",
-    "parse_duration_min",
-    "parse_int",
-    "parse_nonnegative",
-    "parse_size_mib",
-    "parse_time_value",
-    "parse_yes_no",
-    "sbatch_option_errors",
-    "skip_empty",
-    "verbatim",
-]
-
 ValueParser = Callable[[str, float], Any]
 
 

@@ -12,8 +12,6 @@ from protocol.constants import JobFlag
 from protocol.hostlist import expand, fold
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["FIELDS"]
-
 
 def _normalize_hostlist(value: str, now_s: float) -> str:
     """Rewrite a node list in compact hostlist form, such as `n1,n2` as `n[1-2]`."""

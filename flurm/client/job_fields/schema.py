@@ -21,19 +21,6 @@ from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
 from protocol.schema import Record
 
-__all__ = [
-    "Column",
-    "FormatContext",
-    "JobField",
-    "Options",
-    "ShowItem",
-    "Update",
-    "UpdateRequest",
-    "line_if_set",
-    "new_line",
-    "same_line",
-]
-
 Options = Mapping[str, str | None]
 """sbatch option values by option name."""
 Formatter = Callable[[Any], Any]

@@ -37,8 +37,6 @@ from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
 from protocol.versions import Version
 
-__all__ = ["FIELDS"]
-
 _EXCLUSIVE = {"": JobShared.NONE, "user": JobShared.USER, "mcs": JobShared.MCS, "topo": JobShared.TOPO}
 
 

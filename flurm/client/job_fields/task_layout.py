@@ -19,20 +19,6 @@ from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
 from protocol.messages.steps import StepInfo
 
-__all__ = [
-    "FIELDS",
-    "HINTS",
-    "MEM_BINDS",
-    "NO_PACK",
-    "SHAPE_OPTIONS",
-    "NodeShape",
-    "format_cpu_freq",
-    "format_cpu_freq_request",
-    "is_arbitrary",
-    "parse_node_shape",
-    "split_bind_spec",
-]
-
 _NODES = {"block": int(TaskDistribution.BLOCK), "cyclic": int(TaskDistribution.CYCLIC)}
 _SOCKETS = {"cyclic": 0x10, "block": 0x20, "fcyclic": 0x30}
 _CORES = {name: value << 4 for name, value in _SOCKETS.items()}

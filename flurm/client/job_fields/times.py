@@ -27,8 +27,6 @@ from protocol.constants import INFINITE, NO_VAL, JobFlag
 from protocol.messages.job_info import JobInfo
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["FIELDS"]
-
 _WARN_BATCH, _WARN_RESERVATION = 1, 0x100
 _WARN_TIME_S = 60
 

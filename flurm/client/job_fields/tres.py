@@ -18,8 +18,6 @@ from flurm.client.job_fields.schema import Column, JobField, Options, Update, Up
 from flurm.client.options import recent, with_arg
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["FIELDS"]
-
 
 def _add_tres_prefix(value: str, prefix: str) -> str:
     """Put `prefix:` before each item of a comma-separated list that is not already a `gres:` item.

@@ -11,8 +11,6 @@ from protocol.hostlist import expand
 from protocol.messages.dbd_jobs import DbJob
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["STREAMS", "expand_db_job_path", "expand_job_path", "job_streams", "stream_path"]
-
 STREAMS = ("stdout", "stderr")
 
 

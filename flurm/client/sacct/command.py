@@ -49,8 +49,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.versions import Version
 
-__all__ = ["OPTIONS", "run"]
-
 _NAME_LISTS = (
     table.help_format_list(COLUMNS),
     HelpList("helpstate", [format_job_state(state) for state in JobState if state < JOB_STATE_END], 4, 19),

@@ -34,17 +34,6 @@ from protocol.dbd_constants import DbJobFlag
 from protocol.job_ids import format_het_suffix
 from protocol.messages.dbd_jobs import DbJob, DbStep
 
-__all__ = [
-    "COLUMNS",
-    "JOB_FLAG_NAMES",
-    "LONG_FORMAT",
-    "NEWER_COLUMNS",
-    "SacctRow",
-    "expand_array_tasks",
-    "format_job_id",
-    "parse_job_state",
-]
-
 SPECIAL_STEP_NAMES = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
 LONG_FORMAT = (
     "jobid,jobidraw,jobname,partition,maxvmsize,maxvmsizenode,maxvmsizetask,avevmsize,maxrss,maxrssnode,maxrsstask,"

@@ -21,8 +21,6 @@ from flurm.slurm.times import format_full_duration
 from protocol.constants import NO_VAL
 from protocol.hostlist import expand
 
-__all__ = ["print_completed_jobs"]
-
 JobRecord = dict[str, str]
 """The values of one line of the file, by key."""
 Options = Mapping[str, str | None]

@@ -23,8 +23,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
-__all__ = ["NothingChangedError", "request_change"]
-
 _NO_CHANGE_PREFIXES = ("Already existing", "Request didn't affect")
 """Servers use the same error code for a no-op and for some mistakes, such as a missing account."""
 _PLURALS = {"account": "accounts", "user": "users"}

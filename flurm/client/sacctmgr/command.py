@@ -25,8 +25,6 @@ from flurm.config.accounting import build_accounting_settings
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["OPTIONS", "VOCABULARY", "run"]
-
 OPTIONS = (
     *table.LAYOUT_OPTIONS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), flag("readonly", "r"),
     flag("oneliner", "o"), flag("verbose", "v"), *JSON_YAML_OPTIONS,

@@ -13,8 +13,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.messages.dbd_messages import DbdGetConfig
 from protocol.versions import Version
 
-__all__ = ["show"]
-
 _LAST_KEYPAIR_VERSION = Version.V25_11
 """The last release in which the server sends its configuration as formatted key/value pairs."""
 

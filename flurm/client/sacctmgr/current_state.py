@@ -8,8 +8,6 @@ from flurm.core.records.name_case import ascii_lower
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["AssocKey", "CurrentState", "assoc_key", "fetch_associations"]
-
 AssocKey = tuple[str, str, str]
 """An association's account, user and partition."""
 

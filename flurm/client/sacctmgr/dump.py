@@ -19,8 +19,6 @@ from flurm.core.records.registry import ROOT
 from flurm.portable.files import overwrite_in_place
 from protocol import messages as wire
 
-__all__ = ["dump"]
-
 _HEADER = (
     "# Accounts and users of one cluster, for `sacctmgr load FILE`. Every QOS used below must exist.",
     "# Format: TITLE - NAME:Key=Value:Key=Value. A `Parent` line sets the parent account of the lines after it.",

@@ -11,8 +11,6 @@ from flurm.client.accounting import table
 from flurm.client.sacctmgr.fields import FEATURES, FED_STATE
 from flurm.client.sacctmgr.parser import ParsedCommand
 
-__all__ = ["show"]
-
 _DEFAULT_FORMAT = "federation,cluster,id%2,features,fedstate"
 
 

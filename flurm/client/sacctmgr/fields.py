@@ -19,22 +19,6 @@ from protocol.constants import INFINITE, INFINITE64, NO_VAL, PreemptMode
 from protocol.dbd_constants import ClusterClass, QosFlag
 from protocol.messages.accounting import DbCluster
 
-__all__ = [
-    "ACCOUNT_FIELDS",
-    "ASSOCIATION_FIELDS",
-    "CLASS",
-    "CLUSTER_FIELDS",
-    "FEATURES",
-    "FEDERATION_FIELDS",
-    "FED_STATE",
-    "QOS_FIELDS",
-    "SIGNED_TYPES",
-    "SINGLE_TRES_FIELDS",
-    "USER_FIELDS",
-    "FieldSpec",
-    "single_tres_type",
-]
-
 _LEVELS = {name: level for level, name in ADMIN_LEVELS.items()}
 _QOS_FLAGS = {
     "DenyOnLimit": QosFlag.DENY_LIMIT, "EnforceUsageThreshold": QosFlag.ENFORCE_USAGE_THRES,

@@ -28,17 +28,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.errors import EncodeError
 
-__all__ = [
-    "FIELDS_BY_TITLE",
-    "LIMIT_FIELDS",
-    "DumpEntry",
-    "DumpLine",
-    "errors_at_line",
-    "format_dump_line",
-    "parse_entry",
-    "parse_lines",
-]
-
 _COORD_ACCOUNTS = v.FieldType(
     lambda text, _: [wire.DbCoord(spec, 1) for spec in split_commas(ascii_lower(text))],
     lambda accounts, _: ",".join(sorted(spec.name for spec in accounts or () if spec.direct)),

@@ -12,8 +12,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.versions import Version
 
-__all__ = ["modify"]
-
 _FILTERS = {"jobid": "jobs", "cluster": "clusters"}
 _EDITABLE_FIELDS = {
     "comment": "derived_es", "admincomment": "admin_comment", "systemcomment": "system_comment",

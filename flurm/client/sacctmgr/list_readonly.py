@@ -20,8 +20,6 @@ from protocol.constants import NO_VAL, NodeState, NodeStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import EventCondFlag, EventType, ProblemType
 
-__all__ = ["LIST_SPECS", "ListSpec", "fetch_records", "field_column", "parse_list_args", "show"]
-
 Filter = tuple[str, Callable[[str], object]]
 """A request field and the parser of its value, which may raise ValueError."""
 _NODE_STATES: dict[str, int] = {

@@ -30,8 +30,6 @@ from protocol.dbd_constants import AccountFlag, AssocCondFlag, ClusterFlag, QosC
 from protocol.messages.accounting import DbUser
 from protocol.messages.dbd_cond import DbAssocCond
 
-__all__ = ["fetch_records", "show"]
-
 Row = tuple[Any, Any]
 
 _ID = FieldSpec("ID", "id", width=6)

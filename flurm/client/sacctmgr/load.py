@@ -26,8 +26,6 @@ from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno, errno_text
 
-__all__ = ["load"]
-
 _LIMITS_EXCEPT_QOS = tuple(item for item in LIMIT_FIELDS if item.kind is not v.QOS_LIST)
 _QOS_FIELDS = tuple(item for item in v.QOS_FIELDS if item.kind is v.TRES or "tres" not in item.field)
 

@@ -22,8 +22,6 @@ from flurm.slurm.tres import format_amounts, parse_amounts
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages.accounting import DbAssocMembers
 
-__all__ = ["LoadPlan", "diff_fields", "with_placeholder_qos"]
-
 
 class LoadPlan:
     """The validated QOS, associations and users that a dump file describes.

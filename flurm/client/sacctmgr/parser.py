@@ -15,8 +15,6 @@ from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 
-__all__ = ["ENTITY_SPECS", "ParsedCommand"]
-
 
 class EntitySpec(NamedTuple):
     """The filters, fields and requests of one sacctmgr entity type.

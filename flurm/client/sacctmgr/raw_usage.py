@@ -20,8 +20,6 @@ from protocol.constants import MessageType
 from protocol.dbd_constants import UpdateType
 from protocol.versions import NEWEST, Version
 
-__all__ = ["UsageReset", "plan_resets", "sets_raw_usage"]
-
 _KEY = "rawusage="
 
 

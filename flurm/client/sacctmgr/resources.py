@@ -19,8 +19,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import ResourceFlag, ResourceType
 from protocol.versions import Version
 
-__all__ = ["add", "delete", "is_resource_keyword", "modify", "show"]
-
 _FILTERS = {"names": "name_list", "clusters": "cluster_list", "server": "server_list"}
 _LIST_FILTERS = {
     "ids": "id_list", "servertype": "manager_list", "format": "format_list", "descriptions": "description_list",

@@ -21,8 +21,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType, ShowFlag
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
-__all__ = ["fix", "show"]
-
 _MIN_AGE_S = 60
 """A younger job may not have reached the queried controller yet."""
 _COLUMNS = (

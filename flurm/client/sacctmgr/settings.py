@@ -11,8 +11,6 @@ from protocol.constants import INFINITE
 from protocol.messages.accounting import DbAssocMembers
 from protocol.messages.accounting_qos import DbQos
 
-__all__ = ["format_association_limits", "format_qos_settings"]
-
 _LABELS = {
     "FairShare": "Fairshare", "MaxWallDurationPerJob": "MaxWall", "MaxTRESMinsPerJob": "MaxTRESMins",
     "MinPrioThreshold": "MinPrioThresh", "QOSLevel": "QOS", "DefaultQOS": "DefQOS", "ParentName": "Parent",

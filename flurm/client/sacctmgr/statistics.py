@@ -11,8 +11,6 @@ from flurm.client.rpc_stats import RpcStats, format_time_with_epoch
 from protocol.constants import DbdMessageType, MessageType
 from protocol.messages.accounting_usage import DbRollup, DbRpcObj, DbStats
 
-__all__ = ["format_statistics"]
-
 _RULE = "*" * 67
 _SORT_KEYS: dict[str, Callable[[RpcStats], tuple[int, ...]]] = {
     "count": lambda calls: (calls.calls, calls.mean_us),

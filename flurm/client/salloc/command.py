@@ -28,8 +28,6 @@ from flurm.util.threads import background_thread
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16
 
-__all__ = ["OPTIONS", "run"]
-
 OPTIONS = build_option_table(
     (
         flag("bell", env_var="SALLOC_BELL"),

@@ -26,8 +26,6 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.hostlist import expand
 
-__all__ = ["OPTIONS", "run"]
-
 OPTIONS = (
     with_arg("error_filter"),
     with_arg("input_filter"),

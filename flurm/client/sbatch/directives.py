@@ -16,8 +16,6 @@ from flurm.client.sbatch.options import OPTIONS
 from flurm.client.sbatch.pbs_lsf import DIRECTIVE_TRANSLATORS
 from flurm.util.lazy_pattern import lazy_pattern
 
-__all__ = ["parse_directives", "split_hetjob_script"]
-
 _TOKEN = lazy_pattern(
     r"""(?P<blank>\s+)|(?P<note>#.*)|(?P<quoted>'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
     r"""|(?:[^\s'"#\\]|\\(?!\s+$).)+|\\""",

@@ -17,16 +17,6 @@ from flurm.client import caller
 from flurm.client.errors import CommandError
 from flurm.util.lazy_pattern import lazy_pattern
 
-__all__ = [
-    "exported_env",
-    "flurm_conf_env",
-    "option_env",
-    "read_export_file",
-    "submission_env",
-    "without_job_resource_env",
-    "without_job_task_env",
-]
-
 _LIMITS = ("CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE", "MEMLOCK", "AS")
 _UNLIMITED = (1 << 64) - 1
 _ENV_VAR_BY_OPTION = {

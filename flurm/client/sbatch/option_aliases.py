@@ -12,8 +12,6 @@ from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions
 from flurm.util.lazy_pattern import lazy_pattern
 
-__all__ = ["GRES_BINDING", "NODE_COUNTS", "translate_newer_options"]
-
 NODE_COUNTS = "node_counts"
 """A pseudo-option with the list from `--nodes=1,2,4`, or None. `nodes` then holds the overall range."""
 GRES_BINDING = r"gres/[^:+]+:(?i:(?:verbose,)?(?:closest|none|(?:single|per_task):\d+|(?:map|mask):[\dxa-f*,]+))"

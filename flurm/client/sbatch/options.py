@@ -15,19 +15,6 @@ from flurm.client.job_fields.execution import SWITCH_WAIT
 from flurm.client.options import Argument, Option, ParsedOptions, flag, is_false_value, optional_arg, recent, with_arg
 from flurm.client.sbatch.option_aliases import NODE_COUNTS, translate_newer_options
 
-__all__ = [
-    "IMAGE_OPTIONS",
-    "OPTIONS",
-    "collect_options",
-    "inherited_options",
-    "memory_conflict_warning",
-    "merge_env_options",
-    "options_from_env",
-    "resolve_options",
-    "select_flurm_options",
-    "without_overridden",
-]
-
 _MEMORY_OPTIONS = ("mem", "mem_per_cpu", "mem_per_gpu")
 _REQUEUE_OPTIONS = ("requeue", "no_requeue")
 _IMAGE_FLAGS = ("mount_home", "remap_root", "pull")

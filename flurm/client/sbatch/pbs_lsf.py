@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from flurm.client.errors import CommandError
 from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, with_arg
 
-__all__ = ["DIRECTIVE_TRANSLATORS"]
-
 _PBS_OPTIONS = (
     *(flag(letter, letter) for letter in "hIVz"),
     *(with_arg(letter, letter) for letter in "aAcCeJjklmMNopqrStuvW"),

@@ -23,8 +23,6 @@ from protocol.constants import NO_VAL, BroadcastFlag, MessageType
 from protocol.field_constants import Compression
 from protocol.hostlist import expand
 
-__all__ = ["OPTIONS", "FileBroadcaster", "run"]
-
 OPTIONS = (
     optional_arg("compress", "C"),  # Accepted and ignored, since the result is the same.
     flag("force", "f", env_var="SBCAST_FORCE"),

@@ -31,8 +31,6 @@ from protocol.messages.common import StepId
 from protocol.messages.job_control import KillJobs, KillJobsResponse, KillStep
 from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse, UserJobsRequest
 
-__all__ = ["OPTIONS", "run"]
-
 OPTIONS = (
     with_arg("account", "A", env_var="SCANCEL_ACCOUNT"),
     flag("batch", "b", env_var="SCANCEL_BATCH"),

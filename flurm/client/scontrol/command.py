@@ -31,8 +31,6 @@ from protocol.errno import errno_text
 from protocol.messages.common import LastUpdate
 from protocol.messages.config import SetFsDampeningFactor, ShutdownRequest, TokenRequest, TokenResponse
 
-__all__ = ["KEYWORDS", "OPTIONS", "VOCABULARY", "run"]
-
 OPTIONS = (
     flag("all", "a"),
     with_arg("clusters", "M", "clusters", "cluster"),

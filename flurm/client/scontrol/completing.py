@@ -12,8 +12,6 @@ from flurm.slurm.times import format_full_duration
 from protocol.constants import JobStateFlag, MessageType, ShowFlag
 from protocol.messages.job_info import JobInfoRequest, JobInfoResponse
 
-__all__ = ["show"]
-
 
 def show(args: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Print one line per completing job and return the exit status."""

@@ -21,8 +21,6 @@ from protocol.messages.reservations import ReservationName, ReservationUpdate
 from protocol.messages.steps import StepUpdate
 from protocol.schema import Record
 
-__all__ = ["create", "delete", "request_or_fail", "run_simple_rpc", "update"]
-
 _RESERVATION, _PARTITION, _NODE = Keyword("ReservationName", 3), Keyword("PartitionName", 3), Keyword("NodeName", 3)
 _UPDATES = {
     NodeUpdate: MessageType.REQUEST_UPDATE_NODE,

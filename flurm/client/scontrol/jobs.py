@@ -43,8 +43,6 @@ from protocol.messages.replies import ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["JOB_COMMANDS", "update_jobs"]
-
 _POLL_S = (0.1, 0.2, 0.5, 1.0, 2.0)
 _UNSET_UID = JobDescription().user_id
 

@@ -12,8 +12,6 @@ from flurm.client.structured_output import StructuredPrinter
 from flurm.rest.codecs import LIMIT32, TEXT, U32, ValueCodec
 from flurm.rest.record_codec import ListOf, RecordCodec, Row
 
-__all__ = ["print_document"]
-
 _PATHS = {
     "j[obs] jobid": ("jobs/", "job/{job_id}"),
     "n[odes] nodename": ("nodes/", "node/{node_name}"),

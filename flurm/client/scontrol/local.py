@@ -29,19 +29,6 @@ from protocol.messages.nodes import SlurmdStatus
 from protocol.messages.srun import SrunTimeout
 from protocol.step_socket import parse_socket_name
 
-__all__ = [
-    "LocalStep",
-    "StepProcess",
-    "list_jobs",
-    "list_processes",
-    "list_steps",
-    "pidinfo",
-    "print_local_listing",
-    "show_aliases",
-    "show_daemons",
-    "show_slurmd",
-]
-
 
 class LocalStep(NamedTuple):
     """A step with a socket on this node. `step_id` is in display form."""

@@ -17,8 +17,6 @@ from protocol.hostlist import HostlistError, expand
 from protocol.messages.config import SetDebugFlags, SetDebugLevel
 from protocol.schema import Record
 
-__all__ = ["set_flags", "set_level", "set_scheduler_level"]
-
 _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "debug3", "debug4", "debug5")
 
 

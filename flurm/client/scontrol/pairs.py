@@ -10,18 +10,6 @@ from flurm.client.abbreviations import lookup_keyword
 from flurm.client.errors import CommandError
 from flurm.config.cpu_bind import parse_cpu_bind
 
-__all__ = [
-    "Pair",
-    "Setter",
-    "apply_pairs",
-    "int_setter",
-    "limit_setter",
-    "set_cpu_bind",
-    "single_arg_or_none",
-    "text_setter",
-    "unsupported_key_error",
-]
-
 
 class Pair(NamedTuple):
     """A `name=value` argument of `scontrol create` or `update`.

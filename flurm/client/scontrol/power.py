@@ -12,8 +12,6 @@ from flurm.client.scontrol.update import parse_pairs
 from flurm.client.scontrol.update_node import parse_node_update
 from protocol.constants import MessageType
 
-__all__ = ["power_nodes"]
-
 _ACTIONS = ("up", "down", "down_asap", "down_force")
 _USAGE = "scontrol: error: expected `power up NODES` or `power down [asap|force] NODES [reason=TEXT]`"
 

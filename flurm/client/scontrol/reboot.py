@@ -7,8 +7,6 @@ from flurm.client.errors import CommandError
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag, RebootFlag
 from protocol.messages.nodes import NodeUpdate, RebootRequest
 
-__all__ = ["parse_cancel_reboot", "parse_reboot"]
-
 _NEXT_STATES = {"d[own]": int(NodeState.DOWN), "r[esume]": int(NodeStateFlag.RESUME)}
 
 

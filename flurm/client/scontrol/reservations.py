@@ -22,8 +22,6 @@ from protocol.messages.reservations import (
     ReservationUpdate,
 )
 
-__all__ = ["format_reservation_flags", "parse_reservation", "print_reservation_table", "show"]
-
 _FLAGS = {
     "MAINT[ENANCE]": (F.MAINT, F.NO_MAINT), "FLEX": (F.FLEX, F.NO_FLEX), "OVERLAP": (F.OVERLAP, 0),
     "IGNORE_JOBS": (F.IGN_JOBS, F.NO_IGN_JOB), "HOURLY": (F.HOURLY, F.NO_HOURLY), "DAILY": (F.DAILY, F.NO_DAILY),

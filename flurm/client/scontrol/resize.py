@@ -14,8 +14,6 @@ from flurm.portable import trusted_paths
 from protocol.constants import NO_VAL
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["write_scripts"]
-
 _STALE_ENV_VARS = ("SLURM_NPROCS", "SLURM_NTASKS", "SLURM_TASKS_PER_NODE")
 _SHELLS = {"sh": ('export {}="{}"\n', "unset {}\n"), "csh": ('setenv {} "{}"\n', "unsetenv {}\n")}
 """By file extension, the templates that set and unset a variable."""

@@ -35,8 +35,6 @@ from protocol.messages.partitions import PartitionInfoRequest, PartitionInfoResp
 from protocol.messages.steps import StepInfoRequest, StepInfoResponse
 from protocol.versions import Version
 
-__all__ = ["ShowOptions", "ping", "print_node_addresses", "show"]
-
 ControllerFactory = Callable[[], ControllerClient]
 
 

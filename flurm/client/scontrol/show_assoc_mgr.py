@@ -19,8 +19,6 @@ from flurm.core.records.registry import ADMIN_LEVELS
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, AssocMgrFlag, MessageType
 
-__all__ = ["show"]
-
 _LISTS = {"accounts": "acct_list", "flags": "flags", "qos": "qos_list", "users": "user_list"}
 _FLAGS = {"assoc": AssocMgrFlag.ASSOC, "qos": AssocMgrFlag.QOS, "users": AssocMgrFlag.USERS}
 

@@ -11,8 +11,6 @@ from flurm.client.formatting import format_time, or_null, user_name
 from protocol import messages as wire
 from protocol.constants import NO_VAL, BurstBufferFlag, BurstBufferState, MessageType
 
-__all__ = ["show_bbstat", "show_buffer_info"]
-
 _UNITS = [
     (base**power, letter + ending)
     for power, letter in enumerate("KMGTP", 1)

@@ -25,8 +25,6 @@ from protocol.constants import (
 from protocol.field_constants import CpuGovernor
 from protocol.messages.config import BuildInfoResponse
 
-__all__ = ["config_lines"]
-
 _TABLE = """
 AccountingStorageBackupHost accounting_storage_backup_host
 AccountingStorageEnforce accounting_storage_enforce enforce

@@ -17,8 +17,6 @@ from protocol.messages.job_info import JobInfo
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.steps import StepInfo
 
-__all__ = ["format_job", "format_step", "join_lines"]
-
 _INDENT = "\n   "
 
 

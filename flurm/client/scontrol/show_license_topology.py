@@ -21,8 +21,6 @@ from protocol.messages.topology import (
 )
 from protocol.versions import Version
 
-__all__ = ["request_topology_fields", "show_licenses", "show_topoconf", "show_topology"]
-
 
 def show_licenses(name: str | None, controller: ControllerClient, *, one_line: bool) -> int:
     """Print all licenses or the named one, and return the exit status."""

@@ -25,8 +25,6 @@ from protocol.messages.common import JobDefaults
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo
 
-__all__ = ["format_node", "format_partition", "partitions_by_node"]
-
 _SLURMD_PORT = 6818
 _REBOOTS = NodeStateFlag.REBOOT_REQUESTED | NodeStateFlag.REBOOT_ISSUED
 _NEXT_STATES: dict[int, str] = {NodeState.DOWN: "DOWN", NodeStateFlag.RESUME: "RESUME"}

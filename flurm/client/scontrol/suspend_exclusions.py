@@ -10,8 +10,6 @@ from protocol.constants import MessageType
 from protocol.field_constants import UpdateMode
 from protocol.messages.config import SuspendExcUpdate
 
-__all__ = ["build_requests"]
-
 _MSG_TYPE_BY_KEY = {
     "SuspendExcN[odes]": MessageType.REQUEST_SET_SUSPEND_EXC_NODES,
     "SuspendExcP[arts]": MessageType.REQUEST_SET_SUSPEND_EXC_PARTS,

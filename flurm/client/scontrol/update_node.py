@@ -9,8 +9,6 @@ from flurm.client.scontrol.pairs import Pair, Setter, apply_pairs, int_setter, s
 from protocol.constants import INFINITE, NO_VAL, NodeState, NodeStateFlag
 from protocol.messages.nodes import NodeUpdate
 
-__all__ = ["parse_node_update"]
-
 _F = NodeStateFlag
 _STATES = {
     "noresp": int(_F.NO_RESPOND),

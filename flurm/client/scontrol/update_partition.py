@@ -21,8 +21,6 @@ from protocol.constants import (
 )
 from protocol.messages.partitions import PartitionUpdate
 
-__all__ = ["parse_partition_update"]
-
 _DEFAULT_MAX_SHARE = 4
 """The number of jobs that may share a core if OverSubscribe gives no count."""
 

@@ -18,8 +18,6 @@ from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text
 
-__all__ = ["OPTIONS", "run"]
-
 OPTIONS = (flag("edit", "e"), flag("list", "l"), flag("remove", "r"), with_arg("user", "u"), flag("verbose", "v"))
 _EXAMPLE = (
     "# Put sbatch options on #SCRON lines, followed by: minute hour day month weekday command\n##SCRON "

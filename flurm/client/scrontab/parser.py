@@ -21,8 +21,6 @@ from protocol.messages.common import CronEntry
 from protocol.messages.job_submit import JobDescription
 from protocol.wire import Bits
 
-__all__ = ["parse_crontab"]
-
 _SCHEDULE_ALIASES = {
     "@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *", "@monthly": "0 0 1 * *", "@weekly": "0 0 * * 0",
     "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@hourly": "0 * * * *", "@elevenses": "0 11 * * *",

@@ -13,8 +13,6 @@ from protocol.codec import message_name
 from protocol.constants import MessageType, StatsCommand
 from protocol.messages.stats import StatsRequest, StatsResponse
 
-__all__ = ["OPTIONS", "run"]
-
 OPTIONS = (
     flag("all", "a"),
     flag("no_trunc"),  # Ignored, since hostlists are never truncated.

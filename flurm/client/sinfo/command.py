@@ -34,8 +34,6 @@ from protocol.constants import MessageType, ShowFlag
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo, PartitionInfoRequest, PartitionInfoResponse
 
-__all__ = ["OPTIONS", "parse_request", "render_lines", "run"]
-
 _HELP_LISTS = (
     HelpList("helpformat", [f"%{letter}" for letter in FIELDS_BY_LETTER], 8, 5),
     HelpList("helpFormat", sorted(FIELDS_BY_NAME), 4, 19),

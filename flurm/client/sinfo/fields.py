@@ -15,8 +15,6 @@ from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo
 from protocol.versions import Version
 
-__all__ = ["FIELDS_BY_LETTER", "FIELDS_BY_NAME"]
-
 
 def _group_field(header: str, text: Callable[[NodeGroup], str], truncation: Truncation = "all") -> FormatField:
     """Define an sinfo field whose text is computed from an output line's partition and nodes."""

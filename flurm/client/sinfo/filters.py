@@ -13,8 +13,6 @@ from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.hostlist import expand
 from protocol.messages.nodes import NodeInfo
 
-__all__ = ["STATE_NAMES", "SinfoRequest", "build_request"]
-
 StatePredicate = Callable[[int], bool]
 _N, _F = NodeState, NodeStateFlag
 _BUSY_STATES = (_N.ALLOCATED, _N.MIXED)

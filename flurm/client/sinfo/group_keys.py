@@ -14,8 +14,6 @@ from protocol.constants import PartitionFlag
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo
 
-__all__ = ["node_group_key", "partition_group_key"]
-
 
 def node_group_key(columns: Sequence[Column], *, by_node: bool, exact: bool) -> Callable[[NodeInfo], object]:
     """Return a key function that is equal for nodes that may share a line of sinfo's output.

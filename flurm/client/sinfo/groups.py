@@ -14,8 +14,6 @@ from protocol.hostlist import expand, fold_sorted
 from protocol.messages.nodes import NodeInfo
 from protocol.messages.partitions import PartitionInfo
 
-__all__ = ["NodeGroup", "group_nodes", "sort_groups"]
-
 _F = NodeStateFlag
 
 

@@ -23,8 +23,6 @@ from protocol.messages.stats import PriorityFactors, PriorityFactorsRequest, Pri
 from protocol.messages.stats import PriorityFactorsObject as Row
 from protocol.versions import Version
 
-__all__ = ["OPTIONS", "run"]
-
 _FACTORS = {
     "A": ("AGE", "age"), "B": ("ASSOC", "assoc"), "F": ("FAIRSHARE", "fs"), "J": ("JOBSIZE", "js"),
     "P": ("PARTITION", "part"), "Q": ("QOS", "qos"),

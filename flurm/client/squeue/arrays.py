@@ -15,8 +15,6 @@ from flurm.client.jobs import format_id_ranges, parse_task_ids
 from protocol.constants import NO_VAL
 from protocol.messages.job_info import JobInfo
 
-__all__ = ["expand_arrays", "merge_pending_tasks", "narrow_to_tasks"]
-
 
 def expand_arrays(records: Sequence[JobInfo]) -> list[JobInfo]:
     """Return the jobs with one record per pending array task."""

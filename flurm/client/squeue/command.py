@@ -57,8 +57,6 @@ from protocol.messages.common import StepId
 from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse, UserJobsRequest
 from protocol.messages.steps import StepInfo, StepInfoRequest, StepInfoResponse
 
-__all__ = ["OPTIONS", "run"]
-
 _HELP_LISTS = (
     HelpList("helpformat", [f"%{letter}" for letter in JOB_FIELDS_BY_LETTER], 8, 5),
     HelpList("helpFormat", sorted(JOB_FIELDS_BY_NAME), 4, 19),

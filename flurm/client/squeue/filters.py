@@ -21,16 +21,6 @@ from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages.job_info import JobInfo
 from protocol.messages.steps import StepInfo
 
-__all__ = [
-    "ALL_STATES",
-    "JobFilter",
-    "JobSelector",
-    "parse_job_selectors",
-    "parse_states",
-    "parse_users",
-    "select_jobs",
-]
-
 _DEFAULT_STATES = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
 _ENDING_FLAGS = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT
 ALL_STATES = -1

@@ -11,8 +11,6 @@ from flurm.client.formatting import user_name
 from flurm.client.jobs import first_node_sort_key
 from flurm.client.squeue.fields import JOB_SORT_KEYS, FormatContext
 
-__all__ = ["sort_jobs", "sort_latest_first", "sort_steps"]
-
 SortKey = Callable[[Any, FormatContext], Any]
 
 _STEP_SORT_KEYS: dict[str, SortKey] = {

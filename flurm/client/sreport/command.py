@@ -15,8 +15,6 @@ from flurm.client.sreport import job_sizes
 from flurm.client.sreport.query import ReportQuery, Row
 from flurm.client.sreport.usage import TIME_CATEGORIES, UsageReports
 
-__all__ = ["OPTIONS", "VOCABULARY", "run"]
-
 OPTIONS = (
     *table.LAYOUT_OPTIONS,
     with_arg("unit", "t"),

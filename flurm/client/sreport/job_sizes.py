@@ -19,8 +19,6 @@ from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag, DbJobFlag, JobCondFlag
 
-__all__ = ["KEYWORDS", "JobSizeReport"]
-
 KEYWORDS = "clusters accounts acctasparent flatview gid grouping jobs nodes partitions printjobcount users wckeys"
 _DEFAULT_GROUPING = "50,250,500,1000"
 

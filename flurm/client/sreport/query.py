@@ -15,8 +15,6 @@ from flurm.client.sreport.units import UNITS
 from flurm.slurm.periods import day_start
 from protocol import messages as wire
 
-__all__ = ["ReportQuery", "Row"]
-
 Row = dict[str, Any]
 """A report row: values by column title."""
 _COMMON_KEYWORDS = ("start", "end", "clusters", "format", "all_clusters")

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-__all__ = ["UNITS", "UsageAmount"]
-
 
 class UsageAmount(NamedTuple):
     """A usage figure in sreport: TRES seconds, or a unitless count if `is_count` is set.

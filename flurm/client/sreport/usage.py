@@ -21,8 +21,6 @@ from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 
-__all__ = ["TIME_CATEGORIES", "UsageReports"]
-
 TIME_CATEGORIES = {"Allocated": "alloc", "Down": "down", "PLND Down": "pdown", "Idle": "idle", "Planned": "plan"}
 """The categories of a cluster's time: the field prefix by column title."""
 

@@ -13,8 +13,6 @@ from protocol.constants import INFINITE16, NO_VAL, NO_VAL16, JobFlag, StepFlag
 from protocol.messages.steps import LaunchParams
 from protocol.versions import Version
 
-__all__ = ["VERSION", "add_launch_params", "check_options"]
-
 VERSION = Version.V26_05
 """The first protocol version with asynchronous steps."""
 _CONFLICTING_OPTIONS = ("bcast", "epilog", "external_launcher", "immediate", "interactive", "prolog", "pty")

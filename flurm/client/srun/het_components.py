@@ -29,17 +29,6 @@ from protocol.constants import ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold
 
-__all__ = [
-    "CommandSegment",
-    "StepComponent",
-    "fetch_allocations",
-    "for_existing_job",
-    "for_new_job",
-    "parse_segments",
-    "propagate_step_options",
-    "resolve_jobid_option",
-]
-
 _SINGLE_COMPONENT_OPTIONS = ("interactive", "multi_prog", "pty")
 
 

@@ -14,8 +14,6 @@ from flurm.slurm.launch.environment import compress_counts
 from protocol import messages as wire
 from protocol.hostlist import expand, fold
 
-__all__ = ["combined_job_env", "merge_layouts", "set_het_offsets", "task_offsets"]
-
 
 def task_offsets(layouts: Sequence[wire.StepLayout]) -> list[int]:
     """Return the global ID of the first task of each component of a heterogeneous step."""

@@ -21,19 +21,6 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag, MemBind
 from protocol.versions import Version
 
-__all__ = [
-    "CPU_BINDS",
-    "FIELDS_FROM_JOB",
-    "binding_env",
-    "build_launch_request",
-    "build_task_argv",
-    "implied_cpu_bind",
-    "is_executable",
-    "parse_cpu_bind",
-    "tres_bind",
-    "with_multi_prog_ntasks",
-]
-
 CPU_BINDS = {
     "verbose": CpuBindType.VERBOSE, "none": CpuBindType.NONE, "rank": CpuBindType.RANK,
     "threads": CpuBindType.TO_THREADS, "cores": CpuBindType.TO_CORES, "sockets": CpuBindType.TO_SOCKETS,

@@ -26,8 +26,6 @@ from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.credential import get_io_key
 from protocol.hostlist import expand
 
-__all__ = ["ComponentLauncher"]
-
 LAUNCH_TIMEOUT_S = 3600.0
 """A node does not respond until the job's prolog has finished."""
 

@@ -26,8 +26,6 @@ from protocol.constants import MessageType, Signal
 from protocol.errno import Errno, errno_text
 from protocol.hostlist import expand
 
-__all__ = ["FORWARDED_SIGNALS", "ComponentTasks", "LaunchFailed", "StepMonitor", "TerminationPolicy"]
-
 FORWARDED_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
 DOUBLE_INTERRUPT_S = 1.0
 

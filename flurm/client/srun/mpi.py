@@ -23,8 +23,6 @@ from protocol.hostlist import expand
 from protocol.pmi import MAX_KVS_BYTES
 from protocol.versions import Version
 
-__all__ = ["PLUGINS", "check_layout", "plugin_id", "prepare"]
-
 PLUGINS = {"none": 101, "pmi2": 102, "pmix": 106}
 _FENCE_HEADER = struct.Struct(">HII")
 

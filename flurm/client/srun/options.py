@@ -23,8 +23,6 @@ from flurm.client.sbatch.request import Options
 from flurm.client.steps.job_options import build_option_table
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["OPTIONS", "STEP_WIDE_OPTIONS", "effective_options", "inherit_cpus_per_task"]
-
 _SRUN_OPTIONS = (
     *IMAGE_OPTIONS,
     with_arg("accel_bind"),

@@ -21,8 +21,6 @@ from flurm.slurm.launch import filenames
 from flurm.slurm.launch.spec import LaunchSpec
 from protocol.stdio import ALL_TASKS
 
-__all__ = ["Redirection", "TaskRange", "open_redirections", "stdin_sources"]
-
 
 class TaskRange(NamedTuple):
     """The global task IDs of one step component, and the task count of the whole step."""

@@ -12,8 +12,6 @@ from flurm.client.steps.step_ids import format_step_id, parse_step_id
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import AllocationComplete, KillStep, StepId
 
-__all__ = ["Shepherd", "terminate_job_or_step"]
-
 
 class Shepherd:
     """A forked process that ends srun's job or steps if srun is killed.

@@ -23,8 +23,6 @@ from protocol.errno import Errno
 from protocol.hostlist import difference, expand, fold
 from protocol.tls_streams import with_pin
 
-__all__ = ["build_request", "create", "fit_to_allocation", "next_component_request"]
-
 RETRY_DELAY_S = 60.0
 _BUSY_ERRORS = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED, Errno.ESLURM_PORTS_BUSY)
 _FLAGS = {

@@ -18,8 +18,6 @@ from flurm.slurm.name_service import uid_of
 from protocol.constants import INFINITE64, NO_VAL, MessageType
 from protocol.messages.stats import SharesRequest, SharesResponse
 
-__all__ = ["OPTIONS", "run"]
-
 OPTIONS = (
     *table.LAYOUT_OPTIONS,
     flag("noheader", "h"),  # No longer documented, but Slurm accepts it and exporters use it.

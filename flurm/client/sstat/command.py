@@ -29,8 +29,6 @@ from protocol import messages as wire
 from protocol.constants import MAX_NORMAL_STEP, NO_VAL, MessageType, ShowFlag
 from protocol.errno import Errno
 
-__all__ = ["COLUMNS", "OPTIONS", "run"]
-
 OPTIONS = (
     *table.LAYOUT_OPTIONS,
     flag("allsteps", "a"),

@@ -23,19 +23,6 @@ from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowF
 from protocol.errno import Errno, errno_text
 from protocol.tls_streams import with_pin
 
-__all__ = [
-    "OUTAGE_TIMEOUT_S",
-    "TERMINATING_SIGNALS",
-    "allocate",
-    "allocation_env",
-    "await_nodes",
-    "confirm_allocation",
-    "cpus_per_node",
-    "fetch_allocation",
-    "fetch_components",
-    "release",
-]
-
 TERMINATING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 POLL_INTERVAL_S = 10.0
 """The controller calls back when a job starts. The client also polls, because a callback may be lost."""

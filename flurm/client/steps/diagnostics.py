@@ -11,8 +11,6 @@ from flurm.client import caller
 from flurm.client.errors import CommandError
 from flurm.util.terminal_text import sanitize_text
 
-__all__ = ["CommandLog"]
-
 
 class CommandLog(NamedTuple):
     """A writer of stderr messages that prefixes the command's name and honours --quiet and --verbose."""

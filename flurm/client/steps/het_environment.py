@@ -6,8 +6,6 @@ from collections.abc import Mapping, Sequence
 
 from protocol.job_ids import HET_ENV_KEYWORDS
 
-__all__ = ["SIZE_ENV_VAR", "component_view", "merge_components", "task_env"]
-
 SIZE_ENV_VAR = "SLURM_HET_SIZE"
 _GROUP_INFIX = "_HET_GROUP_"
 _PER_COMPONENT_PREFIXES = tuple(

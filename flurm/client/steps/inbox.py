@@ -31,8 +31,6 @@ from protocol.messages.common import StepId
 from protocol.messages.replies import ReturnCode
 from protocol.messages.srun import NetForward
 
-__all__ = ["Inbox"]
-
 _MAX_X11_CONNECTIONS = 256
 _MAX_MESSAGE_BYTES = 1 << 22
 

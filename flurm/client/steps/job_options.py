@@ -16,8 +16,6 @@ from flurm.client.steps.diagnostics import CommandLog
 from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["build_interactive_job", "build_option_table", "cap_nodes_to_tasks", "int_option"]
-
 _BATCH_ONLY_OPTIONS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_requeue", "output", "requeue"}
 _EMPTY_VALUE_DEFAULTS = {"immediate": "1", "kill_on_bad_exit": "1", "jobid": ""}
 _SHARED_OPTIONS = (

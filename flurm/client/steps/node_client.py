@@ -24,7 +24,6 @@ from protocol.versions import Version
 if TYPE_CHECKING:
     from flurm.client.remote.session import Session
 
-__all__ = ["NodeClient"]
 
 MAX_CONCURRENT_RPCS = 32
 MAX_SINGLE_LOOKUPS = 16

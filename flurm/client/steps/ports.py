@@ -26,7 +26,6 @@ from protocol.errors import ProtocolError
 if TYPE_CHECKING:
     import ssl
 
-__all__ = ["accept_tls", "bind_srun_port", "callback_pin", "listen"]
 
 MAX_CONNECTIONS = 64
 

@@ -9,8 +9,6 @@ from protocol.constants import NO_VAL, SpecialStep
 from protocol.job_ids import JOB_ID_PATTERN, format_het_suffix
 from protocol.messages.common import SelectedStep, StepId
 
-__all__ = ["format_step_id", "make_step_id", "parse_selected_step", "parse_step_id"]
-
 _SPECIAL_STEPS = {step.name.lower(): int(step) for step in SpecialStep}
 _STEP = rf"(?:\.([0-9]{{1,9}}|{'|'.join(_SPECIAL_STEPS)})(?:\+([0-9]{{1,9}}))?)?"
 

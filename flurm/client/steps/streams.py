@@ -24,8 +24,6 @@ from flurm.util.output_errors import write_all
 from flurm.util.threads import background_thread
 from protocol.stdio import ALL_TASKS, OutputReceived, PacketType, SrunStreams
 
-__all__ = ["ConnectionLost", "Endpoint", "OutputWriteFailed", "StdioServer", "start_stdin_forwarding"]
-
 _WRITE_LOCK = threading.Lock()
 """The components of a step may write to the same pipe."""
 

@@ -15,8 +15,6 @@ from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.ports import accept_tls, listen
 from flurm.config.records import Config
 
-__all__ = ["WindowSizeServer", "pty_fd", "raw_mode"]
-
 
 def pty_fd(options: Mapping[str, str | None], log: CommandLog) -> int:
     """Return the descriptor of the terminal whose size `--pty` tracks. Raises CommandError."""

@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from flurm.core.records.wait_status import describe_signal
 from protocol.constants import Signal
 
-__all__ = ["describe_status", "exit_status", "worst_status"]
-
 
 def worst_status(statuses: Iterable[int]) -> int:
     """Return the most severe wait status: out of memory, then a signal, then the highest exit code."""

@@ -11,8 +11,6 @@ from flurm.client.steps.diagnostics import CommandLog
 from protocol.constants import X11Flag
 from protocol.messages.job_submit import JobDescription
 
-__all__ = ["connect", "request_forwarding"]
-
 
 def request_forwarding(job: JobDescription, scope: str, log: CommandLog) -> None:
     """Request X11 forwarding on all of the job's nodes, the first or the last. Raises CommandError."""

@@ -18,8 +18,6 @@ from protocol.hostlist import expand
 from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages.srun import Trigger, TriggerMessage
 
-__all__ = ["OPTIONS", "run"]
-
 Options = Mapping[str, str | None]
 
 

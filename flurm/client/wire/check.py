@@ -16,8 +16,6 @@ from flurm.client.wire.recordings import RecordingError, RecordingItem, read_mes
 from protocol import versions
 from protocol.recorded_messages import RoundTripResult, check_round_trip
 
-__all__ = ["RoundTripProblem", "RoundTripReport", "check_files"]
-
 VERDICTS = ("exact", "differs", "failed", "unchecked")
 
 

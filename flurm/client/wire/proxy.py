@@ -21,8 +21,6 @@ from flurm.client.wire.recordings import COLUMNS
 from protocol import versions
 from protocol.traffic_parser import Direction, TrafficParser, TrafficSegment
 
-__all__ = ["Proxy", "Recorder"]
-
 _CHUNK = 1 << 16
 _SERVICES = {6817: "slurmctld", 6818: "slurmd", 6819: "slurmdbd", 6820: "slurmrestd"}
 

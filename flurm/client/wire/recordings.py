@@ -21,16 +21,6 @@ from protocol import versions
 from protocol.recorded_messages import guess_kind
 from protocol.traffic_parser import PersistVersionTracker
 
-__all__ = [
-    "COLUMNS",
-    "RecordingError",
-    "RecordingItem",
-    "find_recordings",
-    "from_bytes",
-    "read_messages",
-    "split_frames",
-]
-
 COLUMNS = ("off", "len", "t", "conn", "dir", "client", "server", "port", "service", "kind", "name", "type", "version")
 
 _U32 = Struct(">I")

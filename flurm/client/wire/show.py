@@ -37,16 +37,6 @@ from protocol.schema import (
     WireType,
 )
 
-__all__ = [
-    "LayoutRow",
-    "SchemaInfo",
-    "UnknownSchemaError",
-    "codec_sources",
-    "find_schema",
-    "format_wire_type",
-    "layout_rows",
-]
-
 _NAMES: dict[str, int] = {
     name: int(member) for enum in (DbdMessageType, MessageType) for name, member in enum.__members__.items()
 }

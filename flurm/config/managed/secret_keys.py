@@ -7,8 +7,6 @@ from collections.abc import Callable, Iterator
 
 from flurm.config import toml_lines
 
-__all__ = ["SECRET_KEYS", "hide_secret", "locate_secrets"]
-
 _SECRET_PARAMETER = re.compile(r"(pass|passwd|password|pwd|secret|token|scram_(client|server)_key)$", re.I)
 _SECRET_OPTION = re.compile(r"(pass|passwd|password|secret)\s*=", re.I)
 _SECRET_URL = re.compile(r"://[^/\s:]*:(?!\d+/)[^@\s]{0,256}@|[?&]\w*(password|passwd|token|secret)=", re.I)

@@ -16,8 +16,6 @@ from flurm.config.slurmconf.ignored_options import DIFFERING_OPTIONS, UNNEEDED_O
 from flurm.config.slurmconf.keys import Support
 from flurm.config.slurmconf.value_types import TEXT, ValueType
 
-__all__ = ["OPTION_LIST_KEYS", "PARAMETERS", "Parameter", "option_support", "parse_option_settings", "split_options"]
-
 
 class Parameter(msgspec.Struct, frozen=True):
     """The definition of one option within the value of a slurm.conf key.

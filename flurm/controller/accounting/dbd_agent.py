@@ -51,7 +51,6 @@ from protocol.versions import NEWEST, Version
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["DbdAgent"]
 
 MESSAGES_PER_REQUEST = 500
 REGISTRY_SYNC_INTERVAL_S = 60.0

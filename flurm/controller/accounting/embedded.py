@@ -45,7 +45,6 @@ from protocol.frame import decode_frame
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "EmbeddedBackend"]
 
 MARK_CREDENTIAL_USED = "opening"
 CALLS = (MARK_CREDENTIAL_USED, *recovery.CALLS, *query_failover.CALLS)

@@ -8,8 +8,6 @@ from flurm.accounting.backend import AccountingBackend
 from flurm.controller.failure_tracker import FailureTracker
 from protocol.auth import Authenticator
 
-__all__ = ["AccountingEnvironment"]
-
 
 class AccountingEnvironment(Protocol):
     """The services that both a controller and flurmdbd provide to the accounting actors."""

@@ -25,8 +25,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.net.http_post import HttpPoster
 from flurm.slurm.site_programs import run_site_program
 
-__all__ = ["JobCompWriter"]
-
 MAX_QUEUED = 100_000
 TIMEOUT_S = 60.0
 

@@ -31,8 +31,6 @@ from flurm.util.threads import run_in_thread
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError
 
-__all__ = ["CALLS", "QueryFailover"]
-
 CALLS = START, FETCH = "history query", "history result"
 CALL_TIMEOUT_S = 10.0
 FETCH_WAIT_S = 1.0

@@ -23,7 +23,6 @@ from flurm.controller.peers import PeerError
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "HistoryRecovery"]
 
 CALLS = COPY, COPY_PARTIAL, INVENTORY = "history", "partial history", "history inventory"
 INVENTORY_TIMEOUT_S, COPY_TIMEOUT_S = 10.0, 60.0

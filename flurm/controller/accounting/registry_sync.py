@@ -26,8 +26,6 @@ from flurm.net.rpc import UnreachableError
 from flurm.util.threads import background_thread
 from protocol.messages import DbUpdateObject
 
-__all__ = ["RegistrySync"]
-
 REPLY_TIMEOUT_S = 4.5
 """How long the daemon waits for its reply at most. flurmdbd would take a longer silence for an outage."""
 RECHECK_DELAY_S = 0.2

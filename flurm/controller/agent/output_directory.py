@@ -20,8 +20,6 @@ from flurm.slurm.sanitize import restore_text
 from flurm.util.threads import blocking_section
 from protocol.versions import Version
 
-__all__ = ["should_wait_for_directory"]
-
 MAX_WAIT_S = 5.0
 """How long after submission a job waits for the directory. FLURM starts jobs much sooner than Slurm does."""
 _CHECK_TIMEOUT_S = 0.5

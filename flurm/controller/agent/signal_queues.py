@@ -8,8 +8,6 @@ from flurm.controller.agent.tasks import AgentTask
 from flurm.core.commands import SetPendingSignals
 from flurm.core.jobs.pending_signals import from_effect
 
-__all__ = ["SignalQueues"]
-
 QueueKey = tuple[int, int, str]
 """(job ID, restart count, node name)."""
 

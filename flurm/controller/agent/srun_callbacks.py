@@ -27,8 +27,6 @@ from protocol.auth.munge import ANY
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 
-__all__ = ["check_client_alive", "enforce_inactive_limit", "notify_srun", "send_allocation"]
-
 IMMEDIATE_START_S = 2
 """An allocation that starts this soon after submission may have been granted in the submission's response."""
 INACTIVE_RETRIES = 3

@@ -23,16 +23,6 @@ from protocol.frame import Forward
 from protocol.hostlist import fold
 from protocol.messages import PingResponse, ReturnCode
 
-__all__ = [
-    "TIMEOUT_S",
-    "branches_of",
-    "confirmed_responses",
-    "forward_header",
-    "forwardable_pings",
-    "forwardable_tasks",
-    "is_large_cluster",
-]
-
 MIN_NODES = 64
 """With fewer nodes, direct requests are fast enough."""
 LARGE_CLUSTER_NODES = 512

@@ -21,8 +21,6 @@ from flurm.controller.ha.membership import Membership
 from flurm.otp import SystemPort
 from flurm.util.threads import background_thread
 
-__all__ = ["KeyMismatchMonitor", "majority_with_other_key"]
-
 COMPARE_INTERVAL_S = 5.0
 TRANSFER_TIMEOUT_S = 2.0
 UNCONFIRMED_TRANSFER_INTERVAL_S = 4.0

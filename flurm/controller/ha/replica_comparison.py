@@ -9,8 +9,6 @@ import msgspec
 
 from flurm.raft.records import Configuration
 
-__all__ = ["Agreement", "Comparison", "Sampler", "compare"]
-
 SAMPLE_PERIOD_S = 10
 JOBS_PER_PERIOD = 20_000
 """The sample period doubles at this number of jobs, and again each time that the number doubles."""

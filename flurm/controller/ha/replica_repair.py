@@ -19,8 +19,6 @@ from flurm.core import snapshot
 from flurm.raft.records import Configuration
 from flurm.storage import diverged
 
-__all__ = ["REPAIR_CALL", "RepairError", "StateSender", "replace_state"]
-
 REPAIR_CALL = "state for repair"
 CHUNK_BYTES = 1 << 20
 CHUNK_TIMEOUT_S = 120.0

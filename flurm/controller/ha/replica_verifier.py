@@ -31,8 +31,6 @@ from flurm.storage.errors import StorageError
 from flurm.util.threads import background_thread
 from flurm.util.throttle import throttled, yield_cpu
 
-__all__ = ["CALLS", "ReplicaVerifier"]
-
 DIGESTS_CALL = "state digests"
 CALLS = DIGESTS_CALL, replica_repair.REPAIR_CALL
 MAX_DIGESTS = 16

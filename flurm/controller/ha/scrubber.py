@@ -26,8 +26,6 @@ from flurm.storage.recovery import find_segment_damage
 from flurm.storage.state import job_blob_digests, referenced_blobs
 from flurm.util.throttle import throttled, yielding
 
-__all__ = ["Scrubber"]
-
 MIN_INTERVAL_S, MAX_INTERVAL_S = 30.0, 86_400.0
 COOLDOWN_FACTOR = 200
 """The checks of one part are at least this many times their own duration apart."""

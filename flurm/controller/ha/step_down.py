@@ -6,8 +6,6 @@ import msgspec
 
 from flurm.raft.records import Role, Status
 
-__all__ = ["DiskStallDetector", "FailureStreak"]
-
 FAILURE_THRESHOLD_S = 15.0
 """Step down after a task has failed for this long without a single success."""
 STEP_DOWN_COOLDOWN_S = 600.0

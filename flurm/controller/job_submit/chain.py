@@ -43,8 +43,6 @@ from protocol.errno import Errno
 from protocol.messages import JobDescription
 from protocol.versions import Version
 
-__all__ = ["PLUGIN_TIMEOUT_S", "SubmitPluginChain", "check_submit_plugins"]
-
 PLUGIN_TIMEOUT_S = 5.0
 GRACE_S = 1.0
 QUEUE_TIMEOUT_S = 3.0

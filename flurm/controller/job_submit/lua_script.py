@@ -28,8 +28,6 @@ from flurm.slurm.lua.slurm_table import SLURM_TABLE
 from flurm.slurm.sanitize import restore_text
 from flurm.util.optional_deps import missing_extra_message
 
-__all__ = ["LuaScript"]
-
 INSTRUCTIONS_PER_TIMEOUT_CHECK = 100_000
 _MAX_EXACT_INT = 1 << 53
 

@@ -15,8 +15,6 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.job_submit_fields import CONSTANTS, JobView
 from flurm.core.records.jobs import Job
 
-__all__ = ["AllPartitions", "Logging", "RequireTimeLimit", "SubmitPlugin", "SubmitRequest"]
-
 log = structlog.get_logger(__name__)
 
 

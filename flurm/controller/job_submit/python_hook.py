@@ -22,8 +22,6 @@ from flurm.bridge.jobs.job_submit_fields import CONSTANTS, Refused, job_fields, 
 from flurm.controller.job_submit.plugins import SubmitRequest
 from flurm.slurm.gres_spelling import choose_spelling, respell_fields
 
-__all__ = ["PythonHook", "python_literals"]
-
 log = structlog.get_logger(__name__)
 
 

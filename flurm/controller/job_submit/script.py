@@ -12,8 +12,6 @@ from flurm.controller.job_submit.plugins import SubmitRequest
 from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.file_stamp import file_stamp
 
-__all__ = ["LoadedScript", "ScriptPlugin"]
-
 log = structlog.get_logger(__name__)
 
 

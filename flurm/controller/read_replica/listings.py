@@ -39,8 +39,6 @@ from protocol.exchange import is_signed_reply
 from protocol.messages import NodeInfoResponse
 from protocol.schema import Record
 
-__all__ = ["LISTINGS", "is_listing", "serve_from_replica"]
-
 _JOB_CHANGES = attrgetter("job_changes")
 LISTINGS: Final = {
     MessageType.REQUEST_JOB_INFO: _JOB_CHANGES,

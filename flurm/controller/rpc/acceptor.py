@@ -18,8 +18,6 @@ from flurm.net.server.request_memory import MemoryAccount
 from flurm.otp.ports import ProcessPort
 from flurm.otp.runtime.run_queue import RunQueue
 
-__all__ = ["SERVE", "Acceptor", "IdleHandlers"]
-
 SERVE = "serve"
 MAX_READY_REQUESTS = 64
 """The limit on complete frames that no handler has taken yet."""

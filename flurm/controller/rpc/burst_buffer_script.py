@@ -27,8 +27,6 @@ from flurm.net.server.user_pool import UserPool
 from protocol.constants import MessageType
 from protocol.messages import BurstBufferStatusRequest, BurstBufferStatusResponse
 
-__all__ = ["BurstBufferScript", "needs_burst_buffer_script"]
-
 MAX_SUBMIT_CALLS, MAX_STATUS_CALLS = 16, 4
 GRACE_S = 5
 """Extra time for the script runner to start, and to report that it has killed the script."""

@@ -24,8 +24,6 @@ from protocol.messages import ReturnCode
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["SENT", "ReplyFrame", "ReplyFramer", "RequestRefusedError", "RpcRequest"]
-
 _NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 
 ReplyFrame = tuple[bytes, Body]

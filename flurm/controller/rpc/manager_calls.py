@@ -16,8 +16,6 @@ from flurm.controller.read_replica.messages import Read
 from flurm.otp import NoProcess, SystemPort
 from flurm.util.threads import hand_off_dispatcher
 
-__all__ = ["RESTART_POLL_S", "ManagerCall", "ManagerCoroutine", "await_process", "call_manager", "cooperative_sleep"]
-
 RESTART_TIMEOUT_S = 5.0
 RESTART_POLL_S = 0.01
 

@@ -17,8 +17,6 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.versions import Version
 
-__all__ = ["RateLimiter", "backoff_code"]
-
 _RETRIED_ON_EAGAIN = frozenset({
     MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.REQUEST_SUBMIT_BATCH_HET_JOB,
     MessageType.REQUEST_RESOURCE_ALLOCATION, MessageType.REQUEST_HET_JOB_ALLOCATION,

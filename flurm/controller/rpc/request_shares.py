@@ -17,8 +17,6 @@ from flurm.net.server.request_memory import SMALL_REQUEST_BYTES
 from flurm.net.server.user_pool import UserPool
 from flurm.otp import Overloaded
 
-__all__ = ["RequestShares"]
-
 
 class RequestShares:
     """Thread-safe admission of ordinary users' requests to the connection handlers."""

@@ -26,8 +26,6 @@ from protocol.errno import Errno
 from protocol.frame import decode_frame
 from protocol.persist import InitReceived, PersistServer, PersistTarget, detect_persist_target
 
-__all__ = ["SiblingSession", "accept_sibling", "is_sibling_handshake"]
-
 INBOUND_SUPERVISOR = "flurm_sibling_visits"
 REPLY_TIMEOUT_S = 1.0
 MAX_REQUEST_BYTES = 256 << 20

@@ -14,8 +14,6 @@ from protocol.messages import ReturnCode
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["proxy_to_stepmgr"]
-
 
 def proxy_to_stepmgr(
     node: Node, msg_type: int, record: Record | None, version: int, env: BaseEnvironment

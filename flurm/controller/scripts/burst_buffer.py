@@ -25,8 +25,6 @@ from flurm.slurm.script_permissions import check_script_permissions
 from flurm.util.interpreter import interpreter_environment
 from flurm.util.optional_deps import missing_extra_message
 
-__all__ = ["build_run_request", "check_burst_buffer_config", "parse_call_result"]
-
 _CALL_SCRIPT = Path(__file__).with_name("buffer_call.py")
 
 log = structlog.get_logger(__name__)

@@ -17,8 +17,6 @@ from flurm.controller.failure_tracker import FailureTracker
 from flurm.slurm.site_programs import run_site_program
 from flurm.util.threads import background_thread
 
-__all__ = ["PrimaryPrograms"]
-
 TIMEOUT_S = 300.0
 SHUTDOWN_TIMEOUT_S = 10.0
 """How long a stopping controller waits for these programs."""

@@ -17,8 +17,6 @@ from flurm.controller.tracing.spans import Span
 from flurm.core.change_set import ChangeSet
 from flurm.util.os_errors import describe_error
 
-__all__ = ["SpanExporter"]
-
 ACTIVITY = "exporting trace spans"
 MAX_JOB_SPANS, MAX_OTHER_SPANS, BATCH_SIZE = 50_000, 5_000, 500
 PAUSE_S = 0.1

@@ -13,8 +13,6 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from protocol.hostlist import fold
 
-__all__ = ["JobStageTracker", "TracedSpan", "job_trace_id"]
-
 MAX_ATTRIBUTE_LENGTH = 256
 FINISHED = ""
 

@@ -17,8 +17,6 @@ from flurm.config import Config
 from flurm.controller.tracing.job_spans import TracedSpan
 from flurm.net.http_post import HttpPoster
 
-__all__ = ["OtlpClient"]
-
 PATH = "/v1/traces"
 TIMEOUT_S = 10.0
 HEADERS_VARIABLE = "OTEL_EXPORTER_OTLP_HEADERS"

@@ -8,8 +8,6 @@ from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.select.demand import features_of
 from flurm.core.select.features import is_expression, which_match
 
-__all__ = ["ordered_node_names"]
-
 
 def ordered_node_names(cluster: Cluster, spec: JobSpec, allocation: Allocation) -> tuple[str, ...]:
     """Return the names of the allocated nodes, with the batch host first."""

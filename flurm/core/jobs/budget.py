@@ -27,8 +27,6 @@ from flurm.core.select import extra_constraints, features, licenses, node_names
 from flurm.core.select.eligible import feature_masks
 from flurm.core.select.feasibility_cache import cached_layout
 
-__all__ = ["COMMAND_BUDGET", "HOLD_REASON", "SCHEDULING_BUDGET", "RequestBudget", "check_command", "excess_work"]
-
 SCHEDULING_BUDGET = 200_000
 """The `excess_work` allowed for one request, and for all jobs of one user in one scheduling cycle."""
 COMMAND_BUDGET = 2_000_000

@@ -25,8 +25,6 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.select.gres_request import TRES_FIELDS, replace_gres_count, valid_gres_requests_of
 from flurm.core.select.oversubscription import MAY_SHARE, WHOLE_NODES
 
-__all__ = ["recompute_derived"]
-
 _MAX_COUNT = UNLIMITED - 2
 """The largest task or CPU count that the protocol can carry. A job this large never runs."""
 

@@ -18,8 +18,6 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.tables import put_changed_jobs
 from flurm.core.select import licenses
 
-__all__ = ["max_allowed_minutes", "refresh_on_requeue", "refresh_pending_jobs", "with_implicit_limit"]
-
 
 def max_allowed_minutes(cluster: Cluster, spec: JobSpec) -> int | None:
     """Return the longest time that association and QOS limits allow in all the job's partitions, or None.

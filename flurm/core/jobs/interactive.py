@@ -21,18 +21,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.steps import NO_STEPS, JobSteps, Srun, Step
 from flurm.core.records.tables import put_job
 
-__all__ = [
-    "can_ping_client",
-    "client_endpoint",
-    "has_srun_step_ended",
-    "is_inactive",
-    "is_own_step",
-    "notify_client",
-    "record_client_contact",
-    "record_srun_step_end",
-    "unreported_completions",
-]
-
 RELEASE_GRACE_S = 20
 """The time that an srun not known to be alive has to release its allocation after its step ends."""
 

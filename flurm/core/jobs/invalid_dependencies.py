@@ -10,8 +10,6 @@ from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.federation import origin_of
 from flurm.core.records.jobs import Dependency, Job
 
-__all__ = ["check_cycles", "check_unknown_targets"]
-
 _OUTCOME_KINDS = ("afterok", "afternotok")
 
 

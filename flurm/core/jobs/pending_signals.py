@@ -10,8 +10,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, UndeliveredSignal
 from flurm.core.records.tables import put_job
 
-__all__ = ["from_effect", "resend_effects", "set_pending_signals"]
-
 
 def from_effect(node: str, effect: SignalJob) -> UndeliveredSignal:
     """Build the stored record of a signal that has not reached a node."""

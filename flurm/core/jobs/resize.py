@@ -22,15 +22,6 @@ from flurm.core.records.tables import put_job
 from flurm.core.select.node_names import NodeListError, expand
 from flurm.core.steps import completion, lifecycle
 
-__all__ = [
-    "SIZE_FIELDS",
-    "is_resize_request",
-    "nodes_to_release",
-    "release_nodes",
-    "remove_failed_nodes",
-    "survives_node_failure",
-]
-
 SIZE_FIELDS = frozenset({"min_nodes", "max_nodes", "node_counts", "required_nodes"})
 """The update fields that set the size of a running job."""
 

@@ -10,8 +10,6 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import Record
 
-__all__ = ["EMPTY_ARRAY_INDEX", "ArrayIndex", "array_task_mask", "counts_as_failure"]
-
 _FAILURE_STATES = (JobState.FAILED, JobState.TIMEOUT, JobState.NODE_FAIL, JobState.OUT_OF_MEMORY)
 
 

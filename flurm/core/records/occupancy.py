@@ -17,8 +17,6 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_node
 
-__all__ = ["mark_completing", "occupy_nodes", "vacate_node"]
-
 
 def occupy_nodes(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Mark the resources of a job's allocation as used on its nodes."""

@@ -12,8 +12,6 @@ from operator import add, sub
 
 from flurm.core.records.record import Record
 
-__all__ = ["NO_RESOURCES", "Resources"]
-
 
 class Resources(Record, frozen=True):
     """An amount of CPUs, memory and licenses. Subtraction may give negative values."""

@@ -17,8 +17,6 @@ from flurm.core.records import encoding, interning
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.record import stored_names
 
-__all__ = ["JobReader"]
-
 _MAX_CACHE_SIZE = 16_384
 """The size limit of each cache: specs, scripts and other values."""
 _INTERNED_JOB_FIELDS = ("partition", "hold", "scheduled_by", "node_names", "submit_s", "eligible_s")

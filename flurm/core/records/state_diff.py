@@ -19,8 +19,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import LimitKey, SubmittedCount
 
-__all__ = ["changed_jobs", "changed_limit_keys", "changed_nodes", "iter_changed_jobs"]
-
 R = TypeVar("R")
 _BATCH_SIZE = 64
 """Branches per table to expand at once, so that their children stay in the CPU cache."""

@@ -6,8 +6,6 @@ Clients and nodes also send error numbers in place of a status, so any integer m
 import os
 import signal
 
-__all__ = ["FAILURE_STATUS", "describe_signal", "split_wait_status"]
-
 FAILURE_STATUS = 1 << 8
 """The status of a failed job whose script reported none. `sbatch --wait` checks only the status."""
 

@@ -13,8 +13,6 @@ from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.select.request import ResourceRequest
 
-__all__ = ["NodeUsers", "may_use_node", "needs_user_exclusive"]
-
 EXCLUSIVE_USER = 2
 """A value of `JobSpec.exclusive`."""
 

@@ -10,8 +10,6 @@ from flurm.core.select.free_resources import NodeLayout
 from flurm.core.select.placement import Infeasibility, find_infeasibility
 from flurm.core.select.request import ResourceRequest
 
-__all__ = ["cached_infeasibility", "cached_layout"]
-
 MAX_ENTRIES = 8192
 """A queue of 20,000 jobs has about 5,000 distinct requests."""
 MAX_CACHED_CHARS = 2048

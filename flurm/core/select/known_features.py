@@ -3,8 +3,6 @@
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node
 
-__all__ = ["KnownFeatures"]
-
 MAX_HINTS = 4096
 _last_found_on: dict[str, str] = {}
 """The node on which each feature was last found. Each use verifies the entry, so it never needs invalidating."""

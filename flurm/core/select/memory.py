@@ -17,17 +17,6 @@ from flurm.core.records.nodes import Node, Partition
 from flurm.core.select.gres_request import valid_gres_requests_of
 from flurm.core.select.request import ResourceRequest, takes_whole_nodes
 
-__all__ = [
-    "UNSET_MEMORY",
-    "MemoryDemand",
-    "default_memory",
-    "default_memory_fields",
-    "has_proportional_memory",
-    "max_mem_per_cpu_changes",
-    "memory_limits",
-    "resolve_memory",
-]
-
 UNSET_MEMORY: dict[str, Any] = dict.fromkeys(("memory_per_cpu_mib", "memory_per_node_mib", "mem_per_tres"))
 """The three mutually exclusive memory fields, all set to None."""
 

@@ -13,8 +13,6 @@ from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
 from flurm.core.select.request import ResourceRequest
 
-__all__ = ["SharedCores", "max_jobs_per_core"]
-
 WHOLE_NODES, MAY_SHARE = 0, 1
 """Values of `JobSpec.exclusive`."""
 

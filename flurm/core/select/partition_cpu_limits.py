@@ -12,8 +12,6 @@ from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 
-__all__ = ["CpuQuota", "held_allocation", "quota_of", "socket_masks"]
-
 
 class CpuQuota(NamedTuple):
     """A partition's CPU limits per node and per socket."""

@@ -12,14 +12,6 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.select.node_names import expand
 
-__all__ = [
-    "ResourceRequest",
-    "arbitrary_task_counts",
-    "resource_request_of",
-    "takes_whole_nodes",
-    "tasks_scale_with_nodes",
-]
-
 ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, NTASKS_SET, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x4000, 0x80000
 """Bits of `JobSpec.bit_flags`."""
 

@@ -12,8 +12,6 @@ from flurm.core.records.steps import JobSteps, Step
 from flurm.core.steps.ports import reserve_ports
 from flurm.core.steps.select import allocate_step, strip_selection_fields
 
-__all__ = ["MAX_QUEUED_STEPS", "MAX_WATCHERS", "launch_effects", "notify_if_drained", "start_queued"]
-
 MAX_QUEUED_STEPS = 10_000
 MAX_WATCHERS = 64
 

@@ -19,8 +19,6 @@ from protocol.constants import NO_VAL, JobShared
 from protocol.messages import JobInfo, JobResources
 from protocol.wire import Bits
 
-__all__ = ["convert_allocation", "cores_by_node", "job_node_names", "parse_node_list"]
-
 
 def job_node_names(info: JobInfo, allocation: Allocation | None, cluster: Cluster) -> tuple[str, ...]:
     """Return a job's node names, starting with the batch host, which reports the job's end."""

@@ -14,8 +14,6 @@ from flurm.migrate.convert.snapshot import SlurmSnapshot
 from protocol.constants import NO_VAL
 from protocol.messages import JobInfo
 
-__all__ = ["array_task_mask", "convert_array_task", "submitted_task_mask", "with_purged_failures"]
-
 
 def array_task_mask(info: JobInfo) -> int:
     """Return the bitmap of array tasks that a job record covers, or 0 if it is not in an array."""

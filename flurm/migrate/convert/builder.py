@@ -7,8 +7,6 @@ import hashlib
 from flurm.core.records.cluster import Cluster
 from flurm.migrate.convert.snapshot import ImportNote
 
-__all__ = ["ImportBuilder"]
-
 
 class ImportBuilder:
     """The FLURM cluster being built from slurmctld's state, with job scripts and the import report.

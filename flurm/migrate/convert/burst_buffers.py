@@ -13,8 +13,6 @@ from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 from protocol.messages import JobDescription
 
-__all__ = ["import_buffer"]
-
 
 def import_buffer(cluster: Cluster, job: Job, stage: str | None) -> tuple[Cluster, Job]:
     """Return (cluster, job) with an imported job's burst buffer restored for slurmctld's `stage`."""

@@ -15,8 +15,6 @@ from flurm.migrate.convert.jobs import job_id_of
 from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot
 from protocol.constants import JobFlag
 
-__all__ = ["import_crontabs", "import_triggers"]
-
 
 def import_crontabs(cluster: Cluster, snapshot: SlurmSnapshot) -> tuple[Cluster, list[ImportNote]]:
     """Make imported scrontab jobs recur. Return the cluster and notes on the jobs that will not.

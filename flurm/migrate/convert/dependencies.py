@@ -22,9 +22,6 @@ from flurm.migrate.convert.jobs import job_id_of
 from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot
 from protocol.messages import JobInfo
 
-__all__ = ["import_dependencies", "with_admin_hold", "with_requeue_submit_times"]
-
-
 _CONDITION = re.compile(r"([^()]+)(?:\((\w+)\))?")
 
 

@@ -39,8 +39,6 @@ from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
 from protocol.versions import Version
 
-__all__ = ["import_job", "is_waiting_to_start", "login_environment", "reason_to_skip"]
-
 _MAX_JOB_STATE = max(JobState)
 _USES_ARGUMENTS = re.compile(rb"\$\{?[1-9@*#]|\bgetopts?\b|\bshift\b|\bargv\b")
 

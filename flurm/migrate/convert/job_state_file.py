@@ -19,17 +19,6 @@ from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
 from protocol.versions import Version
 
-__all__ = [
-    "SavedJobs",
-    "find_saved_job",
-    "parse_job_state_file",
-    "with_client_address",
-    "with_saved_argv",
-    "with_saved_choices",
-    "with_saved_options",
-    "with_submitted_range",
-]
-
 SavedJobs = Mapping[int, JobRecord]
 """Job records by job ID."""
 

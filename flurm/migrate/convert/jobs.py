@@ -30,16 +30,6 @@ from protocol.constants import JobFlag as BitFlag
 from protocol.messages import JobInfo
 from protocol.versions import Version
 
-__all__ = [
-    "UserNameLookup",
-    "convert_job",
-    "convert_request",
-    "het_component_ids",
-    "job_id_of",
-    "parse_open_mode",
-    "runs_script",
-]
-
 UserNameLookup = Callable[[int], str | None]
 
 _BASE_STATE = 0xFF

@@ -15,8 +15,6 @@ from protocol.constants import NO_VAL
 from protocol.messages import DbQosWithUsage
 from protocol.messages.stepmgr import JobRecord
 
-__all__ = ["with_implicit_time_limit", "with_limit_overrides", "with_qos_choices"]
-
 _SET_BY_LIMIT, _SET_BY_OPERATOR = 1, 0xFFFF
 
 

@@ -35,8 +35,6 @@ from protocol.constants import (
 from protocol.messages import NodeInfo, PartitionInfo
 from protocol.versions import Version
 
-__all__ = ["build_dynamic_node", "convert_node", "convert_partition", "is_dynamic", "skipped_node_flags"]
-
 _BASE = 0xF
 _IMPORTED_FLAGS = (
     NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.NO_RESPOND | NodeFlag.INVALID_REG | NodeFlag.DYNAMIC_NORM

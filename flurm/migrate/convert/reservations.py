@@ -14,8 +14,6 @@ from flurm.slurm import name_service
 from protocol.hostlist import expand
 from protocol.messages import DbReservation, ReservationInfo
 
-__all__ = ["convert_reservation", "with_accounting_id"]
-
 FIRST_ID = 1_000_000
 """slurmctld does not report reservation IDs. This is above those already in the site's accounting history."""
 

@@ -22,8 +22,6 @@ from protocol.messages import (
 )
 from protocol.schema import Record
 
-__all__ = ["ImportNote", "SlurmSnapshot", "format_backlog_warning"]
-
 
 class ImportNote(NamedTuple):
     """A report entry about something that was not imported, or was imported with differences.

@@ -23,8 +23,6 @@ from protocol.constants import INFINITE, NO_VAL, NO_VAL64, JobFlag, JobStateFlag
 from protocol.messages import JobInfo, StepId, StepInfo
 from protocol.messages.stepmgr_state import LoadStepState
 
-__all__ = ["convert_steps"]
-
 _SHARING = StepFlag.EXCLUSIVE | StepFlag.OVERLAP_FORCE | StepFlag.EXT_LAUNCHER
 
 

@@ -17,8 +17,6 @@ from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot
 from protocol.hostlist import fold
 from protocol.messages import JobDescription, NodeUpdate
 
-__all__ = ["unsupported_option_notes"]
-
 
 def unsupported_option_notes(cluster: Cluster, snapshot: SlurmSnapshot) -> list[ImportNote]:
     """Return notes on the unsupported options of nodes, partitions and unfinished imported jobs."""

@@ -11,8 +11,6 @@ from flurm.core.records.registry import BILLING, STANDARD_TRES
 from flurm.migrate.convert.snapshot import ImportNote, SlurmSnapshot
 from protocol.messages import DbAssocUsage, DbQosUsage
 
-__all__ = ["import_usage"]
-
 
 def import_usage(cluster: Cluster, snapshot: SlurmSnapshot) -> tuple[Cluster, list[ImportNote]]:
     """Return the cluster with slurmctld's fair-share usage, and notes on the TRES not imported.

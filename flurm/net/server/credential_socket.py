@@ -37,17 +37,6 @@ from flurm.util.supervised_threads import ServiceThread
 from protocol.auth.message_reader import SingleMessageReader
 from protocol.errors import DecodeError
 
-__all__ = [
-    "CredentialSocket",
-    "LookupPendingError",
-    "NotASocketError",
-    "PeerProcess",
-    "SocketInUseError",
-    "SocketPathTooLongError",
-    "UnsafeSocketPathError",
-    "find_bind_problem",
-]
-
 MAX_CONNECTIONS = 256
 TIMEOUT_S = 3.0
 BACKLOG = 256

@@ -23,8 +23,6 @@ from typing import Any, TypeVar
 from flurm.net.ports import local_peer_uid_by_address
 from flurm.net.server.peer_credentials import peer_credentials
 
-__all__ = ["ACCOUNT", "MAX_LEVELS", "VISITORS", "Account", "Caller", "caller_of", "groups_of", "heaviest"]
-
 Caller = tuple[int | str, ...]
 ACCOUNT = "account"
 """The request state key for the connection's `Account`."""

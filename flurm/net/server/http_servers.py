@@ -27,17 +27,6 @@ from flurm.net.server.https import CertificateSource, TlsAcceptor
 from flurm.net.server.peer_credentials import peer_credentials
 from flurm.util.supervised_threads import LinkedThread, link_library_threads
 
-__all__ = [
-    "PEER",
-    "TRANSPORT",
-    "ControlSocketConnection",
-    "HttpServer",
-    "HttpServerGroup",
-    "LimitedHttpConnection",
-    "UserSocketConnection",
-    "start_http_server",
-]
-
 MAX_CONNECTIONS = 256
 BACKLOG = 128
 GRACE_S = 1

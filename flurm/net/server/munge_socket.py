@@ -11,8 +11,6 @@ from protocol.auth.munge import MungeKey
 from protocol.auth.munged import EncodeRequest, Munged, MungeErrno, MungeReader, decode_request, encode_response
 from protocol.auth.realm import LocalHost
 
-__all__ = ["MungeSocket"]
-
 
 class MungeSocket(CredentialSocket):
     """A server that encodes and decodes MUNGE credentials with `key` and counts its responses."""

@@ -17,8 +17,6 @@ from flurm.net.server.slurm_port_http import RequestBuffer
 from flurm.portable.polling import POLL_ONESHOT, create_poller
 from flurm.util.supervised_threads import ServiceThread
 
-__all__ = ["DROP_REASONS", "MEMORY", "OVERSIZED", "TRUNCATED", "PartialRequest", "PartialRequestWatcher"]
-
 FIRST_BYTE_GRACE_S = 0.2
 """How long a new connection that has sent nothing still counts as a waiting client."""
 SWEEP_INTERVAL_S = 1.0

@@ -12,8 +12,6 @@ from flurm.net.ports import address_families, bind_address
 from flurm.util import inherited_fds
 from flurm.util.threads import blocking_section
 
-__all__ = ["accept_connection", "bind_sockets", "recv_available", "send_all", "send_blocks"]
-
 
 class _ListeningSocket(socket.socket):
     """A socket whose `accept` is faster, because it does not convert the family and the type to enums each time."""

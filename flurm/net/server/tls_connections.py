@@ -21,8 +21,6 @@ from flurm.util.file_stamp import file_stamp
 from flurm.util.tls_socket import Session, TlsSocket, server_context
 from protocol.tls_streams import GREETING_BYTES, GREETING_STARTS, READY, decode_greeting
 
-__all__ = ["ServerConnection", "ServerIdentity", "callback_pin"]
-
 log = structlog.get_logger(__name__)
 
 

@@ -6,8 +6,6 @@ import threading
 
 from flurm.core import pools
 
-__all__ = ["UserPool"]
-
 
 class UserPool:
     """A thread-safe record of how much of a shared resource, such as handlers or bytes, each user holds."""

@@ -29,16 +29,6 @@ from protocol.hostlist import HostlistError, contains, expand
 from protocol.messages import Allocation, AllocationInfoRequest, AllocationList
 from protocol.messages.common import StepId
 
-__all__ = [
-    "MAX_LAUNCH_AGE_S",
-    "NO_LOCAL_COMPONENT",
-    "JobPhase",
-    "is_allocated_here",
-    "launch_if_allocated",
-    "query_job_phase",
-    "query_local_component",
-]
-
 MAX_LAUNCH_AGE_S = 1.0
 NO_LOCAL_COMPONENT = 0
 _CONTROLLER_WAIT_TIMEOUT_S = 600.0

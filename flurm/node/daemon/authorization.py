@@ -15,8 +15,6 @@ from flurm.util.user_names import is_same_user
 from protocol.auth.identity import Identity
 from protocol.errno import Errno
 
-__all__ = ["RpcAccess", "authorization_error", "recorded_owner"]
-
 
 class RpcAccess(enum.Enum):
     """The users who may make a type of request to flurmd."""

@@ -26,8 +26,6 @@ from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody, LaunchCredential
 from protocol.messages.launch import BatchLaunch, KillJob, PrologLaunch
 
-__all__ = ["add_job_nodes", "job_info_for_request", "launch_batch", "launch_prolog", "verify_job_credential"]
-
 log = structlog.get_logger(__name__)
 
 

@@ -28,8 +28,6 @@ from protocol.hostlist import HostlistError, contains
 from protocol.messages.credentials import SbcastCredential
 from protocol.messages.launch import FileBcast
 
-__all__ = ["credential_uid", "handle_file_bcast"]
-
 MAX_BLOCK_BYTES = 1 << 28
 
 _WITH_LIBRARIES = BroadcastFlag.EXE | BroadcastFlag.SO

@@ -15,8 +15,6 @@ from protocol.errors import DecodeError
 from protocol.frame import Frame
 from protocol.messages.common import StepId
 
-__all__ = ["decode_request"]
-
 
 def decode_request(frame: Frame) -> Any:
     """Decode a request's body, retrying a task launch with a corrected credential version.

@@ -36,8 +36,6 @@ from protocol.extensions import CleanDirectories
 from protocol.job_directory import job_of_directory
 from protocol.messages.launch import ForwardData
 
-__all__ = ["Cleaner", "serve"]
-
 QUERY_TIME_S, FILE_TIME_S = 2.0, 10.0
 """How long one request may ask the leader about jobs, and how long it may then work on files."""
 

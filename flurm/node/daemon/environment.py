@@ -17,8 +17,6 @@ from flurm.otp import Environment, SystemPort
 from protocol.auth import Authenticator
 from protocol.messages import ConfigResponse
 
-__all__ = ["NodeEnvironment", "NodeSystem"]
-
 
 class NodeEnvironment(Environment):
     """The settings and services shared by all actors of one flurmd."""

@@ -12,8 +12,6 @@ from flurm.config.slurmconf import Setting, parse_file
 from flurm.config.slurmconf.companions import JOB_CONTAINER_CONF
 from flurm.node.gres.conf import expand_setting
 
-__all__ = ["private_dir_bases"]
-
 _SHARED_MEMORY = "/dev/shm"  # noqa: S108  # Private to the job.
 _DEFAULT_DIRS = f"/tmp,{_SHARED_MEMORY}"  # noqa: S108  # Private to the job.
 

@@ -28,8 +28,6 @@ from protocol.extensions import CopyFiles
 from protocol.job_files import MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
 from protocol.messages.launch import ForwardData
 
-__all__ = ["directory_owner", "read_many", "serve", "serve_many"]
-
 
 def directory_owner(request: CopyFiles, caller: Identity, system: NodeSystem) -> int | None:
     """Return the UID of the job whose directory a request names, or None if this node has no record of it."""

@@ -20,8 +20,6 @@ from protocol.errno import Errno
 from protocol.job_output import JobOutputRequest
 from protocol.messages.launch import ForwardData
 
-__all__ = ["output_owner", "read_output"]
-
 
 def output_owner(request: JobOutputRequest, caller: Identity, system: NodeSystem) -> int | None:
     """Return the UID of the job whose output `flurm logs` requests, or None if it has not run here."""

@@ -12,8 +12,6 @@ from typing import Any
 from flurm.config.records import Config
 from flurm.config.show_cgroup import is_yes
 
-__all__ = ["memory_limit_settings", "parse_percent"]
-
 _TABLE_DEFAULTS = {"ConstrainRAMSpace": "yes", "ConstrainSwapSpace": "yes", "MinRAMSpace": "0"}
 """The defaults of [flurm.cgroup], which give the same limits as no table."""
 _UNSPECIFIED_MEMORY_MIB = 1

@@ -16,8 +16,6 @@ from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
 from protocol.pmi import MAX_KVS_BYTES
 
-__all__ = ["forward_pmi_data", "target_step"]
-
 _SOCKET = re.compile(r"sock\.pmi2\.([0-9]{1,10})\.([0-9]{1,10})")
 
 

@@ -22,8 +22,6 @@ from flurm.otp import Sender
 from flurm.slurm.launch.spec import StepKey
 from protocol.errno import Errno
 
-__all__ = ["PendingSrunEvents"]
-
 _PROLOG_FAILED = (Errno.ESLURMD_PROLOG_FAILED & 0xFF) << 8
 
 

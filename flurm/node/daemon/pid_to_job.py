@@ -19,8 +19,6 @@ from protocol.errno import Errno
 from protocol.messages import JobOfPidResponse, NetworkCallerid, NetworkCalleridResponse, StepId
 from protocol.versions import Version
 
-__all__ = ["job_of_connection", "job_of_process"]
-
 
 def job_of_process(exchange: RpcExchange, system: NodeSystem) -> Response:
     """Handle REQUEST_JOB_ID: reply with the job and step that a PID belongs to."""

@@ -16,8 +16,6 @@ from protocol.messages.credentials import CredentialBody
 from protocol.messages.replies import ReturnCode
 from protocol.schema import Record
 
-__all__ = ["CALL_TIMEOUT_S", "DeferredResponse", "Response", "RpcExchange", "rc_response"]
-
 CALL_TIMEOUT_S = 10.0
 """How long a request handler waits for a call to another actor."""
 

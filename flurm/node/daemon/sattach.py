@@ -28,8 +28,6 @@ from protocol.errno import Errno
 from protocol.messages.launch import ReattachTasks, ReattachTasksResponse
 from protocol.stdio import MAX_INIT_BYTES
 
-__all__ = ["attach", "attached_clients", "sattach_error_response"]
-
 ATTACHED = "attached"
 
 log = structlog.get_logger(__name__)

@@ -20,8 +20,6 @@ from protocol.messages import UpdateJobMem
 from protocol.messages.job_control import JobNotify
 from protocol.messages.launch import KillJob, SignalTasks, SuspendStep
 
-__all__ = ["MAX_NOTICE_LENGTH", "decline_memory_update", "notify", "signal_tasks", "suspend", "terminate"]
-
 RESUME = 1
 MAX_NOTICE_LENGTH = 1 << 14
 """Longer messages to a job are truncated to this many characters."""

@@ -14,16 +14,6 @@ from collections.abc import Callable, Collection, Mapping
 from flurm.net.server.user_pool import UserPool
 from flurm.util.threads import background_thread
 
-__all__ = [
-    "MAX_CONTROLLER_REQUESTS",
-    "MAX_LAUNCHES",
-    "MAX_LAUNCHES_PER_USER",
-    "MAX_REQUESTS_PER_USER",
-    "MAX_USER_REQUESTS",
-    "SlowRequestPool",
-    "has_capacity",
-]
-
 MAX_CONTROLLER_REQUESTS = 32
 """slurmctld has about twenty multi-node requests in progress at once."""
 MAX_USER_REQUESTS = 16

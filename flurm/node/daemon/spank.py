@@ -13,8 +13,6 @@ from flurm.node.spank.daemon_side import SlurmdPlugins, check_plugins_load
 from flurm.slurm.launch.sections import SpankStackSettings
 from flurm.slurm.spank.library import DEBUG, INFO
 
-__all__ = ["check_plugins", "load_plugins"]
-
 log = structlog.get_logger(__name__)
 
 

@@ -24,8 +24,6 @@ from protocol.errors import ProtocolError
 from protocol.messages.common import StepId
 from protocol.messages.steps import StepComplete
 
-__all__ = ["PARENT_TIMEOUT_S", "StepCompletionTree"]
-
 MAX_STEPS = 4096
 PARENT_TIMEOUT_S = 4.0
 """How long to retry the parent node, which may not have received the step yet."""

@@ -25,8 +25,6 @@ from protocol import tunnels
 from protocol.errno import Errno
 from protocol.extensions import OpenTunnel
 
-__all__ = ["open_tunnel"]
-
 
 def open_tunnel(request: OpenTunnel, exchange: RpcExchange, system: NodeSystem) -> Response:
     """Pass the request and its connection to the job, if the caller owns it. Root is no exception."""

@@ -20,8 +20,6 @@ from flurm.slurm.launch.spec import EXTERN_STEP, StepKey
 from flurm.slurm.step_usage import pad_tres_arrays, to_wire
 from protocol.messages import JobAccounting
 
-__all__ = ["current_usage", "step_pids", "to_jobacct"]
-
 _GAUGES = (
     (CPU, "in"),
     (MEMORY, "in"),

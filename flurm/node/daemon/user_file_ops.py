@@ -12,8 +12,6 @@ from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
 from flurm.node.user_file_ops import TIMEOUT_S
 from flurm.portable.files import open_anonymous_file
 
-__all__ = ["request_file_op"]
-
 
 def request_file_op(request: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:
     """Read or write a file in a process that runs as the user, and return (errno or 0, data read).

@@ -32,8 +32,6 @@ from protocol.messages import NetForward, PrologLaunch, ReturnCode
 from protocol.tls_streams import split_pin
 from protocol.versions import Version
 
-__all__ = ["X11Displays", "wants_x11"]
-
 FIRST_PORT = 6000
 DISPLAY_NUMBERS = range(20, 120)
 """Above the numbers that ssh uses first."""

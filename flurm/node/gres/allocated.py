@@ -16,8 +16,6 @@ from flurm.slurm.gres_device import ENV_VAR_BY_FLAG, GresDevice, present_devices
 from flurm.slurm.launch.spec import GresAccess
 from protocol.messages.gres import plugin_id
 
-__all__ = ["NO_NODE_GRES", "GresMismatchError", "NodeGres", "compute_gres_access", "prolog_gres_variables"]
-
 _COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE", "FLURM_GPU_FRACTION", "FLURM_GPU_MEMORY_MIB")
 """Values inherited from a submitting job would be wrong on any node."""
 _UUID_VARIABLES = ("CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES")

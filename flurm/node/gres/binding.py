@@ -7,8 +7,6 @@ from collections.abc import Sequence
 
 from protocol.field_constants import AccelBind
 
-__all__ = ["bind_devices", "bind_spec_for", "with_accel_bind"]
-
 _ACCELERATORS = {"gpu": AccelBind.CLOSEST_GPU, "nic": AccelBind.CLOSEST_NIC}
 _NUMBER = re.compile(r"(0x[0-9a-f]{1,256}|[0-9]{1,9})(?:\*([0-9]{1,4}))?")
 

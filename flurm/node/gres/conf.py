@@ -26,16 +26,6 @@ from flurm.node.gres.host import GpuDriverError
 from flurm.slurm.gres_device import GresDevice
 from protocol.hostlist import HostlistError, expand
 
-__all__ = [
-    "describe_device",
-    "expand_setting",
-    "format_node_gres",
-    "gres_conf_errors",
-    "gres_conf_lines",
-    "gres_conf_warnings",
-    "load_gres_devices",
-]
-
 ConfLine = dict[str, Setting]
 
 

@@ -17,8 +17,6 @@ from msgspec.structs import replace
 from flurm.node.gres.host import GpuHost, model_to_type, read_text
 from flurm.slurm.gres_device import GresDevice
 
-__all__ = ["detect_amd", "detect_intel"]
-
 _AMD, _INTEL = "0x1002", "0x8086"
 _INTEL_INTEGRATED_ADDRESS = "0000:00:02."
 

@@ -14,8 +14,6 @@ from flurm.node.gres.host import GpuDriverError, GpuHost, model_to_type, read_te
 from flurm.node.nvml import client
 from flurm.slurm.gres_device import GresDevice
 
-__all__ = ["detect_with_nvml", "detect_without_nvml"]
-
 TIMEOUT_S = 30.0
 """Without persistence mode, the driver takes several seconds to initialize each GPU."""
 WSL_DEVICE = "dev/dxg"

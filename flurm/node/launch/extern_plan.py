@@ -15,8 +15,6 @@ from flurm.slurm.launch.run_options import load_run_options
 from flurm.slurm.launch.spec import EXTERN_STEP, LaunchSpec
 from protocol.messages.credentials import CredentialBody
 
-__all__ = ["ExternSpec", "extern_spec", "make_extern_plan"]
-
 
 class ExternSpec(LaunchSpec, frozen=True, kw_only=True):
     """The launch spec of an extern step: the job's owner and resources on this node, with no script."""

@@ -16,8 +16,6 @@ from protocol.container_images import NO_IMAGE
 from protocol.fault_tolerance import DIRECTIVE, IMAGE_OPTIONS, OptionValues, merge_values, parse_arguments
 from protocol.spank import option_env_name
 
-__all__ = ["add_image", "is_bundle"]
-
 
 def is_bundle(container: str) -> bool:
     """Return whether the container of a launch request is an OCI bundle.

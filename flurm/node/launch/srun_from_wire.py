@@ -30,8 +30,6 @@ from protocol.messages.launch import LaunchTasks
 from protocol.stdio import IoInit, encode_init
 from protocol.versions import Version
 
-__all__ = ["requested_mpi_type", "srun_spec"]
-
 _MAX_DIGITS = 6
 _MEMORY_KINDS = {MemBind.RANK: "RANK", MemBind.LOCAL: "LOC", MemBind.MAP: "MAP", MemBind.MASK: "MASK"}
 

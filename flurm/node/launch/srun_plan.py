@@ -18,8 +18,6 @@ from flurm.slurm.launch import environment, filenames
 from flurm.slurm.launch.spec import LaunchSpec
 from protocol.stdio import decode_init, encode_init
 
-__all__ = ["make_srun_plan", "sattach_io_init"]
-
 _PMI2_PREFIX = "SLURM_PMI2_"
 """The prefix of variables that srun sends for the node, not for the tasks."""
 

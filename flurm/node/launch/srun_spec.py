@@ -9,8 +9,6 @@ from flurm.node.launch.plan_types import DisplaySection, MemBindSection, PmixSec
 from flurm.slurm.launch.sections import RunOptions, SpankSection
 from flurm.slurm.launch.spec import NO_COMPONENT, GresAccess, OpenMode, StepKey
 
-__all__ = ["Display", "MemBindRequest", "PmiAddress", "PmixLayout", "SrunAddress", "SrunSpec", "Terminal"]
-
 
 class SrunAddress(msgspec.Struct, frozen=True, kw_only=True):
     """The I/O and message ports of a step's srun, with its protocol version and the I/O init message.

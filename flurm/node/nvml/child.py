@@ -19,8 +19,6 @@ import pynvml
 from flurm.node.nvml.queries import QUERIES
 from flurm.portable import kernel
 
-__all__ = ["Answer", "run_query"]
-
 MAX_PROCESSES = 16
 
 

@@ -14,8 +14,6 @@ from flurm.portable import IS_LINUX
 from flurm.util.interpreter import package_environment
 from flurm.util.threads import run_in_thread
 
-__all__ = ["LIBRARY", "NvmlError", "is_installed", "query"]
-
 LIBRARY = "libnvidia-ml.so.1"
 
 

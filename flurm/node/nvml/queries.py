@@ -11,8 +11,6 @@ from typing import Any
 
 import pynvml
 
-__all__ = ["QUERIES"]
-
 _LACKING = (pynvml.NVML_ERROR_NOT_SUPPORTED, pynvml.NVML_ERROR_FUNCTION_NOT_FOUND)
 _BROKEN = (pynvml.NVML_ERROR_GPU_IS_LOST, pynvml.NVML_ERROR_RESET_REQUIRED, pynvml.NVML_ERROR_IRQ_ISSUE)
 _RECOVERY_ACTION_FIELD = 230  # Drivers have it since release 565. Older bindings lack these names.

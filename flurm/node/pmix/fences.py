@@ -32,7 +32,6 @@ from flurm.util.tls_socket import Session, TlsSocket, pin_of, pinned_session, se
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import PmixSection
 
-__all__ = ["FenceClient", "FenceHub", "encode_message", "hub_ports", "pin_for"]
 
 PORTS = range(20_000, 32_000)
 """Below the kernel's ephemeral port range."""

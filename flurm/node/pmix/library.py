@@ -13,8 +13,6 @@ from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_size_t, c_uint1
 from functools import partial
 from typing import Any
 
-__all__ = ["FenceHandler", "ModexHandler", "PmixError", "PmixLibrary", "Rank", "UInt16"]
-
 NAME = "libpmix.so.2"
 MIN_VERSION = "4.1.3"
 """The first release of libpmix that has the PMIx_Info_list functions."""

@@ -32,7 +32,6 @@ from flurm.node.stepd import helper_processes, task
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import PmixSection, SrunPlan
 
-__all__ = ["PmixServer"]
 
 SRUN_TIMEOUT_S = 2.0
 

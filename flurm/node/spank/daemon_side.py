@@ -25,8 +25,6 @@ from flurm.slurm.site_programs import retry_on_shortage
 from flurm.util.file_stamp import FileStamp, file_stamp
 from flurm.util.interpreter import package_environment
 
-__all__ = ["PluginCrashError", "SlurmdPlugins", "check_plugins_load", "run_hook"]
-
 TIMEOUT_S = 30.0
 """The timeout for the init and slurmd_exit hooks."""
 JOB_HOOK_TIMEOUT_S = 600.0

@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
     from flurm.slurm.launch.sections import SpankSection
 
-__all__ = ["PluginHost"]
 
 _UMASK = 0o022
 _NO_PLUGINS: SpankSection = {"plugins": [], "level": ERROR, "items": {}, "options": {}}

@@ -18,8 +18,6 @@ from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import LaunchTasks
 from protocol.spank import OPTION_TYPE, option_env_name
 
-__all__ = ["batch_spank_section", "srun_spank_section"]
-
 
 def batch_spank_section(stack: SpankStackSettings, spec: LaunchSpec, credential: CredentialBody) -> SpankSection:
     """Return the SPANK plugin stack and spank_get_item values for a batch step's launch plan.

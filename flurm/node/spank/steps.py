@@ -38,7 +38,6 @@ from flurm.portable.sockets import message_pair, receive_message, send_message
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import SrunPlan, StepPlan
 
-__all__ = ["SpankSrunStepd", "SpankStepd"]
 
 _MAX_PENDING_OUTPUT_BYTES = 1 << 16
 _FLUSH_TIMEOUT_S = 5.0

@@ -23,8 +23,6 @@ from flurm.portable import processes as table
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["AdoptedLogins"]
-
 
 class _ProcessSample(NamedTuple):
     """The parent PID and resource usage of a process at one poll."""

@@ -19,8 +19,6 @@ from flurm.node import spool
 from flurm.node.event_loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["ControlServer"]
-
 CommandHandler = Callable[[dict[str, Any]], None]
 
 

@@ -31,7 +31,6 @@ from protocol.step_socket import StepSocketRequest
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import ExternPlan, StepPlan
 
-__all__ = ["ExternStepd", "kill_logins"]
 
 POLL_INTERVAL_MS, TERMINATION_POLL_INTERVAL_MS = 1000, 50
 _PLACEHOLDER_PID = -1

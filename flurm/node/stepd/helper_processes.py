@@ -24,14 +24,6 @@ from flurm.node.stepd.task_files import write_task_error
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = [
-    "fork_as_user",
-    "fork_as_user_unconfined",
-    "run_epilogs",
-    "spawn_unkillable_step_program",
-    "task_epilog_paths",
-    "write_as_user",
-]
 
 _WRITE_TIMEOUT_S = 1.0
 

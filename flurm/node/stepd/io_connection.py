@@ -13,8 +13,6 @@ from flurm.portable.sockets import POLL_HANGUP, has_unsent
 from flurm.util.tls_socket import POLLED_READ_BYTES, TlsSocket
 from protocol.io_packets import ALL_TASKS, HEADER, MAX_PAYLOAD, PacketType
 
-__all__ = ["INPUT_BUFFER_BYTES", "IoConnection"]
-
 INPUT_BUFFER_BYTES = 1 << 14
 """The amount of input that is read at once, and buffered for each task that reads it."""
 _CONNECTION_TEST_PACKET = HEADER.pack(PacketType.CONNECTION_TEST, 0, 0, 0)

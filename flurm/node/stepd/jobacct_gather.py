@@ -18,8 +18,6 @@ from flurm.node.energy import EnergyMeter
 from flurm.node.usage_history import UsageHistory
 from flurm.portable import processes as table
 
-__all__ = ["UsageMeter", "UsageSample", "sample_task_usage"]
-
 MIN_SAMPLE_INTERVAL_S, MAX_SAMPLE_INTERVAL_S = 1.0, 30.0
 SETUP_OVERHEAD_BYTES = 2 << 20
 """The allowance for a task's growth before exec, and for the kernel's inexact page counts."""

@@ -15,8 +15,6 @@ from flurm.node.event_loop import wait_readable
 from flurm.node.process_setup import close_fds_except
 from flurm.portable.polling import open_own_exit_fd
 
-__all__ = ["start_labeller"]
-
 MAX_READ_BYTES = 1 << 20
 """The largest capacity of a pipe. Longer lines are split."""
 _LIFTED_RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)

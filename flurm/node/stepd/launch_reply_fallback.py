@@ -16,8 +16,6 @@ from typing import Any
 from flurm.node.process_setup import close_fds_except, reset_signals
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["FALLBACK_REPLY_OP", "build_fallback_request", "cancel_fallback", "run_reply_fallback"]
-
 FALLBACK_REPLY_OP = "stand in"
 _TIMEOUT_S = 60
 

@@ -35,7 +35,6 @@ from flurm.portable.sockets import NO_SIGNAL
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["run_stepd"]
 
 IDLE_TIMEOUT_S = 10.0
 SYNC_DELAY_S = 0.1

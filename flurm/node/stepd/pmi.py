@@ -29,7 +29,6 @@ from protocol.pmi import MAX_KVS_BYTES
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import PmiSection
 
-__all__ = ["PmiServer"]
 
 MAX_REQUEST_BYTES = 1 << 16
 _HEADER_BYTES = 6

@@ -14,8 +14,6 @@ from flurm.node.stepd.control_socket import CommandHandler
 from flurm.node.stepd.step_socket import AccessLevel, SocketHandler
 from protocol.step_socket import StepSocketRequest, pack_uint32s
 
-__all__ = ["slurmd_request_handlers"]
-
 _NOT_RUNNING, _RUNNING = 0, 2
 _TERM_KILL, _ABORT = 991, 997
 _MAX_GRACE_S = 600.0

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from flurm.node.launch.plan_types import SrunPlan
     from flurm.node.pmix.server import PmixServer
 
-__all__ = ["SrunStepd"]
 
 EXIT_BATCH_DELAY_S = 0.1
 """How long task exits are collected so that srun gets them in one message."""

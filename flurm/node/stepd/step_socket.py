@@ -27,7 +27,6 @@ from protocol.step_socket import UINT32, StepSocketRequest
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["AccessLevel", "SocketHandler", "StepSocket", "remove_stale_socket"]
 
 MAX_CLIENTS = 128
 """Above this limit, the user with the most connections loses the one that has been idle longest."""

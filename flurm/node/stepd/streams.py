@@ -18,8 +18,6 @@ from flurm.node.event_loop import EventLoop
 from flurm.node.stepd.io_connection import INPUT_BUFFER_BYTES, IoConnection
 from protocol.io_packets import ALL_TASKS, HEADER, PacketType, pack_lines
 
-__all__ = ["MAX_ATTACHED", "IoForwarder"]
-
 MAX_UNSENT_BYTES = 1 << 18
 READ_BYTES = 1 << 16
 REPLAY_BYTES = 1 << 17

@@ -17,15 +17,6 @@ from flurm.portable.files import make_parent_dirs
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
 
-__all__ = [
-    "SetupError",
-    "enter_directory",
-    "is_within",
-    "make_tmpdir",
-    "open_files",
-    "output_open_flags",
-    "write_task_error",
-]
 
 _FALLBACK_DIR = "/tmp"  # noqa: S108  # Same fallback as in Slurm.
 

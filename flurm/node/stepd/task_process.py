@@ -13,8 +13,6 @@ from flurm.portable.sockets import receive_message, send_message
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import TaskPlan
 
-__all__ = ["TaskProcess"]
-
 
 class TaskProcess:
     """The stepd's handle on the process of one task.

@@ -10,8 +10,6 @@ import subprocess
 from collections.abc import Mapping
 from typing import NamedTuple
 
-__all__ = ["TaskPrologResult", "parse_task_prolog_output", "run_task_epilog", "run_task_prolog"]
-
 
 class TaskPrologResult(NamedTuple):
     """The effect of a TaskProlog: the updated environment and the lines to print to the job's stdout."""

@@ -13,8 +13,6 @@ from flurm.node.event_loop import EventLoop
 from flurm.node.srun_connections import ConnectionAttempt
 from flurm.util.tls_socket import POLLED_READ_BYTES
 
-__all__ = ["WindowResizer", "open_terminal", "resize", "set_controlling_terminal"]
-
 _SIZE = struct.Struct(">HH")
 """The columns and rows that srun sends whenever its window is resized."""
 

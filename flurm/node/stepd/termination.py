@@ -13,7 +13,6 @@ from flurm.node.cgroups import Cgroup, memory_limit_mib
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
 
-__all__ = ["StepTerminator"]
 
 MEMORY_CHECK_INTERVAL_S = 1.0
 UNKILLABLE_TIMEOUT_S = 60.0

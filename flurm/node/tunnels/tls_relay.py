@@ -25,8 +25,6 @@ from flurm.util.threads import background_thread
 from flurm.util.tls_socket import Session, TlsSocket, server_context
 from protocol.tunnels import CHUNK_BYTES
 
-__all__ = ["RELAY_OP", "run_relay"]
-
 RELAY_OP = "relay a tunnel"
 HANDSHAKE_TIMEOUT_S = 10
 HALF_CLOSED_TIMEOUT_S = 10

@@ -22,21 +22,6 @@ from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
 
-__all__ = [
-    "ACCOUNTS",
-    "ASSOCIATIONS",
-    "CLUSTERS",
-    "CONFIG_ROWS",
-    "ENTITY_TYPES",
-    "JOBS",
-    "OPERATIONS",
-    "QOS",
-    "TRES",
-    "USERS",
-    "WCKEYS",
-    "EntityType",
-]
-
 
 class EntityType(NamedTuple):
     """A type of accounting record, such as users or QOS, and how to query it.

@@ -39,8 +39,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.errno import Errno, errno_text
 
-__all__ = ["OPERATIONS"]
-
 _NAMED_TRES_TYPES = ("bb", "fs", "gres", "ic", "license")
 
 

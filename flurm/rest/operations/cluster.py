@@ -32,8 +32,6 @@ from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.field_constants import RebootFlag, StatsCommand
 
-__all__ = ["OPERATIONS", "PING_ROWS", "PingResult", "measure_ping"]
-
 CONNECT_TIMEOUT_S = 2.0
 
 

@@ -8,8 +8,6 @@ from flurm.rest.record_codec import RecordCodec, Row
 from flurm.rest.request_context import ApiError
 from protocol import hostlist
 
-__all__ = ["OPERATIONS"]
-
 _HOSTNAMES, _HOSTLIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
 
 

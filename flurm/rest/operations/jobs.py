@@ -41,8 +41,6 @@ from protocol.constants import (
 )
 from protocol.errno import Errno, errno_text
 
-__all__ = ["INFO_QUERY", "JOBS", "OPERATIONS"]
-
 _ERROR = TEXT._replace(write=lambda number, _: errno_text(number))
 
 

@@ -17,8 +17,6 @@ from protocol import dbd_constants as dbd
 from protocol import field_constants as f
 from protocol.constants import INFINITE, INFINITE16, MEM_PER_CPU, NO_VAL
 
-__all__ = ["SLURMDBD_CONF", "SLURM_CONF", "SLURM_CONF_META"]
-
 
 def _rows(codec: Codec, names: str) -> Iterator[Row]:
     """Define a JSON field with `codec` for each space-separated `Key` or `Key:attribute`.

@@ -34,8 +34,6 @@ from protocol.credential import format_sluid
 from protocol.field_constants import CpuFrequency
 from protocol.messages import DbAssocMembers, DbJob, DbStep
 
-__all__ = ["ACCOUNTING_JOB", "ACCOUNTING_JOB_UPDATE", "INSTANCE"]
-
 _STREAMS = {"stdin": "std_in", "stdout": "std_out", "stderr": "std_err"}
 _GOVERNORS = {
     int(CpuFrequency[name.upper()]): name

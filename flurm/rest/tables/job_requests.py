@@ -37,8 +37,6 @@ from protocol.constants import CORE_SPEC_THREAD, INFINITE, MEM_PER_CPU, NICE_OFF
 from protocol.field_constants import CpuFrequency, Signal, TaskDistributionFlag
 from protocol.messages import JobDescription, KillJobs
 
-__all__ = ["BATCH_JOB", "JOB_DESCRIPTION", "JOB_UPDATE", "KILL_JOBS", "apply_sbatch_defaults", "default_kill_request"]
-
 Setter = Callable[[JobDescription, Any], None]
 _RLIMITS = ("cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as")
 _MAX_NICE = NICE_OFFSET - 3

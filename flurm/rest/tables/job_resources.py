@@ -13,8 +13,6 @@ from flurm.slurm.cores import JobNodeResources, iter_job_nodes
 from protocol.constants import SelectFlag
 from protocol.messages import JobResources
 
-__all__ = ["JOB_RESOURCES", "JOB_RESOURCES_V40", "NODE_LAYOUT"]
-
 _WHOLE_NODE = 1
 
 

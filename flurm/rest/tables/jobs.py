@@ -25,8 +25,6 @@ from flurm.slurm.launch.filenames import default_output_pattern
 from protocol.constants import CORE_SPEC_THREAD, NICE_OFFSET, NO_VAL, JobShared
 from protocol.messages import JobInfo
 
-__all__ = ["JOB", "get_job_id"]
-
 
 def get_job_id(job: JobInfo) -> int:
     """Return the job's ID from the field in which its Slurm release stores it."""

@@ -28,8 +28,6 @@ from protocol import hostlist
 from protocol.constants import NODE_STATE_BASE, SHARED_FORCE, NodeState, PartitionFlag
 from protocol.messages import NodeInfo, NodeUpdate, PartitionInfo
 
-__all__ = ["NODE", "NODE_UPDATE", "PARTITION", "NodeWithPartitions", "attach_partitions"]
-
 
 class NodeWithPartitions(NamedTuple):
     """A node and the names of the partitions that contain it."""

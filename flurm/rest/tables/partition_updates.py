@@ -13,8 +13,6 @@ from flurm.rest.tables.nodes import PARTITION
 from protocol.constants import INFINITE64, MEM_PER_CPU, NO_VAL64, SHARED_FORCE, PartitionFlag
 from protocol.messages import PartitionUpdate
 
-__all__ = ["PARTITION_UPDATE"]
-
 _DEFAULT_MAX_SHARE = 4
 """The number of jobs that may share a core if OverSubscribe has no count."""
 _FLAG_NAMES = "DEFAULT HIDDEN NO_ROOT ROOT_ONLY REQ_RESV LLN PDOI"

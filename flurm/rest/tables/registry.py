@@ -14,8 +14,6 @@ from flurm.rest.tables.common import QOS, QOS_LIST, TRES_COUNT, TRES_LIST
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 
-__all__ = ["ACCOUNT", "ASSOCIATION", "ASSOC_SHORT", "BULK_ADD", "CLUSTER", "QOS_RECORD", "USER_RECORD", "WCKEY"]
-
 _NAME = TEXT._replace(read=lambda data, context: TEXT.read(data, context) or None)
 """An empty name in a request means unset, because responses use it for unknown values."""
 _NAMES = TEXTS._replace(read=lambda data, context: ",".join(TEXTS.read(data, context)).split(",") if data != [] else [])

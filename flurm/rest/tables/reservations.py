@@ -10,8 +10,6 @@ from flurm.slurm import tres
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbTresNoalloc, LicenseInfo, ReservationUpdate
 
-__all__ = ["LICENSE", "RESERVATION", "RESERVATION_UPDATE"]
-
 _CORES = RecordCodec("reserved_cores", Row("node", TEXT, "core_spec_node_name"), Row("core", TEXT, "core_spec_core_id"))
 RESERVATION = RecordCodec(
     "reservation_info",

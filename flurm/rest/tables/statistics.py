@@ -29,8 +29,6 @@ from protocol.codec import message_name
 from protocol.constants import NO_VAL64
 from protocol.messages import AssocSharesObject, DbRollup, DbStats, SharesResponse, StatsResponse
 
-__all__ = ["ACCOUNTING_STATISTICS", "SHARES", "STATISTICS"]
-
 _MAIN_EXITS = ("end_job_queue", "default_queue_depth", "max_job_start", "max_rpc_cnt", "max_sched_time", "licenses")
 _BACKFILL_EXITS = (
     "end_job_queue", "bf_max_job_start", "bf_max_job_test", "state_changed", "bf_node_space_size", "bf_max_time"

@@ -29,8 +29,6 @@ from protocol.constants import (
 )
 from protocol.messages import JobInfo
 
-__all__ = ["JOB", "NODE", "VERSION"]
-
 VERSION = 38
 _SENTINELS = {NO_VAL, NO_VAL16, INFINITE, INFINITE16, NO_VAL64}
 _SHARED = {0: "none", 1: "shared", 2: "user", 3: "mcs", NO_VAL16: None}

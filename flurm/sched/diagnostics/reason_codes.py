@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, Limit, Measure, reason_names
 from flurm.core.records.enums import Reason
 
-__all__ = ["describe_reason"]
-
 _RESOURCES = {"cpu": "CPU", "mem": "memory", "gres": "GPU or GRES", "bb": "burst buffer", "unknown": "resource"}
 _TEMPLATES = {
     Measure.SUBMITTED: "submission limit of {owner} reached",

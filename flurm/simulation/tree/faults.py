@@ -20,8 +20,6 @@ from flurm.simulation.tree.network import SimNetwork
 from flurm.simulation.tree.nodes import SimNode
 from flurm.simulation.tree.plan import Fault, Plan
 
-__all__ = ["FAULT_INJECTORS", "FaultContext", "active_leader_name", "cut_links", "schedule_fault_end"]
-
 MAX_BLACKOUT_SLOWDOWN_S = 3.0
 """The maximum time for which disks are slow before a blackout."""
 

@@ -8,8 +8,6 @@ from flurm.slurm.launch.environment import compress_counts
 from protocol import messages as wire
 from protocol.constants import INFINITE16, NO_VAL, TaskDistribution
 
-__all__ = ["build_launch_tasks", "step_variables"]
-
 
 def build_launch_tasks(step: wire.StepId, layout: wire.StepLayout, **fields: Any) -> wire.LaunchTasks:
     """Build a REQUEST_LAUNCH_TASKS message from a step's layout and additional fields."""

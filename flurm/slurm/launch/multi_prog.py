@@ -13,8 +13,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["multi_prog_command", "multi_prog_task_count"]
-
 _TOKEN = re.compile(r"""(?:[^\s"'\\]|\\.|"[^"]*"|'[^']*')+""", re.DOTALL)
 _QUOTED_OR_SPECIFIER = re.compile(r"""\\(.)|'([^']*)'|"([^"]*)"|(%[to])""", re.DOTALL)
 

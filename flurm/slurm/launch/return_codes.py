@@ -8,15 +8,6 @@ from protocol import messages as wire
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = [
-    "LAUNCH_TIMED_OUT",
-    "NODE_FAULT_REASONS",
-    "PROLOG_ERROR",
-    "LaunchResult",
-    "is_already_complete",
-    "parse_launch_response",
-]
-
 NODE_FAULT_REASONS = {
     int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): "SlurmdSpoolDir is full",
     int(Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR): "SlurmdSpoolDir cannot be written",

@@ -15,8 +15,6 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-__all__ = ["VERSIONS", "compile_script", "runtime", "source"]
-
 VERSIONS = ("5.1", "5.4")
 """Lua versions in the order they are tried if the site sets none. Debian's Slurm uses the first."""
 _ALL_VERSIONS = ("5.1", "5.2", "5.3", "5.4")

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 from itertools import count
 from typing import Any
 
-__all__ = ["add_serializers"]
-
 MAX_VALUES = 200_000
 """Bounds one conversion. Scripts parse users' text, and a few YAML aliases can stand for billions of values."""
 _FUNCTIONS = b"""

@@ -9,8 +9,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-__all__ = ["run_main_chunk", "string_literals", "version_dependent_calls"]
-
 _COMMENT_OR_STRING = re.compile(
     r"""--\[(=*)\[.*?\]\1\] | --[^\n]*
     | \[(=*)\[(?P<long>.*?)\]\2\]

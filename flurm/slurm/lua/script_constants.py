@@ -6,8 +6,6 @@ from protocol import constants
 from protocol.constants import ALLOC_SID_ADMIN_HOLD, ALLOC_SID_USER_HOLD
 from protocol.errno import Errno
 
-__all__ = ["CONSTANTS", "ERROR", "SUCCESS"]
-
 SUCCESS = 0
 ERROR = -1
 

@@ -13,8 +13,6 @@ from flurm.slurm.spank.library import OptionStruct, Plugin, SpankContext
 from protocol.errno import errno_text
 from protocol.spank import option_env_name
 
-__all__ = ["HOOKS", "SpankCallbacks", "SpankState"]
-
 HOOKS = (
     "init", "job_prolog", "init_post_opt", "local_user_init", "user_init", "task_init_privileged", "task_init",
     "task_post_fork", "task_exit", "job_epilog", "slurmd_exit", "exit",

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from flurm.config.plugstack import PluginLine
 
-__all__ = ["DEBUG", "ERROR", "INFO", "OptionStruct", "Plugin", "PluginLoadError", "SpankContext", "SpankInterface"]
 
 ERROR, INFO, DEBUG = 2, 3, 7
 """Log levels for plugin messages."""

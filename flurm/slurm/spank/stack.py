@@ -15,7 +15,6 @@ from protocol.spank import option_env_name
 if TYPE_CHECKING:
     from flurm.config.plugstack import PluginLine
 
-__all__ = ["LogTarget", "PluginOption", "PluginStack"]
 
 _MAX_OPTION_LENGTH = 75
 _STRICT_SINCE = (26, 5)

@@ -12,8 +12,6 @@ from flurm.web.pages import registry
 from flurm.web.pages.queue import PAGE_SIZE
 from flurm.web.pages.request import PageError, PageRequest
 
-__all__ = ["gather", "view"]
-
 
 async def gather(page: PageRequest) -> None:
     """Fetch the associations that sacctmgr shows this user. Raises PageError."""

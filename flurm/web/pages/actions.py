@@ -21,8 +21,6 @@ from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages import JobArrayErrors, KillStep, RequeueJob, StepId
 from protocol.schema import Record
 
-__all__ = ["ACTIONS", "apply_action"]
-
 _NO_STEP = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
 ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
     "cancel": (

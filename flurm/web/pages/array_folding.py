@@ -13,8 +13,6 @@ from flurm.web.pages.job_ids import parse_job_id
 from flurm.web.pages.request import PageRequest
 from flurm.web.pages.rows import JobRow
 
-__all__ = ["ArrayFolder"]
-
 MIN_FOLDED_ROWS = 3
 
 

@@ -12,8 +12,6 @@ from flurm.web.pages import filters
 from flurm.web.pages.rows import JobRow
 from flurm.web.pages.usage_sampler import UsageSample
 
-__all__ = ["Chart", "build_chart", "build_charts", "format_decimal"]
-
 
 class Chart(NamedTuple):
     """The template data of a usage chart.

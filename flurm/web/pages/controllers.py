@@ -14,8 +14,6 @@ from flurm.console.fleet import ControllerInfo, Fleet
 from flurm.controller.environment import ControllerSystem
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["gather", "view"]
-
 ALWAYS_REFRESH = True
 TTL_S = 2.0
 

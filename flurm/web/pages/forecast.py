@@ -23,8 +23,6 @@ from flurm.sched.diagnostics.what_if import WhatIfSimulation
 from flurm.slurm.name_service import groups_of
 from flurm.util.work_time import work_time_s
 
-__all__ = ["Forecast", "ForecastCache"]
-
 HORIZON_S = 7 * 24 * 3600
 MAX_COMPUTE_S = 1.0
 COOLDOWN_FACTOR = 20

@@ -20,8 +20,6 @@ from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.pages.site import Site
 from protocol.auth import Identity
 
-__all__ = ["render_anywhere"]
-
 _SCOPE_KEYS = ("type", "method", "path", "path_params", "query_string")
 _T = TypeVar("_T")
 _lock = threading.Lock()

@@ -16,8 +16,6 @@ from protocol.auth import Identity
 from protocol.extensions import ListGpus
 from protocol.gpu_samples import GpuInfo, GpuState, total_by_model
 
-__all__ = ["gather", "view"]
-
 ALWAYS_REFRESH = True
 TTL_S, PAGE_SIZE, MAX_USERS = 2.0, 200, 12
 CSS_CLASSES = {

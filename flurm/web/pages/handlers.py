@@ -18,8 +18,6 @@ from flurm.web.pages.from_replica import render_anywhere
 from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.pages.site import Site
 
-__all__ = ["Form", "handle_form", "serve_file", "serve_page"]
-
 Form = ImmutableMultiDict[str, str]
 MAX_FORM_BYTES, MAX_LOGIN_BYTES = 4 << 20, 32 << 10
 MAX_FIELDS = 1000

@@ -10,8 +10,6 @@ from flurm.web.pages.array_folding import ArrayFolder
 from flurm.web.pages.queue import PAGE_SIZE
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["gather", "view"]
-
 DAYS = ("1", "7", "30")
 """The allowed values of the `days` query parameter."""
 

@@ -36,8 +36,6 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchScript, JobIdRequest, StepId
 
-__all__ = ["download_output", "gather", "view"]
-
 ALWAYS_REFRESH = True
 MAX_SCRIPT_LENGTH = 64 << 10
 """The number of characters shown."""

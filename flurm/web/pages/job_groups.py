@@ -22,8 +22,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import iter_changed_jobs
 from flurm.web.viewer import filter_visible_jobs
 
-__all__ = ["JobGroup", "JobGroupCache", "squeue_key"]
-
 _MERGE_FRACTION = 0.05
 """A group in which more than this fraction of the jobs has changed is rebuilt by merging."""
 _SORT_CHUNK_SIZE = 2048

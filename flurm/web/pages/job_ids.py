@@ -6,8 +6,6 @@ from flurm.core.jobs.arrays import task_id_limit
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.cluster import Cluster
 
-__all__ = ["parse_job_id"]
-
 
 def parse_job_id(text: str, cluster: Cluster) -> Target | None:
     """Parse a job ID expression. Return None if it is invalid, or has a range that exceeds MaxArraySize."""

@@ -8,8 +8,6 @@ from flurm.web.pages import queue
 from flurm.web.pages.nodes import Utilization
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["view"]
-
 SHOWS_ONLY_STATE = True
 
 

@@ -24,8 +24,6 @@ from flurm.web.pages import render
 from flurm.web.pages.from_replica import render_anywhere
 from flurm.web.pages.request import PageError, PageRequest
 
-__all__ = ["MEDIA_TYPE", "PageEventStream"]
-
 MEDIA_TYPE = "text/event-stream"
 MAX_CPU_SHARE = 0.1
 MIN_PAUSE_S, POLL_S = 1.0, 0.25

@@ -17,8 +17,6 @@ from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 
-__all__ = ["gather", "issue_token", "log_in", "log_out", "show_failure", "view"]
-
 
 async def gather(page: PageRequest) -> None:
     """Store the local user who owns the HTTP connection, or None, for the login page."""

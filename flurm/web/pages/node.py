@@ -20,8 +20,6 @@ from flurm.web.viewer import filter_visible_jobs, has_hidden_partitions
 from protocol.constants import PrivateData
 from protocol.messages import PingResponse
 
-__all__ = ["gather", "view"]
-
 
 async def gather(page: PageRequest) -> None:
     """Fetch a node's load and free memory for its web page, if it is up. Raises PageError."""

@@ -13,8 +13,6 @@ from flurm.core.records.nodes import Node
 from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["NodeView", "Utilization", "view"]
-
 SHOWS_ONLY_STATE = True
 
 MAX_CARDS, PAGE_SIZE, MAX_REASONS = 200, 2500, 200

@@ -33,8 +33,6 @@ from protocol.extensions import LoginAudit
 from protocol.gateway import CODE_PAGE
 from protocol.personal_credentials import CODE_LIFETIME_S
 
-__all__ = ["begin", "finish"]
-
 LOGIN_TIMEOUT_S = 600
 MAX_WAITING = 32
 """How many logins may wait for a thread. Each holds one of the server's limited connections."""

@@ -10,8 +10,6 @@ from flurm.core.records.record import UNLIMITED
 from flurm.web.pages.nodes import Utilization
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["view"]
-
 SHOWS_ONLY_STATE = True
 
 

@@ -35,8 +35,6 @@ from protocol.job_copies import FindHolders, Holders
 from protocol.job_output import JobOutputRequest
 from protocol.schema import Record
 
-__all__ = ["NodeProbes", "NodeQueryError", "OutputTail", "RefreshingCache"]
-
 T = TypeVar("T")
 MAX_LINES = 500
 OUTPUT_TTL_S, FINISHED_OUTPUT_TTL_S, LOAD_TTL_S = 0.9, 30.0, 10.0

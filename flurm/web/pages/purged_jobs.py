@@ -28,8 +28,6 @@ from protocol.hostlist import HostlistError, expand
 from protocol.messages import DbJob, DbJobCond, SelectedStep, StepId
 from protocol.schema import Record
 
-__all__ = ["FinishedJob", "fetch_finished_job", "fetch_jobs_ended_since", "query_accounting", "query_jobs"]
-
 
 class FinishedJob(NamedTuple):
     """A finished job, with the total CPU time of its steps and the highest memory use of any step."""

@@ -11,8 +11,6 @@ from flurm.web.pages.request import PageRequest
 from protocol.constants import DbdMessageType
 from protocol.messages import DbQosCond
 
-__all__ = ["gather", "view"]
-
 
 async def gather(page: PageRequest) -> None:
     """Fetch one page of QOS as the logged-in user. Raises PageError."""

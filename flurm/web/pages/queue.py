@@ -24,8 +24,6 @@ from flurm.web.pages.job_groups import JobGroup, squeue_key
 from flurm.web.pages.job_ids import parse_job_id
 from flurm.web.pages.request import PageError, PageRequest
 
-__all__ = ["SORT_KEYS", "STATE_FILTERS", "JobSelection", "name_filter", "select_jobs"]
-
 PAGE_SIZE = 200
 SORT_CHUNK_SIZE = 2048
 MAX_FILTER_NAMES = 100

@@ -21,16 +21,6 @@ from protocol.dbd_constants import AccountFlag, AssocCondFlag
 from protocol.errno import Errno
 from protocol.errors import EncodeError
 
-__all__ = [
-    "ASSOCIATION_LIMITS",
-    "QOS_SETTINGS",
-    "connect_as",
-    "fetch_account",
-    "fetch_associations",
-    "format_settings",
-    "gather_listing",
-]
-
 
 def _without_aliases(specs: tuple[fields.FieldSpec, ...]) -> tuple[fields.FieldSpec, ...]:
     """Keep the first keyword of each record field, such as GrpTRES but not GrpCPUs."""

@@ -21,8 +21,6 @@ from flurm.net.server.http_callers import MAX_LEVELS, Caller, groups_of
 from flurm.util.work_time import work_time_s
 from flurm.web.limits import CpuBudget
 
-__all__ = ["RenderQueue"]
-
 MAX_CPU_SHARE = 1 / 3
 """The long-term fraction of one CPU that rendering may use."""
 BURST_S = 5.0

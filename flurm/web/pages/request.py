@@ -15,7 +15,6 @@ from flurm.web.viewer import ANONYMOUS_UID, Viewer
 if TYPE_CHECKING:
     from flurm.web.pages.site import Site
 
-__all__ = ["PageError", "PageRequest", "safe_redirect_path"]
 
 _T = TypeVar("_T")
 

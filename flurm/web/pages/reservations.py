@@ -7,8 +7,6 @@ from typing import Any
 from flurm.core.select.node_names import compress
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["view"]
-
 SHOWS_ONLY_STATE = True
 
 

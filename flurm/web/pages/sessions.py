@@ -26,18 +26,6 @@ from flurm.slurm.name_service import local_entry
 from flurm.web.auth import HttpUser, is_system_uid
 from protocol.auth.authenticator import UserNameConflict
 
-__all__ = [
-    "clear_cookie",
-    "direct_uid",
-    "is_same_origin",
-    "is_secure",
-    "local_user",
-    "read_cookie",
-    "read_session_token",
-    "set_cookie",
-    "set_session_cookie",
-]
-
 _THIS_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via")
 _NONCE_BYTES = 12

@@ -13,8 +13,6 @@ from flurm.web.pages.probes import NodeProbes, RefreshingCache
 from flurm.web.pages.render_queue import RenderQueue
 from flurm.web.pages.usage_sampler import UsageSampler
 
-__all__ = ["Site"]
-
 OIDC_THREADS = 8
 
 

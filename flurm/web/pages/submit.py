@@ -36,8 +36,6 @@ from protocol.fault_tolerance import IMAGE_OPTIONS
 from protocol.fault_tolerance import OPTIONS as FAULT_TOLERANCE_FIELDS
 from protocol.messages import JobDescription, SubmitResponse
 
-__all__ = ["FIELDS", "job_from_form", "submit_job", "view"]
-
 
 class FormField(NamedTuple):
     """A field of the submission form: its sbatch option, label and example value."""

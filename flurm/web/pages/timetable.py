@@ -17,8 +17,6 @@ from flurm.web.pages.queue import PAGE_SIZE, name_filter
 from flurm.web.pages.request import PageRequest
 from flurm.web.viewer import filter_visible_jobs
 
-__all__ = ["gather", "view"]
-
 HOUR_S = 3600
 SPANS = {"1": 600, "6": HOUR_S, "24": 4 * HOUR_S, "72": 12 * HOUR_S, "168": 24 * HOUR_S}
 """Maps each allowed value of the `hours` query parameter to the seconds between axis ticks."""

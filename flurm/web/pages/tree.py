@@ -7,8 +7,6 @@ from typing import Any
 
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["view"]
-
 ALWAYS_REFRESH = True
 
 

@@ -14,8 +14,6 @@ from flurm.web.pages.request import PageRequest
 from protocol.constants import MessageType, PrivateData
 from protocol.messages import AssocSharesObject, SharesRequest
 
-__all__ = ["view"]
-
 SHOWS_ONLY_STATE = True
 
 MAX_ROWS = 500

@@ -26,8 +26,6 @@ from flurm.web.pages.probes import MAX_WAIT_S, NodeProbes, NodeQueryError, Refre
 from protocol.constants import BATCH_STEP, MessageType
 from protocol.messages import StepStat
 
-__all__ = ["UsageSample", "UsageSampler"]
-
 MAX_JOBS, MAX_JOBS_PER_USER = 128, 32
 """Beyond these limits, the least recently viewed job is dropped."""
 MAX_SAMPLES, MAX_HISTORY_SAMPLES = 240, 120

@@ -14,8 +14,6 @@ from flurm.web.pages.request import PageRequest
 from protocol.constants import DbdMessageType
 from protocol.messages import DbClusterAccounting, DbClusterCond
 
-__all__ = ["gather", "view"]
-
 
 class Period(NamedTuple):
     """A time span, and the hours that one step of its charts averages."""

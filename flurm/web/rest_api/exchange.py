@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from flurm.rest.calls import ApiCall
     from flurm.web.rest_api.execution import ApiRequest, ApiResponse
 
-__all__ = ["RestExchange"]
 
 JSON, YAML = "application/json", "application/yaml"
 MAX_IN_PROCESS_BYTES = {JSON: 128 << 10, YAML: 8 << 10}

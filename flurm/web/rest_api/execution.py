@@ -16,8 +16,6 @@ from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["ApiRequest", "ApiResponse", "PackedCall", "check_route"]
-
 
 class ApiRequest(NamedTuple):
     """An authenticated REST request with its decoded query and body. `source` is the client's address."""

@@ -18,8 +18,6 @@ from protocol.errors import DecodeError
 from protocol.messages import DbdJobs, DbJob, JobInfo, PersistReply, Reroute, ReturnCode, ReturnCodeText
 from protocol.schema import Record
 
-__all__ = ["PackedReply", "Rpc", "decode_accounting_reply", "decode_controller_reply"]
-
 _COUNT_BYTES, _HEAD_BYTES = 4, 64
 _RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 

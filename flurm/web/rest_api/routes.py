@@ -45,7 +45,6 @@ from protocol.errno import Errno, errno_text
 if TYPE_CHECKING:
     from flurm.web.rest_api.execution import ApiResponse
 
-__all__ = ["routes"]
 
 CLIENT_TIMEOUT_S = 30.0
 MAX_BODY_BYTES = 8 << 20

@@ -24,8 +24,6 @@ from flurm.util.threads import background_thread
 from flurm.web.rest_api.worker import messages
 from protocol.chunked_body import Body, iter_blocks
 
-__all__ = ["WorkerChannel", "WorkerError", "WorkerManager"]
-
 ENTRY_POINT = "flurm.web.rest_api.worker.server:serve"
 IDLE_TIMEOUT_S = 120.0
 SILENCE_TIMEOUT_S = 300.0

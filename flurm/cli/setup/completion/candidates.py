@@ -9,8 +9,6 @@ from flurm.cli.command_catalog import WRAPPED_COMMANDS, CommandInfo, OptionInfo,
 from flurm.cli.setup.completion.cluster_names import KINDS, fetch_names
 from flurm.client.help import COMMAND_INFO
 
-__all__ = ["complete_line"]
-
 MAX_COMPLETIONS = 1000
 Completions = dict[str, str]
 """Maps each candidate to its description."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import re
 
-__all__ = ["KINDS", "fetch_names"]
-
 KINDS = ("jobs", "nodes", "partitions")
 TIMEOUT_S = 3.0
 _SHELL_SAFE = re.compile(r"[\w.+-]+")

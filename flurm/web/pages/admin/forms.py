@@ -7,8 +7,6 @@ from typing import NamedTuple
 
 from flurm.web.auth import HttpUser
 
-__all__ = ["AdminForm", "Field", "Submission", "Values"]
-
 Values = dict[str, str]
 
 

@@ -20,8 +20,6 @@ from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.errno import Errno
 from protocol.errors import EncodeError
 
-__all__ = ["ADMIN_FORMS", "gather", "submit_form", "view"]
-
 ADMIN_FORMS = scontrol.FORMS | sacctmgr.FORMS
 MAX_VALUE_LENGTH = 64 << 10
 _DENIED = (Errno.ESLURM_ACCESS_DENIED, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT)

@@ -21,8 +21,6 @@ from flurm.web.pages.request import PageError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["FORMS"]
-
 _KINDS = {spec.keyword: spec.kind for spec in (*ASSOCIATION_LIMITS, *QOS_SETTINGS)}
 _CLEARED_BY_EMPTY_VALUE = (fields.TEXT, fields.QOS_LIST, fields.PREEMPT_LIST, fields.PREEMPT_MODE)
 _EXAMPLES = {

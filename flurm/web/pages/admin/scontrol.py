@@ -16,8 +16,6 @@ from flurm.web.pages.request import PageError
 from protocol import messages as wire
 from protocol.constants import MessageType, ReservationFlag
 
-__all__ = ["FORMS"]
-
 _DERIVED_FLAGS = int(ReservationFlag.SPEC_NODES | ReservationFlag.ALL_NODES)
 _LIST_FIELDS = {
     "Nodes": "node_list", "Users": "users", "Groups": "groups", "Accounts": "accounts", "Licenses": "licenses",

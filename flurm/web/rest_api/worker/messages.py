@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from flurm.core.records.users import UserDirectory
     from flurm.web.rest_api.execution import ApiRequest
 
-__all__ = ["HEADER", "Failed", "Finished", "Progress", "Reply", "RpcFailure", "Started", "Task", "decode", "encode"]
 
 HEADER = Struct(">IQ")
 

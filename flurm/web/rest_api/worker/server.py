@@ -28,7 +28,6 @@ from protocol.errno import Errno
 if TYPE_CHECKING:
     from protocol.auth import FrameSigner
 
-__all__ = ["serve"]
 
 NICE_INCREMENT = 5
 """Leaves the worker a quarter of a CPU that it shares with a busy process, so that clients do not time out."""
