@@ -16,6 +16,7 @@ def test_looking_for_a_new_key_keeps_no_message_alive(tmp_path):
 
     gc.disable()
     try:
-        assert sign({"blob"})() is None
+        is_freed = sign({"blob"})() is None
     finally:
         gc.enable()
+    assert is_freed
