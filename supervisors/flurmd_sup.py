@@ -19,7 +19,7 @@ SPEC = Supervisor(
         Child(
             "flurmd_copies",
             "actors.flurmd.copies:Copier",
-            description="copies the directories and output of this node's jobs to another machine",
+            description="copies jobs' files to another machine",
         ),
         Child(
             "flurmd_steps",

@@ -33,7 +33,7 @@ ACTIONS: dict[type, str] = {
     c.RotateKeys: "rotate keys", c.SetQuota: "set quota", c.AddDestination: "add destination",
     c.RemoveDestination: "remove destination", c.ProbeDestination: "test destination",
     c.IssueLoginCode: "issue code", c.RedeemLoginCode: "log in", c.RevokeCredentials: "revoke credential",
-    c.AddUser: "add user", c.RemoveUser: "remove user",
+    c.AddUser: "add user", c.RemoveUser: "remove user", c.RemoveData: "remove data",
 }  # fmt: skip
 _TARGET_FIELDS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _OMITTED_FIELDS = {

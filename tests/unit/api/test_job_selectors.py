@@ -173,7 +173,7 @@ def test_invalid_time_or_size_error_gives_example(controller, option, example):
     with (
         pytest.raises(click.ClickException, match=example),
         click.Context(run.command),
-        job_commands._as_click_errors(),
+        job_commands.as_click_errors(),
     ):
         job_commands.build_job_description([option, "true"], controller, allow_array=False)
 

@@ -148,7 +148,7 @@ def test_allocation_lookup_and_step_creation_retry_after_outage(monkeypatch):
         return rpc.RpcResponse(None, 0, outcome)
 
     def create():
-        inbox = SimpleNamespace(port=1, next_event=lambda until_s: None)
+        inbox = SimpleNamespace(port=1, pin="", next_event=lambda until_s: None)
         return step.create(StepCreateRequest(), connection.VERSION, controller, inbox, reporter, None)
 
     monkeypatch.setattr(Failover, "send", send)
@@ -187,7 +187,7 @@ def script_replies(monkeypatch, *script):
 
 
 def allocate(controller, timeout_s=None, event=None):
-    inbox = SimpleNamespace(port=1, catch_signals=lambda *signals: None, next_event=lambda until_s: event)
+    inbox = SimpleNamespace(port=1, pin="", catch_signals=lambda *signals: None, next_event=lambda until_s: event)
     return allocation.allocate([JobDescription()], controller, inbox, CommandLog("srun"), timeout_s, print)[0]
 
 

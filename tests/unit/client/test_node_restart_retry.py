@@ -34,6 +34,6 @@ def test_launch_and_bcast_are_retried_after_connection_refused(monkeypatch, msg_
     monkeypatch.setattr(node_client, "resolve_node_address", lambda *_, **__: ("n1", 1))
     monkeypatch.setattr(node_client.NodeClient, "version", node_client.MAX_VERSION)
     client = node_client.NodeClient(
-        SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None, session=None), ["n1"]
+        SimpleNamespace(timeout_s=timeout_s, signer=None, check_server=None, session=None, transport=None), ["n1"]
     )
     assert isinstance(client.request("n1", msg_type, wire.ReturnCode(0), 3600), RpcError) is not succeeds
