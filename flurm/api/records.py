@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 
 from flurm.client import job_monitor, jobs
 from flurm.client.formatting import user_name
+from flurm.client.squeue.gpu_column import count_job_gpus
 from flurm.core.records.wait_status import describe_signal
 from flurm.slurm import state_names
 from protocol import messages as wire
@@ -39,7 +40,7 @@ class JobInfo:
         nodes: A tuple of the allocated nodes' names, which is empty until the job starts.
         cpus: The number of CPUs allocated, or requested if the job has not started.
         mem_mib: The memory allocated or requested, in MiB.
-        gpus: The number of GPUs allocated or requested.
+        gpus: The number of GPUs allocated or requested, such as 2 or 0.25.
         time_limit: The time limit as a `timedelta`, or `None` if the job has none.
         submitted: The submission time, as a `datetime` in UTC.
         started: The start time, or `None` until the job starts.
@@ -61,7 +62,7 @@ class JobInfo:
     nodes: tuple[str, ...]
     cpus: int
     mem_mib: int
-    gpus: int
+    gpus: float
     time_limit: timedelta | None
     submitted: datetime | None
     started: datetime | None
@@ -141,9 +142,7 @@ def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
             nodes=tuple(expand(job.nodes)) if job.nodes and has_started else (),
             cpus=int(tres.get("cpu") or job.num_cpus),
             mem_mib=_parse_mib(tres.get("mem", "0")),
-            gpus=int(
-                tres.get("gres/gpu") or _count_gpus(job.tres_per_job) or _count_gpus(job.tres_per_node) * job.num_nodes
-            ),
+            gpus=count_job_gpus(job),
             time_limit=None if job.time_limit in (INFINITE, NO_VAL) else timedelta(minutes=job.time_limit),
             submitted=_to_datetime(job.submit_time),
             started=_to_datetime(job.start_time) if has_started else None,

@@ -40,6 +40,7 @@ COMMAND_GROUPS = {
         "gpus": "List the GPUs with their jobs and measured use.",
         "quota": "Show and change the GPU quotas of users and accounts.",
         "stats": "Summarize your recent jobs and their CPU and GPU use.",
+        "usage": "List GPU hours and CPU hours by user or account.",
         "notify": "Manage where your jobs send notifications.",
         "login": "Log in to the web UI, or to a cluster from a laptop.",
         "logout": "End this computer's login to a cluster.",

@@ -36,6 +36,7 @@ PAGES = {
 FILES = {
     "/static/{name}": "render:static_file",
     "/jobs/{job}/output": "job:download_output",
+    "/usage.csv": "usage:download_csv",
 }
 REDIRECTS = {
     "/login/oidc": "oidc_login:begin",

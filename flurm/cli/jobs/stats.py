@@ -17,7 +17,7 @@ from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
 from flurm.client.accounting.connection import open_accounting, parse_uid
-from flurm.client.history.accounting import measure_gpu_usage
+from flurm.client.history.accounting import count_recorded_gpus, measure_gpu_usage
 from flurm.client.sacct.fields import SacctRow, expand_array_tasks
 from flurm.client.users import current_uid
 from flurm.core.records.enums import JobState
@@ -95,7 +95,7 @@ def _summarize_gpus(runs: list[SacctRow], tres_ids: dict[str, int]) -> dict[str,
     """Return the allocated GPU time, and the mean utilization over the part of it that was measured."""
     held_s = measured_s = busy_s = 0.0
     for run in runs:
-        held_s += (gpu_s := run.job.elapsed * run.allocated(tres_ids.get("gres/gpu", 0)))
+        held_s += (gpu_s := run.job.elapsed * count_recorded_gpus(run.job.tres_alloc_str, tres_ids))
         if usage := measure_gpu_usage(run.job, tres_ids):
             measured_s, busy_s = measured_s + gpu_s, busy_s + gpu_s * usage[0] / 100
     return {"gpu_held_s": int(held_s), "gpu_util": round(busy_s / measured_s, 3) if measured_s else None}

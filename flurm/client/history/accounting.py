@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.gres import MILLIGPU, MILLIGPUS_PER_GPU, round_gpus
 from flurm.core.records.registry import MEMORY
 from flurm.slurm.run_records import CAUSE_BY_STATE, JobRuns, decode_comment
 from flurm.slurm.sanitize import restore_record
@@ -81,6 +82,13 @@ def _to_job_runs(records: list[DbJob], tres_ids: dict[str, int]) -> JobRuns:
         stall_timeout_s=comments[-1].stall_timeout_s if comments else 0,
         gpu_usage=gpu_usage,
     )
+
+
+def count_recorded_gpus(tres: str | None, tres_ids: dict[str, int]) -> float:
+    """Return the GPUs in a record's TRES string, including a part of one."""
+    amounts = parse_amounts(tres)
+    whole, parts = (max(0, amounts.get(tres_ids.get(f"gres/{name}", 0), 0)) for name in ("gpu", MILLIGPU))
+    return round_gpus(whole + parts / MILLIGPUS_PER_GPU)
 
 
 def measure_gpu_usage(record: DbJob, tres_ids: dict[str, int]) -> tuple[int, int] | None:

@@ -11,6 +11,7 @@ from protocol.sizes import format_size
 __all__ = [
     "format_count",
     "format_duration",
+    "format_hours",
     "format_limit",
     "format_memory",
     "format_number",
@@ -26,6 +27,11 @@ _MAX_TIMESTAMP_S = 1 << 37
 def format_number(value: float) -> str:
     """Round a number and add thousands separators, as in `2,031`."""
     return f"{value:,.0f}"
+
+
+def format_hours(hours: float) -> str:
+    """Format hours with two decimals, as in `1,204.25`."""
+    return f"{hours:,.2f}"
 
 
 def format_count(count: int, noun: str) -> str:

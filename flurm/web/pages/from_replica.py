@@ -1,7 +1,8 @@
 """Rendering a page in the read replica if it shows nothing but the cluster state, and otherwise here.
 
-Such a page's module sets `SHOWS_ONLY_STATE`. The controller authenticates the request, and the replica runs the same
-view and template for that user. The functions here block, so they belong in `PageRequest.compute`.
+Such a page's module sets `SHOWS_ONLY_STATE`. The controller authenticates the request and runs any `gather`, and the
+replica runs the same view and template for that user. The functions here block, so they belong in
+`PageRequest.compute`.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ class _Visit(NamedTuple):
     scope: dict[str, Any]
     identity: Identity | None
     fixed_uid: int | None
+    gathered: dict[str, Any]
 
 
 def render_anywhere(renderer: Callable[[PageRequest, str], _T], page: PageRequest, name: str) -> _T:
@@ -39,7 +41,7 @@ def render_anywhere(renderer: Callable[[PageRequest, str], _T], page: PageReques
     replica = page.site.system.env.read_replica
     if render.shows_only_state(name) and replica.is_available():
         scope, user = {key: page.request.scope[key] for key in _SCOPE_KEYS}, page.user
-        visit = _Visit(scope, Identity(user.uid, user.gid) if user else None, page.site.fixed_uid)
+        visit = _Visit(scope, Identity(user.uid, user.gid) if user else None, page.site.fixed_uid, page.gathered)
         if (answer := replica.ask(_render_in_replica, renderer, visit, name)) is not None and not answer.has_failed:
             if isinstance(answer.value, PageError):
                 raise answer.value
@@ -54,7 +56,9 @@ def _render_in_replica(view: ReplicaView, renderer: Callable[[PageRequest, str],
         if (site := view.kept.get(key := (Site, visit.fixed_uid))) is None:
             site = view.kept[key] = Site(system, visit.fixed_uid)
         user = HttpUser(system, visit.identity) if visit.identity else None
+        page = PageRequest(site, Request(visit.scope), user)
+        page.gathered = visit.gathered
         try:
-            return renderer(PageRequest(site, Request(visit.scope), user), name)
+            return renderer(page, name)
         except PageError as error:
             return error

@@ -5,7 +5,7 @@ The queries are sacct's, made as the logged-in user. The results are converted t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from flurm.config.accounting import accounting_addresses, accounting_backend
@@ -13,6 +13,7 @@ from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.gres import GPU, MILLIGPU
 from flurm.core.records.jobs import ArrayTask, Job, JobSpec, Script
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import CPU, MEMORY, NODE
@@ -123,7 +124,7 @@ def query_accounting(user: HttpUser, msg_type: DbdMessageType, build_filter: Cal
 def _to_job(db_job: DbJob, cluster: Cluster) -> Job:
     """Convert an accounting record to a controller job record."""
     tres = parse_amounts(db_job.tres_alloc_str or db_job.tres_req_str)
-    nodes, gpu = max(1, tres.get(NODE, 1)), cluster.registry.tres.get("gres/gpu")
+    nodes = max(1, tres.get(NODE, 1))
     spec = JobSpec(
         user_id=db_job.uid,
         group_id=db_job.gid,
@@ -135,7 +136,7 @@ def _to_job(db_job: DbJob, cluster: Cluster) -> Job:
         min_nodes=nodes,
         requeue=False,
         memory_per_node_mib=tres[MEMORY] // nodes if tres.get(MEMORY) else None,
-        tres_per_job=f"gres:gpu:{tres[gpu.id]}" if gpu and tres.get(gpu.id) else None,
+        tres_per_job=",".join(_gpu_requests(tres, nodes, cluster)) or None,
     )
     script = Script(
         db_job.jobname or "",
@@ -161,6 +162,13 @@ def _to_job(db_job: DbJob, cluster: Cluster) -> Job:
         exit_status=db_job.exitcode,
         restarts=db_job.restart_cnt,
     )
+
+
+def _gpu_requests(tres: dict[int, int], nodes: int, cluster: Cluster) -> Iterator[str]:
+    """Yield the requests that give a record's GPUs. A part of a GPU is requested for each node."""
+    for name, divisor in ((GPU, 1), (MILLIGPU, nodes)):
+        if (row := cluster.registry.tres.get(f"gres/{name}")) and tres.get(row.id):
+            yield f"gres:{name}:{tres[row.id] // divisor}"
 
 
 def _array_task(db_job: DbJob) -> ArrayTask | None:

@@ -1,4 +1,4 @@
-"""The usage page, which shows each account's current jobs and resources and its fair-share usage."""
+"""The usage page, which shows the hours of `flurm usage`, each account's current jobs, and its fair-share usage."""
 
 from __future__ import annotations
 
@@ -6,17 +6,23 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from starlette.responses import Response
+
 from flurm.bridge import authorization
+from flurm.client.accounting import usage_hours
 from flurm.core.records.enums import JobState
+from flurm.net.rpc import UnreachableError
+from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import rows
 from flurm.web.pages.nodes import Utilization
-from flurm.web.pages.request import PageRequest
+from flurm.web.pages.registry import connect_as
+from flurm.web.pages.request import PageError, PageRequest
 from protocol.constants import MessageType, PrivateData
 from protocol.messages import AssocSharesObject, SharesRequest
 
 SHOWS_ONLY_STATE = True
 
-MAX_ROWS = 500
+MAX_ROWS, MAX_BARS = 500, 12
 
 
 class ShareRow(NamedTuple):
@@ -24,6 +30,41 @@ class ShareRow(NamedTuple):
 
     depth: int
     association: AssocSharesObject
+
+
+async def gather(page: PageRequest) -> None:
+    """Fetch the hours once per request. A failure is shown in their place, because the rest of the page still works."""
+    if page.user and not page.gathered:
+        try:
+            page.gathered["report"] = await _fetch_report(page, page.user)
+        except PageError as error:
+            page.gathered["failure"] = ": ".join((error.heading, *error.lines))
+
+
+async def download_csv(page: PageRequest) -> Response:
+    """Serve the file of `flurm usage --csv`. Raises PageError."""
+    report = await _fetch_report(page, page.require_user())
+    headers = {"Content-Disposition": 'attachment; filename="usage.csv"'}
+    return Response(report.to_csv(), media_type="text/csv", headers=headers)
+
+
+async def _fetch_report(page: PageRequest, user: HttpUser) -> usage_hours.UsageReport:
+    context, query = page.context, page.query
+    by = "account" if query.get("by") == "account" else "user"
+    only_uid = user.uid if authorization.is_hidden_from_caller(context, PrivateData.USAGE) else None
+    try:
+        time_range = usage_hours.select_range(context.now_s, *map(query.get, ("period", "since", "until")))
+    except ValueError as error:
+        raise PageError(400, "Invalid range", str(error)) from None
+
+    def fetch() -> usage_hours.UsageReport:
+        with connect_as(user) as client:
+            return usage_hours.fetch_usage(client, time_range, by, only_uid)
+
+    try:
+        return await user.run_in_thread(fetch)
+    except (UnreachableError, PersistentRpcError):
+        raise PageError(503, "Accounting storage is not responding", "try again when it has recovered") from None
 
 
 def view(page: PageRequest) -> dict[str, Any]:
@@ -52,7 +93,15 @@ def view(page: PageRequest) -> dict[str, Any]:
         for line in ((account, None, usage), *((account, *item) for item in _sort_by_cpus(users[account])))
     ]
     shares = list(_share_rows(page))
+    hides_jobs = authorization.is_hidden_from_caller(context, PrivateData.JOBS)
     return {
+        "report": page.gathered.get("report"),
+        "failure": page.gathered.get("failure"),
+        "periods": usage_hours.PERIODS,
+        "groupings": usage_hours.GROUPINGS,
+        "hours_notice": usage_hours.PRIVATE_NOTICE if hides_jobs and not is_private else "",
+        "max_rows": MAX_ROWS,
+        "max_bars": MAX_BARS,
         "load": Utilization(page.viewer.nodes(context)),
         "rows": lines[:MAX_ROWS],
         "shares": shares[:MAX_ROWS],
