@@ -16,6 +16,7 @@ from flurm.cli.group import config_option
 from flurm.client import job_monitor, jobs
 from flurm.client.accounting.connection import open_accounting, parse_uid
 from flurm.client.formatting import format_duration
+from flurm.client.history.accounting import find_first_submissions
 from flurm.client.job_targets import array_task_ids
 from flurm.client.purged_jobs import to_job_info
 from flurm.client.squeue.gpu_column import count_job_gpus
@@ -79,7 +80,15 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
         flags = JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC | JobCondFlag.NO_DEFAULT_USAGE  # Include held jobs.
         cond = DbJobCond(cluster_list=[session.cluster], flags=flags, usage_start=now_s - days * DAY_S)
         cond.userid_list = [str(parse_uid(user) if user else current_uid())]
-        for record in sorted(session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond), key=lambda job: job.submit):
+        records = sorted(session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond), key=lambda job: job.submit)
+        first_s = find_first_submissions(
+            records,
+            lambda **selection: session.fetch_items(
+                DbdMessageType.DBD_GET_JOBS_COND, DbJobCond(cluster_list=[session.cluster], **selection)
+            ),
+        )
+        for record in records:
+            record.submit = first_s.get((record.jobid, record.submit), record.submit)
             by_id[record.array_job_id or record.jobid][record.jobid] = to_job_info(record, session)
     entries = [summarize(list(records.values()), now_s) for _, records in sorted(by_id.items())]
     entries = [entry for entry in entries if entry.has_failed or not failed]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable, Iterable
+from itertools import pairwise
 
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.gres import MILLIGPU, MILLIGPUS_PER_GPU, round_gpus
@@ -11,9 +13,11 @@ from flurm.slurm.run_records import CAUSE_BY_STATE, JobRuns, decode_comment
 from flurm.slurm.sanitize import restore_record
 from flurm.slurm.tres import parse_amounts
 from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, JobStateFlag
+from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import expand
-from protocol.messages import DbJob
+from protocol.messages import DbJob, SelectedStep, StepId
 
+MAX_SELECTED_JOBS = 1000
 MAX_REQUEUE_GAP_S = 600
 """slurmctld starts the next record of a job only after its nodes have been cleaned up."""
 _CONTINUED_STATES = (JobStateFlag.REQUEUE, JobStateFlag.RESIZING, JobState.NODE_FAIL, JobState.PREEMPTED)
@@ -29,6 +33,22 @@ def runs_by_job(records: list[DbJob], tres_ids: dict[str, int]) -> dict[int, Job
             earlier.clear()
         earlier.append(record)
     return {job_id: _to_job_runs(rows, tres_ids) for job_id, rows in by_id.items() if any(map(_is_ended_run, rows))}
+
+
+def find_first_submissions(latest: Iterable[DbJob], fetch: Callable[..., list[DbJob]]) -> dict[tuple[int, int], int]:
+    """Return when restarted jobs were submitted, by the job ID and submit time of their latest record.
+
+    That time is when the latest run was queued. `fetch` takes the `flags` and `step_list` of a query.
+    """
+    ids, first_s = sorted({record.jobid for record in latest if record.restart_cnt}), dict[tuple[int, int], int]()
+    for batch in (ids[start : start + MAX_SELECTED_JOBS] for start in range(0, len(ids), MAX_SELECTED_JOBS)):
+        selectors = [SelectedStep(StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job_id in batch]
+        records = fetch(flags=JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC, step_list=selectors)
+        records.sort(key=lambda record: (record.jobid, record.submit))
+        for earlier, later in pairwise(records):
+            if earlier.jobid == later.jobid and _is_same_job(earlier, later):
+                first_s[later.jobid, later.submit] = first_s.get((earlier.jobid, earlier.submit), earlier.submit)
+    return first_s
 
 
 def _is_same_job(earlier: DbJob, later: DbJob) -> bool:

@@ -15,7 +15,7 @@ from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.handlers import Form
 from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.constants import INFINITE, NO_VAL, MessageType
-from protocol.errno import errno_text
+from protocol.errno import Errno, errno_text
 from protocol.errors import EncodeError
 from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages import JobArrayErrors, KillStep, RequeueJob, StepId
@@ -67,12 +67,23 @@ def _send_action(user: HttpUser, action: str, job: str) -> Iterator[str]:
     msg_type, request = ACTIONS[action]
     try:
         response = user.ask(msg_type, request(job))
-    except (PersistentRpcError, EncodeError) as error:
+    except PersistentRpcError as error:
+        yield f"Job {job[:80]}: {_explain(action, error.code, error.text)}."
+        return
+    except EncodeError as error:
         yield f"Job {job[:80]}: {error}."
         return
     for result in response.job_array if isinstance(response, JobArrayErrors) else ():
         if result.error_code:
-            yield f"Job {result.job_array_id}: {result.err_msg or errno_text(result.error_code)}."
+            yield f"Job {result.job_array_id}: {_explain(action, result.error_code, result.err_msg)}."
+
+
+def _explain(action: str, code: int, text: str | None) -> str:
+    """Return the text of an error. A refusal says who may take the action."""
+    if code not in (Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_ACCESS_DENIED):
+        return text or errno_text(code)
+    exception = "; its owner cannot release a hold that an operator has placed" * (action == "release")
+    return f"only its owner, a coordinator of its account or an operator may {action} it{exception}"
 
 
 def _priority_update(job: str, priority: int) -> Record:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 
 from flurm.client.formatting import format_duration
+from flurm.core.records.gres import round_gpus
 from flurm.core.records.record import UNLIMITED
 from protocol.sizes import format_size
 
 __all__ = [
     "format_count",
     "format_duration",
+    "format_gpus",
     "format_hours",
     "format_limit",
     "format_memory",
@@ -27,6 +29,11 @@ _MAX_TIMESTAMP_S = 1 << 37
 def format_number(value: float) -> str:
     """Round a number and add thousands separators, as in `2,031`."""
     return f"{value:,.0f}"
+
+
+def format_gpus(count: float) -> str:
+    """Format a number of GPUs that may include parts, as in `2` or `0.25`."""
+    return f"{round_gpus(count):,}"
 
 
 def format_hours(hours: float) -> str:

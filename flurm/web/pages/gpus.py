@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from typing import Any
 
 import anyio.to_thread
@@ -10,6 +10,7 @@ import anyio.to_thread
 from flurm.bridge.gpus.listing import list_gpus
 from flurm.client.extensions import ask
 from flurm.controller.environment import ControllerSystem
+from flurm.core.records.gres import round_gpus
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.request import PageRequest
 from protocol.auth import Identity
@@ -37,14 +38,16 @@ async def gather(page: PageRequest) -> None:
 
 
 def view(page: PageRequest) -> dict[str, Any]:
-    """Return the template values of the GPU page, filtered by `state` and by `q`."""
+    """Return the template values of the GPU page, filtered by `state`, by the whole name `user` and by `q`."""
     context, env, query = page.context, page.site.system.env, page.query
     gpus = page.gathered["listing"]
     lacks_samples = gpus is None and not env.published.is_active_leader
     if gpus is None:
         context.gpu_samples = env.gpu_samples
         gpus = list_gpus(context)
-    models, by_user = total_by_model(gpus), Counter(user for gpu in gpus for user in {job.user for job in gpu.jobs})
+    models, holders = total_by_model(gpus), _count_by_user(gpus)
+    if name := query.get("user"):
+        gpus = [gpu for gpu in gpus if any(job.user == name for job in gpu.jobs)]
     if text := query.get("q", "").strip().lower():
         gpus = [gpu for gpu in gpus if text in _searchable_text(gpu)]
     counts = Counter(gpu.state for gpu in gpus)
@@ -55,7 +58,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "can_see_nodes": page.viewer.can_see_nodes(),
         "lacks_samples": lacks_samples,
         "models": models,
-        "users": by_user.most_common(MAX_USERS),
+        "users": holders[:MAX_USERS],
         "css_classes": CSS_CLASSES,
         "counts": counts,
         "gpus": gpus[offset : offset + PAGE_SIZE],
@@ -63,6 +66,15 @@ def view(page: PageRequest) -> dict[str, Any]:
         "total": len(gpus),
         "per_page": PAGE_SIZE,
     }
+
+
+def _count_by_user(gpus: list[GpuInfo]) -> list[tuple[str, float]]:
+    """Return the GPUs that each user holds, with the most first. Parts count as their fraction."""
+    totals = defaultdict[str, float](float)
+    for gpu in gpus:
+        for user in dict.fromkeys(job.user for job in gpu.jobs):
+            totals[user] += min(1, sum(job.fraction or 1 for job in gpu.jobs if job.user == user))
+    return sorted(((user, round_gpus(count)) for user, count in totals.items()), key=lambda item: -item[1])
 
 
 def _searchable_text(gpu: GpuInfo) -> str:

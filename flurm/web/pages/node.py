@@ -9,7 +9,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.info.nodes import derived_node_flags
 from flurm.client.history.report import describe_cause
 from flurm.core.records.enums import NodeState
-from flurm.core.records.gres import MILLIGPU, gres_totals
+from flurm.core.records.gres import MILLIGPU, count_gpus, gres_totals
 from flurm.core.records.node_health import NodeFailure
 from flurm.core.records.nodes import Node
 from flurm.web.pages.array_folding import ArrayFolder
@@ -39,6 +39,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "node_view": NodeView(node, derived_node_flags(context.cluster)),
         "ping": page.gathered["ping"],
         "gres": gres_totals(device for device in node.devices if device.name != MILLIGPU),
+        "gpus_in_use": count_gpus(node.used_gres),
         "used_gres": gres_totals(node.used_gres),
         "partitions": [
             partition.name for partition in page.viewer.partitions(context) if partition.node_mask >> node.index & 1

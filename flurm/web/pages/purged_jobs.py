@@ -6,8 +6,10 @@ The queries are sacct's, made as the logged-in user. The results are converted t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, NamedTuple
 
+from flurm.client.history.accounting import find_first_submissions
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
@@ -50,15 +52,14 @@ def fetch_finished_job(user: HttpUser, target: Target) -> FinishedJob | None:
         return None
     cpu_s = sum(step.tot_cpu_sec + step.tot_cpu_usec / 1e6 for step in db_job.steps)
     peak = max((parse_amounts(step.stats.tres_usage_in_tot).get(MEMORY, 0) for step in db_job.steps), default=0)
-    return FinishedJob(_to_job(db_job, user.system.env.published.cluster), cpu_s, max(0, peak) / (1 << 20))
+    return FinishedJob(_to_jobs(user, [db_job])[0], cpu_s, max(0, peak) / (1 << 20))
 
 
 def fetch_jobs_ended_since(user: HttpUser, since_s: int) -> list[Job]:
     """Fetch the user's own finished jobs, newest first. This call blocks. Raises PageError."""
     flags = JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE  # Include jobs that never became eligible.
     records = _query_finished_jobs(user, flags, userid_list=[str(user.uid)], usage_start=since_s)
-    cluster = user.system.env.published.cluster
-    return [_to_job(record, cluster) for record in sorted(records, key=lambda record: (-record.end, -record.jobid))]
+    return _to_jobs(user, sorted(records, key=lambda record: (-record.end, -record.jobid)))
 
 
 def _query_target(user: HttpUser, target: Target) -> list[DbJob]:
@@ -121,6 +122,12 @@ def query_accounting(user: HttpUser, msg_type: DbdMessageType, build_filter: Cal
     return list(records)
 
 
+def _to_jobs(user: HttpUser, records: list[DbJob]) -> list[Job]:
+    cluster, first_s = user.system.env.published.cluster, find_first_submissions(records, partial(query_jobs, user))
+    jobs = (_to_job(record, cluster) for record in records)
+    return [job.with_(submit_s=first_s.get((job.id, job.submit_s), job.submit_s)) for job in jobs]
+
+
 def _to_job(db_job: DbJob, cluster: Cluster) -> Job:
     """Convert an accounting record to a controller job record."""
     tres = parse_amounts(db_job.tres_alloc_str or db_job.tres_req_str)
@@ -156,6 +163,7 @@ def _to_job(db_job: DbJob, cluster: Cluster) -> Job:
         partition=db_job.partition or "",
         time_limit_min=None if db_job.timelimit == NO_VAL else db_job.timelimit,
         submit_s=db_job.submit,
+        queued_s=db_job.submit,
         start_s=db_job.start if names else 0,
         end_s=db_job.end,
         node_names=names,

@@ -51,7 +51,7 @@ FIELDS = (
     FormField("time", "Time limit", "2h"),
     FormField("cpus-per-task", "CPUs per task", "4"),
     FormField("mem", "Memory per node", "8G"),
-    FormField("gpus", "GPUs", "1"),
+    FormField("gpus", "GPUs", "1 or 0.25"),
     FormField("account", "Account", ""),
     FormField("chdir", "Directory", ""),
 )

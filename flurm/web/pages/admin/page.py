@@ -11,7 +11,7 @@ from starlette.responses import RedirectResponse, Response
 from flurm.client.errors import CommandError
 from flurm.client.sacctmgr.changes import NothingChangedError
 from flurm.net.rpc import UnreachableError
-from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.auth import PersistentRpcError
 from flurm.web.pages import render
 from flurm.web.pages.admin import sacctmgr, scontrol
 from flurm.web.pages.admin.forms import AdminForm, Submission, Values
@@ -23,6 +23,17 @@ from protocol.errors import EncodeError
 ADMIN_FORMS = scontrol.FORMS | sacctmgr.FORMS
 MAX_VALUE_LENGTH = 64 << 10
 _DENIED = (Errno.ESLURM_ACCESS_DENIED, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT)
+_ALLOWED = {
+    "administrators": ("drain-nodes", "resume-nodes", "create-qos", "change-qos", "delete-qos"),
+    "operators": ("create-reservation", "change-reservation", "delete-reservation"),
+    "operators and the coordinators of the parent account": ("create-account", "change-account", "delete-account"),
+    "operators and the account's coordinators": (
+        "add-users", "change-user", "remove-user", "add-coordinators", "remove-coordinator",
+    ),
+    "operators and that user": ("set-default-account",),
+}  # fmt: skip
+WHO_MAY = {form: who for who, forms in _ALLOWED.items() for form in forms}
+"""Whom a refusal of each form names. The controller and accounting make the decision."""
 _UNANSWERED = (Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT, Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
 _OUTCOME_UNKNOWN = "If you submitted a change, check whether it was made before you try again."
 _T = TypeVar("_T")
@@ -32,7 +43,7 @@ async def gather(page: PageRequest) -> None:
     """Fetch the current values of the object that the form changes, once per request. Raises PageError."""
     form, user = _find_form(page), page.require_user()
     if (load := form.load) is not None and "before" not in page.gathered:
-        page.gathered["before"] = await _run_as(user, lambda: load(user, _target(page, form)))
+        page.gathered["before"] = await _run_as(page, lambda: load(user, _target(page, form)))
 
 
 def view(page: PageRequest) -> dict[str, Any]:
@@ -57,7 +68,7 @@ async def submit_form(page: PageRequest, posted: Form) -> Response:
     try:
         _check_values(form, entered, before)
         if changes or not form.load:
-            await _run_as(user, lambda: form.apply(user, Submission(_target(page, form), changes, before)))
+            await _run_as(page, lambda: form.apply(user, Submission(_target(page, form), changes, before)))
     except PageError as error:
         values, status = view(page) | {"before": before, "entered": entered, "failure": error}, error.status
         return await page.compute(lambda: render.render_page(page, "admin", values, status))
@@ -89,8 +100,9 @@ def _check_values(form: AdminForm, entered: Values, before: Values) -> None:
             raise PageError(400, "Nothing was changed", f"{field.name} is too long or contains a null character.")
 
 
-async def _run_as(user: HttpUser, work: Callable[[], _T]) -> _T:
+async def _run_as(page: PageRequest, work: Callable[[], _T]) -> _T:
     """Run blocking requests within the user's rate limit, and raise their errors as PageError."""
+    user = page.require_user()
     try:
         await user.throttle("web UI administration")
         return await user.run_in_thread(work)
@@ -102,5 +114,8 @@ async def _run_as(user: HttpUser, work: Callable[[], _T]) -> _T:
     except PersistentRpcError as error:
         if error.code in _UNANSWERED:
             raise PageError(503, "The controller is not responding", _OUTCOME_UNKNOWN) from None
-        status, heading = (403, "Permission denied") if error.code in _DENIED else (409, "The request failed")
-        raise PageError(status, heading, *str(error).splitlines()) from None
+        if error.code not in _DENIED:
+            raise PageError(409, "The request failed", *str(error).splitlines()) from None
+        is_explained = error.text or error.code == Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT
+        rule = f"Only {WHO_MAY[page.request.path_params['form']]} may do this."
+        raise PageError(403, "Permission denied", rule, *(str(error).splitlines() if is_explained else ())) from None

@@ -6,15 +6,17 @@ import time
 from functools import partial
 
 from flurm.client.accounting.connection import split_commas
+from flurm.client.node_resumption import explain_unresumed
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import format_reservation_flags, parse_reservation
 from flurm.client.scontrol.update_node import parse_node_update
 from flurm.client.value_formats import slurm_duration
-from flurm.web.auth import HttpUser
+from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values
 from flurm.web.pages.request import PageError
 from protocol import messages as wire
-from protocol.constants import MessageType, ReservationFlag
+from protocol.constants import MessageType, ReservationFlag, ShowFlag
+from protocol.errno import Errno
 
 _DERIVED_FLAGS = int(ReservationFlag.SPEC_NODES | ReservationFlag.ALL_NODES)
 _LIST_FIELDS = {
@@ -27,6 +29,19 @@ def _set_node_state(state: str, user: HttpUser, submission: Submission) -> None:
     values = submission.changes | {"State": state}
     names = Pair("NodeName", ",".join(split_commas(values.pop("Nodes"))))
     user.ask(MessageType.REQUEST_UPDATE_NODE, parse_node_update(names, [Pair(*item) for item in values.items()]))
+
+
+def _resume_nodes(user: HttpUser, submission: Submission) -> None:
+    """Resume nodes, some of which may be in service already. Raises PageError for those that stay out of it."""
+    try:
+        _set_node_state("resume", user, submission)
+    except PersistentRpcError as error:
+        if error.code != Errno.ESLURM_INVALID_NODE_STATE:
+            raise
+        request = wire.NodeInfoRequest(show_flags=int(ShowFlag.ALL))
+        nodes = user.fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO, request).node_array
+        if problem := explain_unresumed(",".join(split_commas(submission.changes["Nodes"])), nodes):
+            raise PageError(409, "Not all nodes were resumed", problem, *filter(None, [error.text])) from None
 
 
 def _load_reservation(user: HttpUser, target: Values) -> Values:
@@ -110,7 +125,7 @@ FORMS = {
     ),
     "resume-nodes": AdminForm(
         "Resume nodes",
-        partial(_set_node_state, "resume"),
+        _resume_nodes,
         "/nodes",
         fields=(_NODES,),
         hint="Nodes that are drained or down return to service.",
