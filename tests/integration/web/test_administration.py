@@ -7,7 +7,10 @@ import re
 
 import pytest
 
-from flurm.web.pages.admin.page import ADMIN_FORMS
+from flurm.client.node_resumption import explain_unresumed
+from flurm.web.pages.admin.page import ADMIN_FORMS, WHO_MAY
+from protocol.constants import NodeStateFlag
+from protocol.messages.nodes import NodeInfo
 from tests.support.controller.in_process import running_controller
 from tests.support.web.administration import ADMINISTRATOR, COORDINATOR, MEMBER, OPERATOR, SETTINGS, AdminSite
 from tests.support.web.harness import MARKUP, WebClient
@@ -44,6 +47,28 @@ def test_every_form_needs_a_login_and_the_same_origin(site, admin):
         assert (anonymous.get(path).status, anonymous.post(path, {}).status) == (401, 401)
         assert "sent from another site" in admin.post(path, {}, foreign).text
     assert admin.get("/admin/config").status == 404
+
+
+def test_refusal_says_who_may_do_it(site):
+    response = site.log_in(MEMBER).post("/admin/drain-nodes", {"Nodes": "n1", "Reason": "mine"})
+    assert response.status == 403 and "Only administrators may do this" in response.text
+    assert "Invalid user id" not in response.text and WHO_MAY.keys() == ADMIN_FORMS.keys()
+
+
+def test_resuming_succeeds_if_only_some_nodes_were_drained(site, admin):
+    assert admin.post("/admin/drain-nodes", {"Nodes": "n3", "Reason": "disk"}).status == 303
+    assert admin.post("/admin/resume-nodes", {"Nodes": "n[3-4]"}).status == 303
+    assert not site.cluster.nodes["n3"].is_out_of_service
+    assert admin.post("/admin/resume-nodes", {"Nodes": "n9"}).status == 409
+
+
+def test_node_that_cannot_be_resumed_is_named():
+    nodes = [
+        NodeInfo(name="n1", node_state=NodeStateFlag.DRAIN, reason="Low RealMemory"),
+        NodeInfo(name="n2", node_state=0),
+    ]
+    expected = "n1 cannot return to service yet: Low RealMemory. The other nodes are in service."
+    assert [explain_unresumed(names, nodes) for names in ("n[1-2]", "ALL", "n2")] == [expected, expected, None]
 
 
 def test_ordinary_user_is_offered_no_forms(site):

@@ -66,6 +66,14 @@ def test_gpu_page_honors_private_data(web_ui, private, shown):
     assert "No GPUs to show" in client.get("/gpus?q=alice").text or private == "nodes"
 
 
+def test_link_of_a_user_selects_the_whole_name(web_ui):
+    web_ui.show(make_gpu_lab())
+    client = WebClient(web_ui.port)
+    assert 'href="/gpus?user=alice"' in client.get("/gpus").html
+    assert "4 of 4" in client.get("/gpus?user=alice").text
+    assert "No GPUs to show" in client.get("/gpus?user=al").text
+
+
 def test_job_page_shows_the_idle_warning(web_ui):
     web_ui.show(make_gpu_lab())
     assert "unless it uses a GPU (idle_gpu_timeout): its GPU was at 0%" in WebClient(web_ui.port).get("/jobs/3").text
