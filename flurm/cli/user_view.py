@@ -17,8 +17,7 @@ from typing import Any
 import click
 
 from flurm.cli import job_commands
-from flurm.cli.cluster import tolerance
-from flurm.client import jobs
+from flurm.client import jobs, tolerance
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask

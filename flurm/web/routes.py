@@ -26,6 +26,7 @@ PAGES = {
     "/utilization": "utilization",
     "/accounts": "accounts",
     "/qos": "qos",
+    "/users": "users",
     "/controllers": "controllers",
     "/admin/{form}": "admin",
     "/tree": "tree",

@@ -11,11 +11,11 @@ from typing import Any
 import click
 
 from flurm.cli import user_view
-from flurm.cli.cluster import tolerance
 from flurm.cli.cluster.doctor import cluster, role
 from flurm.cli.cluster.doctor.check_context import DoctorContext
 from flurm.cli.cluster.doctor.findings import Finding, Level, failure
 from flurm.cli.common import NoControlAccessError
+from flurm.client import tolerance
 from flurm.client.connection import client_from_config
 from flurm.client.errors import NotConfiguredError, RpcError
 from flurm.client.version_negotiation import NegotiatingClient

@@ -80,7 +80,7 @@ def _status_lines(
     yield "cluster", f"{status['cluster']} ({health})"
     yield "controller", f"{status['controller']} on {status['address']}, pid {status['pid']}, {role}"
     if tolerance:
-        from flurm.cli.cluster.tolerance import describe
+        from flurm.client.tolerance import describe
 
         yield "failover", describe(tolerance)
     yield "up", f"{status['uptime_s']:.0f} s, version {status['version']}"

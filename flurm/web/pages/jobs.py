@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.web.pages import queue
+from flurm.web.pages import queue, safety
 from flurm.web.pages.nodes import Utilization
 from flurm.web.pages.request import PageRequest
 
 SHOWS_ONLY_STATE = True
+gather = safety.gather
 
 
 def view(page: PageRequest) -> dict[str, Any]:
@@ -16,6 +17,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     context = page.context
     selection = queue.select_jobs(page.site.job_groups.visible_groups(context), page)
     return {
+        **safety.view(page),
         "load": Utilization(page.viewer.nodes(context)),
         "selection": selection,
         "rows": selection.rows,

@@ -7,10 +7,10 @@ import time
 import click
 
 from flurm.app.spare_host import mark_spare
-from flurm.cli.cluster import tolerance
 from flurm.cli.cluster.hosts import requests
 from flurm.cli.cluster.hosts.service import POLL_S, Service
 from flurm.cli.control import ask
+from flurm.client import tolerance
 from flurm.config import Config, load
 from flurm.config.directories import is_spare
 from flurm.controller.join.automatic_hosts import administer, ask_assignment

@@ -1,4 +1,4 @@
-"""The line of `flurm status` and `flurm join` that says how many machines may fail."""
+"""The line of `flurm status`, `flurm join` and the web UI that says how many machines may fail."""
 
 from __future__ import annotations
 
