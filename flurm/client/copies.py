@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import posixpath
+from collections.abc import Callable
 from typing import NamedTuple
 
 from flurm.client import jobs
@@ -23,7 +24,7 @@ from flurm.util.tree_copy.calls import Call, CopyError, Exchange, direct
 from flurm.util.tree_copy.listing import Head, read_head
 from protocol.extensions import StoredCopy
 from protocol.hostlist import expand
-from protocol.job_copies import MAX_HOLDERS, GetJobCopies, directory_copy_name
+from protocol.job_copies import MAX_HOLDERS, GetJobCopies, Holders, directory_copy_name
 from protocol.messages import JobInfo
 
 MAX_DESCRIBED = 16
@@ -52,16 +53,21 @@ class FoundCopy(NamedTuple):
 
 def find_directory_copies(controller: ControllerClient, node: str, directory_name: str, rank: int) -> list[FoundCopy]:
     """Return the copies of a job's directory on a node that can be reached, with the newest first."""
+    name = directory_copy_name(directory_name, rank)
+    return search_holders(find_holders(controller, node), node, lambda holder: exchange_with(controller, holder, name))
+
+
+def search_holders(holders: Holders, node: str, connect: Callable[[str], Exchange]) -> list[FoundCopy]:
+    """Return what a node's holders have of one copy, with the newest first. `connect` takes a holder's name."""
 
     def find(holder: str) -> FoundCopy | None:
-        call = direct(exchange_with(controller, holder, directory_copy_name(directory_name, rank)))
+        call = direct(connect(holder))
         try:
             head = read_head(call)
         except CopyError:
             return None
         return FoundCopy(holder, head, call) if head.updated_s else None
 
-    holders = find_holders(controller, node)
     # A job that has moved to the holder of its copy has that one until it has made another.
     names = [holder.name for holder in holders.nodes if holder.is_up] + [node] * bool(
         holders.nodes and holders.is_origin_up

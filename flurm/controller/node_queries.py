@@ -19,8 +19,9 @@ from protocol.versions import OLDEST
 
 
 def query_node(
-    env: BaseEnvironment, name: str, msg_type: int, request: Record | None, job: Job | None, timeout_s: float
-) -> Record | int:
+    env: BaseEnvironment, name: str, msg_type: int, request: Record | None, job: Job | None, timeout_s: float,
+    max_reply_bytes: int = 2 * CHUNK_BYTES,
+) -> Record | int:  # fmt: skip
     """Send a request as the owner of `job`, or else as the controller, and return the reply or an error number."""
     node, signer = env.published.cluster.nodes.get(name), env.authority.signer
     if node is None or node.facts is None:
@@ -33,7 +34,7 @@ def query_node(
         reply = env.call_node(
             (node.address or node.hostname or name, node.port), msg_type, request,
             version=node.facts.protocol_version or OLDEST, signer=signer, restrict_uid=env.node_uids.get(name, ANY),
-            timeout_s=timeout_s, limit=2 * CHUNK_BYTES,
+            timeout_s=timeout_s, limit=max_reply_bytes,
         ).body  # fmt: skip
     except (rpc.UnreachableError, ProtocolError):
         return Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR

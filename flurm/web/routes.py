@@ -37,6 +37,7 @@ PAGES = {
 FILES = {
     "/static/{name}": "render:static_file",
     "/jobs/{job}/output": "job:download_output",
+    "/jobs/{job}/files": "job:download_files",
     "/usage.csv": "usage:download_csv",
 }
 REDIRECTS = {

@@ -83,14 +83,15 @@ def read_file(end: End, name: str, max_bytes: int) -> bytes:
     """Return a file below an end's directory, or as much of it as there is. Raises CommandError."""
     content, cursor, (directory, _, name) = b"", list[str | int](), name.rpartition("/")
     while True:
-        page, data = call(end, "read", directory, cursor=cursor, marker=_new_marker(), pattern=name, name=name)
+        page, data = call(end, "read", directory, cursor=cursor, marker=new_marker(), pattern=name, name=name)
         content += data
         if page.cursor is None or not data or len(content) > max_bytes:
             return content
         cursor = page.cursor
 
 
-def _new_marker() -> str:
+def new_marker() -> str:
+    """Return a new name by which a copy recognizes its own destination."""
     return pages.TEMP_PREFIX + secrets.token_hex(6)
 
 
@@ -108,7 +109,7 @@ class Copier:
 
     def copy(self, sender: End, source: Source, receiver: End, path: str, *, is_directory: bool) -> None:
         """Copy a source to `path`, or into it if it is, or must be, a directory. Raises CommandError."""
-        marker, is_directory = _new_marker(), is_directory or source.is_contents
+        marker, is_directory = new_marker(), is_directory or source.is_contents
         prepared = call(receiver, "prepare", path, marker=marker, is_directory=is_directory)[0]
         directory, name = prepared.directory, pages.CONTENTS if source.is_contents else prepared.name
         copy: Fields = {"marker": marker, "pattern": source.pattern, "name": name}

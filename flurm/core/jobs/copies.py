@@ -98,6 +98,12 @@ def unmovable_directories(cluster: Cluster, job: Job) -> list[JobDirectory]:
     return [item for item in job.directories if not (can_move(item) or is_given_up(cluster, job, item))]
 
 
+def has_single_copy(cluster: Cluster, directory: JobDirectory) -> bool:
+    """Return whether a directory's newest files are on at most one machine that responds."""
+    is_doubled = directory.holder != directory.node and is_up(cluster, directory.holder) and not directory.problem
+    return not (directory.is_shared or (is_doubled and is_up(cluster, directory.node)))
+
+
 def count_single_copies(cluster: Cluster) -> dict[str, CopyCount]:
     """Return the count of each node that has jobs with only one copy. On a node that is down, that is all of them."""
     counts = {

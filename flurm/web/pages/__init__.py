@@ -18,6 +18,7 @@ document, and then as a stream of changed blocks to the script in `static/`.
     array_folding           one row for many tasks of a job array
     registry, admin         accounts and QOS from accounting; the administration forms
     forecast                data for the schedule page
+    safety, job_files       failover and single copies on the front page; a job's copies and its download
 
 Permissions come from the RPC layer: `flurm.web.viewer` filters what a user sees, and `flurm.web.auth` sends each action
 as an RPC from that user.

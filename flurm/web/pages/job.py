@@ -26,7 +26,7 @@ from flurm.rest.tables.common import format_step_id
 from flurm.slurm.provenance import Provenance
 from flurm.slurm.step_ids import to_wire
 from flurm.web.auth import HttpUser, PersistentRpcError
-from flurm.web.pages import purged_jobs, rows, runs
+from flurm.web.pages import job_files, purged_jobs, rows, runs
 from flurm.web.pages.charts import build_charts
 from flurm.web.pages.job_ids import parse_job_id
 from flurm.web.pages.probes import NodeQueryError
@@ -74,6 +74,7 @@ async def gather(page: PageRequest) -> None:
         if _may_have_used_gpus(job):
             page.gathered["gpu_samples"] = await page.site.usage_sampler.gpu_samples(job)
         page.gathered["history"] = await runs.fetch_history(page, job)
+        page.gathered["copies"] = await job_files.fetch_copies(page, job)
         if _has_output(job):
             third_party = _is_third_party(page, job)
             page.gathered["tail"] = await page.site.probes.tail(
@@ -92,6 +93,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     row, steps = rows.JobRow(job, context), context.cluster.steps.get(job.id)
     samples = page.site.usage_sampler.samples(job) if access.may_read else []
     return {
+        **job_files.view(page, job),
         "job": job,
         "row": row,
         "task": _pending_task_name(page, job),
@@ -140,6 +142,12 @@ async def download_output(page: PageRequest) -> Response:
 
     disposition = f'attachment; filename="job-{format_job_id(job)}.{stream.removeprefix("std")}"'
     return StreamingResponse(read_chunks(), media_type="text/plain", headers={"Content-Disposition": disposition})
+
+
+async def download_files(page: PageRequest) -> Response:
+    """Stream files from a job's directory to its owner. Raises PageError."""
+    page.require_user()
+    return await job_files.send_archive(page, await _find_job(page))
 
 
 async def _find_job(page: PageRequest) -> Job:

@@ -192,7 +192,7 @@ class NodeProbes:
 
     async def query(self, name: str, msg_type: int, record: Record | None, job: Job | None) -> Record | int:
         """Do the same as `call_node`, but return the error number of a failure."""
-        return await self._run_for_node(name, lambda: query_node(self._env, name, msg_type, record, job, RPC_TIMEOUT_S))
+        return await self.run_for_node(name, lambda: query_node(self._env, name, msg_type, record, job, RPC_TIMEOUT_S))
 
     def find_holders(self, name: str) -> Holders:
         """Return the nodes that may have a node's copies."""
@@ -209,11 +209,11 @@ class NodeProbes:
         part = Part(to_job_runs(job), stream, job.restarts, job.batch_host or "", is_latest=True)
         file = Sources(call_node, for_third_party=for_third_party, find_holders=self.find_holders).open(part)
         try:
-            return await self._run_for_node(part.host, lambda: read(file))
+            return await self.run_for_node(part.host, lambda: read(file))
         except SourceError as error:
             raise NodeQueryError(part.host, error.number) from None
 
-    async def _run_for_node(self, name: str, work: Callable[[], T]) -> T:
+    async def run_for_node(self, name: str, work: Callable[[], T]) -> T:
         """Run blocking queries to a node on a thread, within the limits on concurrent RPCs."""
         async with self._node_semaphores.setdefault(name, anyio.Semaphore(MAX_RPCS_PER_NODE)):
             return await anyio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)

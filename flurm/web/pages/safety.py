@@ -3,23 +3,31 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 import anyio.to_thread
 import msgspec
 
+from flurm.bridge.jobs.copies import summarize_single_copies
 from flurm.client import tolerance
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.controller.environment import ControllerSystem
+from flurm.core.jobs.copies import has_single_copy
+from flurm.core.records.jobs import Job
 from flurm.web.auth import HttpUser, PersistentRpcError
+from flurm.web.pages import rows
 from flurm.web.pages.request import PageRequest
+from flurm.web.viewer import has_hidden_partitions
 from protocol.auth import Identity
 from protocol.extensions import GetFaultTolerance
 
 __all__ = ["gather", "view"]
 
 TTL_S, MAX_WAIT_S = 3.0, 1.0
+MAX_LISTED = 20
 
 
 async def gather(page: PageRequest) -> None:
@@ -39,11 +47,32 @@ def view(page: PageRequest) -> dict[str, Any]:
     known, failover = page.gathered.get("tolerance"), ""
     if "tolerance" in page.gathered:
         failover = tolerance.describe(known) if known else "the leader has not said how many machines may fail"
-    return {"failover": failover, "survives_failure": bool(known and known["failures"] and not known["failed"])}
+    context = page.context
+    single = summarize_single_copies(context.cluster)
+    jobs = list(islice(_jobs_with_one_copy(page), MAX_LISTED + 1)) if single.jobs else []
+    sees_all_nodes = page.viewer.can_see_nodes() and not has_hidden_partitions(context)
+    return {
+        "failover": failover,
+        "survives_failure": bool(known and known["failures"] and not known["failed"]),
+        "single_copies": single if sees_all_nodes and single.jobs else None,
+        "single_jobs": [rows.JobRow(job, context) for job in jobs[:MAX_LISTED]],
+        "has_more_single_jobs": len(jobs) > MAX_LISTED,
+    }
+
+
+def _jobs_with_one_copy(page: PageRequest) -> Iterator[Job]:
+    """Yield the jobs whose copies `flurm show` would describe to the user, if a directory lacks its second one."""
+    context = page.context
+    for group in page.site.job_groups.visible_groups(context):
+        for job in group.jobs if context.may_modify(group.first) else ():
+            if job.directories and any(has_single_copy(context.cluster, item) for item in job.directories):
+                yield job
 
 
 def _ask_leader(system: ControllerSystem) -> dict[str, Any] | None:
     try:
-        return msgspec.structs.asdict(ask(HttpUser(system, Identity(os.getuid(), os.getgid())).ask, GetFaultTolerance()))
+        return msgspec.structs.asdict(
+            ask(HttpUser(system, Identity(os.getuid(), os.getgid())).ask, GetFaultTolerance())
+        )
     except (PersistentRpcError, RpcError, CommandError):
         return None

@@ -122,6 +122,7 @@ def test_job_actions_work_for_owner_and_are_denied_to_others(cluster, admin, tmp
     for action in ("hold", "release", "requeue", "cancel"):
         refused = other.post("/jobs", {"action": action, "job": f"{job_id}_1-3"})
         assert (refused.status, f"Could not {action}" in refused.text) == (409, True)
+        assert f"only its owner, a coordinator of its account or an operator may {action} it" in refused.text
         assert WebClient(cluster.http_port).post("/jobs", {"action": action, "job": job_id}).status == 401
     response = owner.post("/jobs", {"action": "hold", "job": f"{job_id}_1-3", "back": "/?user=nobody"})
     assert (response.headers["Location"], cluster.client.jobs()[job_id].priority) == ("/?user=nobody", 0)

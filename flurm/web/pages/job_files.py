@@ -1,0 +1,197 @@
+"""A job's directory in the web UI: where its copies are, and the download of its files.
+
+Nodes are asked as the job's owner, with the requests of `flurm show` and `flurm cp`.
+"""
+
+from __future__ import annotations
+
+import errno
+import posixpath
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from starlette.responses import Response, StreamingResponse
+
+from flurm.client.copies import MAX_DESCRIBED, FoundCopy, search_holders
+from flurm.client.cp.archive import read_archive
+from flurm.client.cp.copy_end import CopyEnd
+from flurm.client.cp.node_files import NodeOffError
+from flurm.client.cp.transfer import End, Source, call
+from flurm.client.errors import CommandError
+from flurm.controller.node_queries import query_node
+from flurm.core.jobs.arrays import format_job_id
+from flurm.core.jobs.copies import is_up
+from flurm.core.records.jobs import Job
+from flurm.util.file_copy import operations
+from flurm.util.file_copy.operations import Fields, Message
+from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
+from flurm.util.tree_copy.calls import CopyError
+from flurm.web.pages.probes import NodeQueryError
+from flurm.web.pages.request import PageError, PageRequest
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.extensions import CopyFiles, StoredCopy, encode_request
+from protocol.job_copies import directory_copy_name
+from protocol.job_directory import find_job_directory
+from protocol.request import Request
+
+__all__ = ["CopyRow", "fetch_copies", "send_archive", "view"]
+
+COPIES_TTL_S, LOOKUP_TIMEOUT_S, READ_TIMEOUT_S = 5.0, 3.0, 30.0
+MAX_PATH_LENGTH = 4096
+
+
+class CopyRow(NamedTuple):
+    """One node's directory of a job, and its newest copy that can be reached. `holder` is "" if there is none."""
+
+    node: str
+    is_node_up: bool
+    holder: str
+    made_s: int
+    problem: str
+
+
+class _JobFiles:
+    """The blocking requests for one job's files."""
+
+    def __init__(self, page: PageRequest, job: Job, timeout_s: float) -> None:
+        self._env, self._probes, self._job, self._timeout_s = page.site.system.env, page.site.probes, job, timeout_s
+        self.directory = _directory_of(job)
+        self._name = posixpath.basename(self.directory or "")
+        self.nodes = _nodes_by_rank(job)
+
+    def execute(self, request: Fields, data: bytes) -> Message:
+        """Perform an operation in the directory on the job's first node. Raises CommandError."""
+        reply = self._ask(self.nodes[0], CopyFiles(self._job.id, self._name, operations.encode(request, data)))
+        try:
+            return operations.decode(reply)
+        except ValueError as error:
+            raise CommandError(f"node {self.nodes[0]} sent invalid data: {error}") from None
+
+    def find_copy(self, rank: int) -> FoundCopy | None:
+        """Return the newest copy of one node's directory that can be reached."""
+
+        def exchange(holder: str, request: bytes) -> bytes:
+            try:
+                return self._ask(holder, StoredCopy(directory_copy_name(self._name, rank), request))
+            except CommandError as error:
+                raise CopyError(errno.EIO, str(error)) from None
+
+        node = self.nodes[rank]
+        return next(
+            iter(search_holders(self._probes.find_holders(node), node, lambda name: partial(exchange, name))), None
+        )
+
+    def _ask(self, node: str, request: Request[bytes]) -> bytes:
+        reply: object = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
+        if is_up(self._env.published.cluster, node):
+            reply = query_node(
+                self._env, node, MessageType.REQUEST_FORWARD_DATA, encode_request(request), self._job, self._timeout_s,
+                MAX_MESSAGE_BYTES,
+            )  # fmt: skip
+        if reply == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
+            raise NodeOffError(f"node {node} is off or unreachable, and no copy can be reached")
+        if reply in (Errno.ESLURM_INVALID_JOB_ID, errno.ENOENT):
+            raise CommandError(f"node {node} no longer has the job's directory")
+        if isinstance(reply, int):
+            raise CommandError(str(NodeQueryError(node, reply)))
+        return bytes(getattr(reply, "data", b""))
+
+
+def _directory_of(job: Job) -> str | None:
+    return find_job_directory(job.script.work_dir or "", format_job_id(job))
+
+
+def _nodes_by_rank(job: Job) -> dict[int, str]:
+    """Return the nodes with the newest files. A job that waits for its next run has only recorded directories."""
+    recorded = {directory.rank: directory.node for directory in job.directories}
+    return recorded if job.is_pending else dict(enumerate(job.node_names))
+
+
+def view(page: PageRequest, job: Job) -> dict[str, Any]:
+    """Return the template values of the section on a job's files."""
+    return {
+        "copies": page.gathered.get("copies", []),
+        "may_download": _may_download(page, job),
+        "has_directory": bool(_directory_of(job)),
+    }
+
+
+def _may_download(page: PageRequest, job: Job) -> bool:
+    """Return whether the user is the owner, or root, and the job is a batch job that has files on a node."""
+    is_allowed = page.user is not None and (page.context.owns(job) or page.context.uid == 0)
+    return is_allowed and (job.is_batch or bool(job.script.std_out)) and 0 in _nodes_by_rank(job)
+
+
+async def fetch_copies(page: PageRequest, job: Job) -> list[CopyRow]:
+    """Return the copies of a job's directories, which may be slightly out of date. A shared directory has no row."""
+    files, cluster = _JobFiles(page, job, LOOKUP_TIMEOUT_S), page.context.cluster
+    is_shared = job.spec.code is not None and job.spec.code.is_on_shared_storage
+    if not (files.directory and 0 in files.nodes and cluster.settings.has_lab_defaults) or is_shared:
+        return []
+    recorded = {directory.rank: directory for directory in job.directories}
+
+    def describe() -> Iterator[CopyRow]:
+        for rank, node in list(files.nodes.items())[:MAX_DESCRIBED]:
+            if (known := recorded.get(rank)) and known.is_shared:
+                continue
+            copy, problem = files.find_copy(rank), known.problem if known else ""
+            if copy or known or not rank:
+                holder, made_s = (copy.holder, int(copy.head.updated_s)) if copy else ("", 0)
+                yield CopyRow(node, is_up(cluster, node), holder, made_s, problem)
+
+    rows: list[CopyRow] | None = await page.site.histories.get(
+        ("copies", job.id, job.submit_s, job.restarts),
+        lambda _: page.site.probes.run_for_node(files.nodes[0], lambda: list(describe())),
+        COPIES_TTL_S,
+    )
+    return rows or []
+
+
+async def send_archive(page: PageRequest, job: Job) -> Response:
+    """Stream the query's `path` as a tar file, from the job's first node or else from its copy. Raises PageError."""
+    user = page.require_user()
+    if not _may_download(page, job):
+        raise PageError(403, "Only a job's owner can download its files, once it has started")
+    files = _JobFiles(page, job, READ_TIMEOUT_S)
+    source, notes = _select_source(job, page.query.get("path", "").strip()), list[str]()
+
+    def open_end() -> End:
+        end: End = files
+        try:
+            found = call(end, "find", source.directory, pattern=source.pattern)[0]
+        except NodeOffError:
+            if not (files.directory and (copy := files.find_copy(0))):
+                raise
+            end = CopyEnd(files.nodes[0], copy, files.directory, notes.append)
+            notes.append(f"{end.node} is off or unreachable, so this is {end.describe()}")
+            found = call(end, "find", source.directory, pattern=source.pattern)[0]
+        if not found.identity:
+            raise CommandError(f"the job's directory has no {source.pattern[:200]}")
+        return end
+
+    try:
+        pieces = read_archive(await user.run_in_thread(open_end), source, notes)
+    except CommandError as error:
+        raise PageError(404, "The files are not available", str(error)) from None
+
+    async def read_pieces() -> AsyncIterator[bytes]:
+        # An error ends the connection without the last chunk, so the browser reports a failed download.
+        while (piece := await user.run_in_thread(lambda: next(pieces, None))) is not None:
+            yield piece
+
+    headers = {"Content-Disposition": f'attachment; filename="job-{format_job_id(job)}.tar"'}
+    return StreamingResponse(read_pieces(), media_type="application/x-tar", headers=headers)
+
+
+def _select_source(job: Job, text: str) -> Source:
+    """Resolve a path from the working directory. An empty one means all of the job's own directory."""
+    work_dir, own = job.script.work_dir or "/", _directory_of(job)
+    if not (text or own):  # The working directory may be the user's whole home.
+        raise PageError(400, "Name a file or directory to download")
+    root = posixpath.normpath(own or work_dir)
+    path = posixpath.relpath(posixpath.join(work_dir, text), root) if text else "."
+    if path.partition("/")[0] == ".." or "\0" in text or len(text) > MAX_PATH_LENGTH:
+        raise PageError(400, "The path must be inside the job's directory", root)
+    return Source(*posixpath.split(root if path == "." else path))
