@@ -31,6 +31,14 @@ def refuse_if_unsupported(cluster: Cluster, feature: str) -> Rejected | None:
     return Rejected(Refusal.NOT_SUPPORTED, f"{feature} needs a cluster without a slurm.conf, and upgraded controllers")
 
 
+def list_data(cluster: Cluster, user: str, of_all_users: bool) -> wire.DataListing:
+    """Return a user's data sets and the shared ones, or those of all users, which only an administrator may see."""
+    versions = cluster.data_versions.values() if of_all_users else data_sets.visible_to(cluster, user)
+    listed = [_describe(cluster, version) for version in versions if not version.is_removed]
+    nodes = [name for name in cluster.node_order if upkeep.is_up(cluster, name)]
+    return wire.DataListing(user, listed, nodes, len({upkeep.machine_of(cluster, name) for name in nodes}))
+
+
 def handle_request(request: wire.DataRequest, context: Context) -> RpcResponse | Action:
     """Handle a request of `flurm data`."""
     cluster, now_s, user = context.cluster, context.now_s, context.user_name(context.uid)
@@ -42,11 +50,7 @@ def handle_request(request: wire.DataRequest, context: Context) -> RpcResponse |
         case wire.ListData(of_all_users=True) if not is_administrator(cluster, context.uid):
             return Rejected(Refusal.ACCESS_DENIED, "only an administrator may list the data sets of all users")
         case wire.ListData(of_all_users):
-            versions = cluster.data_versions.values() if of_all_users else data_sets.visible_to(cluster, user)
-            listed = [_describe(cluster, version) for version in versions if not version.is_removed]
-            nodes = [name for name in cluster.node_order if upkeep.is_up(cluster, name)]
-            machines = len({upkeep.machine_of(cluster, name) for name in nodes})
-            return encode_reply(wire.DataListing(user, listed, nodes, machines))
+            return encode_reply(list_data(cluster, user, of_all_users))
         case wire.BeginUpload(node=node) if node not in cluster.nodes:
             return Rejected(Refusal.INVALID_ARGUMENT, "the node for the upload does not exist")
         case wire.BeginUpload(version_id, name, node, size, files, is_shared):

@@ -19,6 +19,7 @@ PAGES = {
     "/nodes": "nodes",
     "/nodes/{node}": "node",
     "/gpus": "gpus",
+    "/data": "data",
     "/partitions": "partitions",
     "/reservations": "reservations",
     "/timetable": "timetable",

@@ -18,10 +18,10 @@ from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
 from flurm.client.data_sets import transfer
+from flurm.client.data_sets.listing import format_holders, sort_versions
 from flurm.client.data_sets.source import inspect_source
 from flurm.client.extensions import ask
 from flurm.client.progress import ProgressLine
-from protocol import hostlist
 from protocol.data_sets import DataListing, RemoveData, VersionInfo
 from protocol.job_inputs import NAME_PATTERN, NAME_RULE, DataRef, choose_version, parse_data_ref
 from protocol.sizes import format_size
@@ -80,7 +80,7 @@ def put(config_path: Path | None, is_shared: bool | None, name: str, path: str) 
     version = _choose(known, DataRef(current.owner, name, current.number))
     facts = f"{_count_files(version)}, {format_size(version.size)}, {'shared' if version.is_shared else 'private'}"
     outcome = "Stored" if version.id == sent_id else "Nothing has changed since"
-    click.echo(f"{outcome} {name}@{version.number} ({facts}) on {_format_holders(version)}")
+    click.echo(f"{outcome} {name}@{version.number} ({facts}) on {format_holders(version)}")
     if len(version.holders) == 1 and known.machines > 1:
         job_commands.print_notice("there is only one copy until another node has room for it")
 
@@ -98,7 +98,7 @@ def list_(config_path: Path | None, of_all_users: bool, as_json: bool) -> None:
     """
     with job_commands.connect(config_path) as controller:
         known = transfer.list_data(controller, of_all_users=of_all_users)
-    versions = sorted(known.versions, key=lambda each: (each.owner != known.user, each.owner, each.name, each.number))
+    versions = sort_versions(known)
     if as_json:
         rows = [msgspec.structs.asdict(each) | {"holders": [item.node for item in each.holders]} for each in versions]
         click.echo(json.dumps(rows, indent=2))
@@ -167,13 +167,6 @@ def _count_files(version: VersionInfo) -> str:
     return f"{version.files:,} file{'s' * (version.files != 1)}"
 
 
-def _format_holders(version: VersionInfo) -> str:
-    parts = [hostlist.fold_sorted(holder.node for holder in version.holders if holder.is_up)]
-    parts += [f"{holder.node} (down)" for holder in version.holders if not holder.is_up]
-    parts += [f"{version.copying_to} (copying)"] if version.copying_to else []
-    return ", ".join(filter(None, parts)) or "none (lost)"
-
-
 def _format_row(version: VersionInfo) -> dict[str, object]:
     return {
         "name": version.name,
@@ -183,5 +176,5 @@ def _format_row(version: VersionInfo) -> dict[str, object]:
         "size": format_size(version.size),
         "files": f"{version.files:,}",
         "created": time.strftime("%Y-%m-%d %H:%M", time.localtime(version.created_s)),
-        "nodes": _format_holders(version),
+        "nodes": format_holders(version),
     }

@@ -1,0 +1,38 @@
+"""The page of data sets, and a job's inputs on its page."""
+
+from __future__ import annotations
+
+from immutables import Map
+
+from flurm.core.records.storage import DataVersion, JobInput
+from flurm.core.records.tables import put_job
+from flurm.web.pages import job as job_page
+from tests.support.core.shared_lab import SharedLab
+from tests.support.core.world import ALICE
+from tests.support.web.harness import MARKUP, WebClient, token_of
+
+
+def test_user_sees_own_and_shared_data_sets_only(web_ui):
+    lab, owners = SharedLab(), {"mine": "nobody", "secret": "alice", "common": MARKUP}
+    versions = {
+        name: DataVersion(name, owner, name, 1, is_shared=name == "common", size=1 << 30, files=2, holders=("n1",))
+        for name, owner in owners.items()
+    }
+    lab.cluster = lab.cluster.with_(data_versions=Map(versions))
+    web_ui.show(lab)
+    response = WebClient(web_ui.port, token_of(web_ui.env, "nobody")).get("/data")
+    assert "mine@1 nobody private 1 GiB 2 files n1 one copy common@1" in response.text
+    assert "secret" not in response.html and "<img src=x" not in response.html
+    assert "secret@1" in WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/data").text
+    assert "@1" not in WebClient(web_ui.port).get("/data").text
+
+
+def test_inputs_are_shown_as_text_and_only_to_those_who_may_read_the_script(web_ui, monkeypatch):
+    monkeypatch.setattr(job_page, "_fetch_script", lambda user, job: (user.uid == 0, None))
+    lab = SharedLab()
+    job, inputs = lab.job(lab.sbatch(ALICE)), (JobInput("corpus", "alice/corpus@3", "id"), JobInput(MARKUP, "7"))
+    lab.cluster = put_job(lab.cluster, job.with_(spec=job.spec.with_(inputs=inputs)))
+    web_ui.show(lab)
+    root, other = (WebClient(web_ui.port, token_of(web_ui.env, name)).get("/jobs/1") for name in ("root", "nobody"))
+    assert "Inputs corpus from data set alice/corpus@3" in root.text and "from job 7" in root.text
+    assert "<img src=x" not in root.html and "corpus" not in other.html
