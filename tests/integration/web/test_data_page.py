@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from immutables import Map
 
+from flurm.core.records.jobs import CodeSnapshot
 from flurm.core.records.storage import DataVersion, JobInput
 from flurm.core.records.tables import put_job
 from flurm.web.pages import job as job_page
@@ -31,8 +32,10 @@ def test_inputs_are_shown_as_text_and_only_to_those_who_may_read_the_script(web_
     monkeypatch.setattr(job_page, "_fetch_script", lambda user, job: (user.uid == 0, None))
     lab = SharedLab()
     job, inputs = lab.job(lab.sbatch(ALICE)), (JobInput("corpus", "alice/corpus@3", "id"), JobInput(MARKUP, "7"))
-    lab.cluster = put_job(lab.cluster, job.with_(spec=job.spec.with_(inputs=inputs)))
+    spec = job.spec.with_(inputs=inputs, code=CodeSnapshot("0", venv="uv.lock"))
+    lab.cluster = put_job(lab.cluster, job.with_(spec=spec))
     web_ui.show(lab)
     root, other = (WebClient(web_ui.port, token_of(web_ui.env, name)).get("/jobs/1") for name in ("root", "nobody"))
     assert "Inputs corpus from data set alice/corpus@3" in root.text and "from job 7" in root.text
+    assert "Python environment built from uv.lock" in root.text
     assert "<img src=x" not in root.html and "corpus" not in other.html
