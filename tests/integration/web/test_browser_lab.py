@@ -6,6 +6,7 @@ import csv
 import json
 import re
 import tarfile
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
@@ -36,6 +37,10 @@ def lab(tmp_path_factory):
         patch.chdir(project)
         toml = f'http_port = {port}\njob_directory = "{directory}/jobs"'
         with flurm.testing.cluster(gpus=2, toml=toml) as cluster:
+            # Only GPUs with device files have parts.
+            Path(cluster.config).with_name("gres.conf").write_text(f"Name=gpu File={directory}/dev/nvidia[0-1]\n")
+            cluster.fail_node("n1")
+            cluster.restore_node("n1")
             options = {"gpus": 2, "retries": 1, "retry_delay": "1s", "sync": True}
             cluster.trained = cluster.submit(["sh", "train.sh"], name=NAME, **options)
             assert cluster.trained.wait(180) == 0
