@@ -17,7 +17,7 @@ PAGE_SIZE = 200
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the users page. Raises PageError."""
     if not page.viewer.is_administrator:
-        raise PageError(403, "Only operators can see the users of this cluster")
+        raise PageError(404, "Only operators can see the users of this cluster")
     try:
         listing = Users(page.site.system).list()
     except CallRefusedError as error:

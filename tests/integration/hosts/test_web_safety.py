@@ -44,7 +44,7 @@ def test_pages_follow_the_loss_of_a_machine_and_results_come_from_the_copy():
         assert alice.get("/jobs/1/files?path=score", "| tar -xO score") == "0.93\n"
         assert bob.status("/jobs/1/files?path=score") == 403 and "Files on" not in bob.get("/jobs/1")
         root.wait_for("/users", "alice 1 ")
-        assert alice.status("/users") == 403
+        assert alice.status("/users") == 404
 
         lab["three"].power_off()
         alice.wait_for("/", "no machine may fail: 2 of 3 .* Only one copy: 1 train")
