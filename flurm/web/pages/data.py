@@ -9,8 +9,6 @@ from flurm.client.data_sets.listing import format_holders, sort_versions
 from flurm.core.outcome import is_administrator
 from flurm.web.pages.request import PageRequest
 
-__all__ = ["view"]
-
 PAGE_SIZE = 200
 
 

@@ -36,8 +36,6 @@ from protocol.job_copies import directory_copy_name
 from protocol.job_directory import find_job_directory
 from protocol.request import Request
 
-__all__ = ["CopyRow", "fetch_copies", "send_archive", "view"]
-
 COPIES_TTL_S, LOOKUP_TIMEOUT_S, READ_TIMEOUT_S = 5.0, 3.0, 30.0
 MAX_PATH_LENGTH = 4096
 

@@ -24,8 +24,6 @@ from flurm.web.viewer import has_hidden_partitions
 from protocol.auth import Identity
 from protocol.extensions import GetFaultTolerance
 
-__all__ = ["gather", "view"]
-
 TTL_S, MAX_WAIT_S = 3.0, 1.0
 MAX_LISTED = 20
 

@@ -9,8 +9,6 @@ from flurm.console.users import Users
 from flurm.web.pages.request import PageError, PageRequest
 from protocol.hostlist import fold
 
-__all__ = ["view"]
-
 PAGE_SIZE = 200
 
 
