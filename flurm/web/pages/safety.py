@@ -47,7 +47,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         failover = tolerance.describe(known) if known else "the leader has not said how many machines may fail"
     context = page.context
     single = summarize_single_copies(context.cluster)
-    jobs = list(islice(_jobs_with_one_copy(page), MAX_LISTED + 1)) if single.jobs else []
+    jobs = list(islice(_jobs_with_one_copy(page), MAX_LISTED + 1)) if context.cluster.copy_counts else []
     sees_all_nodes = page.viewer.can_see_nodes() and not has_hidden_partitions(context)
     return {
         "failover": failover,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from immutables import Map
 
+from flurm.core.commands import UpdateNode
+from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.jobs import CodeSnapshot
 from flurm.core.records.storage import DataVersion, JobInput
 from flurm.core.records.tables import put_job
@@ -39,3 +41,13 @@ def test_inputs_are_shown_as_text_and_only_to_those_who_may_read_the_script(web_
     assert "Inputs corpus from data set alice/corpus@3" in root.text and "from job 7" in root.text
     assert "Python environment built from uv.lock" in root.text
     assert "<img src=x" not in root.html and "corpus" not in other.html
+
+
+def test_first_page_names_a_job_whose_only_copy_is_on_a_node_that_is_down(web_ui):
+    lab = SharedLab()
+    job = lab.job(lab.sbatch(ALICE, name="train")).with_(directories=(JobDirectory(0, 0, "n1"),))
+    lab.cluster = put_job(lab.cluster, job).with_(copy_counts=Map(n1=CopyCount(1, 1, "no room")))
+    lab.do(UpdateNode(0, "n1", "down", "power", now_s=lab.now_s))
+    web_ui.show(lab)
+    root, other = (WebClient(web_ui.port, token_of(web_ui.env, name)).get("/") for name in ("root", "nobody"))
+    assert "Only one copy: 1 train" in root.text and "Only one copy" not in other.text
