@@ -18,7 +18,7 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.cluster import tolerance
-from flurm.client import jobs
+from flurm.client import forecasts, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
@@ -28,7 +28,7 @@ from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
 from flurm.config.records import bracket_ipv6
 from flurm.console import unavailable_nodes
-from flurm.console.views import PlanRow, Use, describe_node, describe_plan
+from flurm.console.views import PlanRow, Use, describe_node, describe_plan, list_unknown
 from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from protocol import messages as wire
@@ -144,12 +144,13 @@ def _count_gpus(gres: str | None) -> int:
 def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:
     """Return the visible running jobs, reservations, and pending jobs for which the scheduler has a start time."""
     now_s = int(time.time())
-    until_s, waiting, rows = now_s + days * 86400, 0, []
-    for job in _visible_jobs(controller):
+    until_s, waiting, rows = now_s + days * 86400, Counter[str](), []
+    open_runs = forecasts.list_open_runs(records := _visible_jobs(controller))
+    for job in records:
         if jobs.is_pending(job) and not 0 < job.start_time < until_s:
-            waiting += 1
+            waiting[jobs.reason_name(job.state_reason)] += 1
         elif jobs.base_state(job) <= JobState.SUSPENDED:
-            rows.append(_job_row(job))
+            rows.append(_job_row(job, forecasts.has_unknown_start(job, open_runs)))
     request = MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()
     for item in controller.fetch(wire.ReservationInfoResponse, *request).reservation_array:
         if item.start_time < until_s and item.end_time > now_s:
@@ -158,14 +159,15 @@ def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:
     return describe_plan(rows, until_s, waiting) | {"user_view": True}
 
 
-def _job_row(job: wire.JobInfo) -> PlanRow:
+def _job_row(job: wire.JobInfo, is_start_unknown: bool) -> PlanRow:
     end: int | str = job.start_time + 60 * job.time_limit if jobs.is_pending(job) else job.end_time
     if jobs.base_state(job) == JobState.SUSPENDED:
         end = "suspended"
     elif job.time_limit in (INFINITE, NO_VAL):
         end = "none"
+    unknown = list_unknown(is_start_unknown, isinstance(end, int) and forecasts.has_unknown_end(job))
     nodes = job.sched_nodes if jobs.is_pending(job) else job.nodes
-    return PlanRow(job.start_time, end, jobs.format_job_id(job), job.name, user_name(job.user_id), nodes or "")
+    return PlanRow(job.start_time, end, jobs.format_job_id(job), job.name, user_name(job.user_id), nodes or "", unknown)
 
 
 def _visible_jobs(controller: ControllerClient) -> list[wire.JobInfo]:

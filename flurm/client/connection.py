@@ -294,12 +294,15 @@ class ControllerClient:
         body = self.request(msg_type, record, version=version)
         if not isinstance(body, expected):
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        if sys.stdout.isatty() and not _is_verbatim(expected):
+        if self._escapes_responses() and not _is_verbatim(expected):
             from flurm.slurm.sanitize import transform_strings
             from flurm.util.terminal_text import sanitize_text
 
             transform_strings(body, sanitize_text)
         return body
+
+    def _escapes_responses(self) -> bool:
+        return sys.stdout.isatty()
 
 
 _SUBMISSIONS = (

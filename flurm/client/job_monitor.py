@@ -6,6 +6,7 @@ it.
 
 from __future__ import annotations
 
+import contextlib
 import signal
 import sys
 import time
@@ -35,6 +36,10 @@ PENDING_NOTICE_DELAY_S = 1.0
 """How long to wait before printing why a job is pending."""
 
 
+class _WholeArrayError(CommandError):
+    """The ID of an array was given where one task is needed."""
+
+
 def fetch_job_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
     """Fetch the records that match a job ID such as `12`, `12_3`, `12_[3-5]` or `12+1`. Raises RpcError."""
     return _lookup_records(name, lambda job_id: _fetch_from_controller(job_id, controller))
@@ -47,6 +52,17 @@ def fetch_with_history(name: str, controller: ControllerClient) -> list[wire.Job
         lambda job_id: _fetch_from_controller(job_id, controller),
         lambda job_id: _fetch_from_accounting(job_id, controller),
     )
+
+
+def fetch_all_tasks(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
+    """Fetch records as `fetch_with_history` does, and also the purged tasks of an array whose others still run."""
+    records, target = fetch_with_history(name, controller), parse_job_target(name)
+    is_one_task = target.tasks is not None and not is_task_range(target)
+    if all(map(jobs.is_finished, records)) or records[0].array_job_id != target.job_id or is_one_task:
+        return records
+    known = {task for job in records for task in array_task_ids(job)}
+    purged = filter_by_target(_fetch_from_accounting(target.job_id, controller), target)
+    return records + [job for job in purged if known.isdisjoint(array_task_ids(job))]
 
 
 def fetch_all_jobs(controller: ControllerClient, uid: int | None = None) -> list[wire.JobInfo]:
@@ -76,7 +92,7 @@ def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[
             for job in filter(jobs.is_pending, records):
                 if (reason := jobs.reason_name(job.state_reason)) in _STUCK_REASONS and (name, reason) not in reported:
                     reported.add((name, reason))
-                    log(f"job {jobs.format_job_id(job)} will not start without intervention: {jobs.format_reason(job)}")
+                    log(f"job {jobs.format_job_id(job)} will not start without intervention: {_describe_reason(job)}")
             if all(map(jobs.is_finished, records)):
                 del records_by_name[name]
                 for job in sorted(records, key=lambda job: job.array_task_id):
@@ -106,7 +122,7 @@ def wait_for_start(
             break
         if jobs.is_pending(job):
             while_waiting()
-        reason = _describe_reason(name, job) if jobs.is_pending(job) else "its nodes are being prepared"
+        reason = _describe_reason(job) if jobs.is_pending(job) else "its nodes are being prepared"
         if reason not in (last_reason, "None") and time.monotonic() > start_s + PENDING_NOTICE_DELAY_S:
             log(f"job {name} is pending: {(last_reason := reason)}")
     return job
@@ -136,21 +152,26 @@ def show_output(
     follow: bool,
     reader: OutputReader | None = None,
     tail: int | None = None,
+    record: wire.JobInfo | None = None,
 ) -> wire.JobInfo:
     """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
 
-    With `tail`, only that many lines of the existing output are printed. Raises RpcError or CommandError.
+    With `tail`, only that many lines of the existing output are printed. A `record` that the caller has just fetched
+    saves a request. Raises RpcError or CommandError.
     """
+    follow = follow and not (record and jobs.is_finished(record))
     reader = reader or open_output(controller, log, tail=tail, follows=follow)
     last_reason, start_s = "", time.monotonic()
     for records_by_name in (
-        _poll_jobs([name], controller, log) if follow else [{name: fetch_with_history(name, controller)}]
+        _poll_jobs([name], controller, log)
+        if follow
+        else [{name: [record] if record else fetch_with_history(name, controller)}]
     ):
         job = single_batch_record(name, records_by_name[name])
         is_last = jobs.is_finished(job) or not follow
         is_preparing = jobs.is_preparing_nodes(job)
         if (is_preparing or jobs.is_pending(job)) and (is_last or time.monotonic() > start_s + PENDING_NOTICE_DELAY_S):
-            reason = "its nodes are being prepared" if is_preparing else _describe_reason(name, job)
+            reason = "its nodes are being prepared" if is_preparing else _describe_reason(job)
             has_reason = reason != "None"  # The scheduler may not have evaluated the job yet.
             if reason != last_reason and (has_reason or not follow):
                 is_stuck = follow and jobs.reason_name(job.state_reason) in _STUCK_REASONS
@@ -195,26 +216,39 @@ def open_output(
 def show_outputs(
     name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool, tail: int | None = None
 ) -> None:
-    """Print the output of a job, or of each task in an array range in turn."""
+    """Print the output of a job, or of each task of an array or a range in turn."""
     if not is_task_range(parse_job_target(name)):
-        _show_or_explain(name, controller, log, follow, tail)
-        return
-    records = next(_poll_jobs([name], controller, log))[name] if follow else fetch_with_history(name, controller)
-    pending = [] if follow else [job for job in records if jobs.is_pending(job)]
-    missing = []
-    for task in sorted(task for job in records if follow or not jobs.is_pending(job) for task in array_task_ids(job)):
-        label = f"{records[0].array_job_id}_{task}"
+        with contextlib.suppress(_WholeArrayError):
+            _show_or_explain(name, controller, log, follow, tail)
+            return
+    elif follow:
+        next(_poll_jobs([name], controller, log))  # This waits for a controller.
+    records = fetch_all_tasks(name, controller)
+    # There may be very many tasks without output, so each of their records gets one line.
+    silent = [
+        job
+        for job in records
+        if (jobs.is_pending(job) and not follow and not job.restart_cnt)
+        or (jobs.is_finished(job) and job.array_task_str)
+    ]
+    silent_ids, missing = set(map(id, silent)), []
+    tasks = {task: job for job in records if id(job) not in silent_ids for task in array_task_ids(job)}
+    for task, job in sorted(tasks.items()):
+        label = f"{job.array_job_id}_{task}"
         log(f"job {label}:")
         try:
-            _show_or_explain(label, controller, log, follow, tail)
+            _show_or_explain(label, controller, log, follow, tail, job)
         except CommandError as error:
             log(str(error))
             missing.append(task)
-    for job in pending:
-        log(
-            f"job {jobs.format_job_id(job)} is pending"
-            + f": {jobs.format_reason(job)}" * (jobs.format_reason(job) != "None")
-        )
+    for job in silent:
+        if jobs.is_pending(job):
+            reason = _describe_reason(job)
+            log(f"job {jobs.format_job_id(job)} is pending" + f": {reason}" * (reason != "None"))
+        else:
+            log(
+                f"job {jobs.format_job_id(job)} {_ENDED_WHILE_PENDING.get(jobs.base_state(job), 'ended')} while pending"
+            )
     if missing:
         raise CommandError(
             f"cannot read the output of array tasks {records[0].array_job_id}_[{jobs.format_id_ranges(missing)}]"
@@ -232,7 +266,7 @@ def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
         )
     if parse_job_target(name).tasks is None and (len(records) > 1 or records[0].array_task_str):
         first = min((task for job in records for task in array_task_ids(job)), default=1)
-        raise CommandError(
+        raise _WholeArrayError(
             f"job {name} is an array: specify one of its tasks, such as {records[0].array_job_id}_{first}"
         )
     if not records[0].batch_flag:
@@ -241,20 +275,24 @@ def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
 
 
 def _show_or_explain(
-    name: str, controller: ControllerClient, log: Callable[[str], None], follow: bool, tail: int | None
+    name: str,
+    controller: ControllerClient,
+    log: Callable[[str], None],
+    follow: bool,
+    tail: int | None,
+    record: wire.JobInfo | None = None,
 ) -> None:
     """Print a job's output, or explain that it ended while pending."""
-    job = show_output(name, controller, log, follow=follow, tail=tail)
+    job = show_output(name, controller, log, follow=follow, tail=tail, record=record)
     if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
         log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
 
 
-def _describe_reason(name: str, job: wire.JobInfo) -> str:
-    """Return a job's pending reason. The code of a limit, such as QOSMaxGRESPerUser, tells most users nothing."""
-    reason = jobs.format_reason(job)
-    if reason.startswith(("QOS", "Assoc")) and reason not in _STUCK_REASONS:
-        return f"{reason} (a quota or limit, which `flurm why {name}` explains)"
-    return reason
+def _describe_reason(job: wire.JobInfo) -> str:
+    """Return a job's pending reason in plain words, or "None" if the scheduler has not given one yet."""
+    from flurm.slurm.reason_phrases import describe_reason  # Slow to import, and many jobs never wait.
+
+    return reason if (reason := jobs.format_reason(job)) == "None" else describe_reason(reason)
 
 
 def _lookup_records(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:

@@ -5,6 +5,7 @@ The controller fills these from its state for administrators, and `flurm.cli.use
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -32,6 +33,8 @@ class PlanRow(NamedTuple):
     name: str | None
     user: str
     nodes: str
+    unknown: tuple[str, ...] = ()
+    """Which of "start" and "end" rest on a job without a time limit."""
 
 
 def format_node_state(state: int) -> str:
@@ -57,12 +60,12 @@ def describe_node(
 
 
 def describe_plan(
-    rows: Iterable[PlanRow], until_s: int, waiting: int, *, too_late: Iterable[str] = (), is_cut: bool = False
+    rows: Iterable[PlanRow], until_s: int, waiting: Counter[str], *, too_late: Iterable[str] = (), is_cut: bool = False
 ) -> dict[str, Any]:
     """Return the plan up to `until_s`, with its rows ordered by start and end.
 
-    `waiting` counts the jobs still pending then, and `too_late` lists those that would miss their deadlines. `is_cut`
-    means that the computation timed out.
+    `waiting` counts the jobs still pending then by reason code, and `too_late` lists those that would miss their
+    deadlines. `is_cut` means that the computation timed out.
     """
     formatted = [
         {
@@ -72,11 +75,18 @@ def describe_plan(
             "name": row.name,
             "user": row.user,
             "nodes": row.nodes,
+            **({"unknown": list(row.unknown)} if row.unknown else {}),
         }
         for row in sorted(rows, key=lambda row: (row.start_s, isinstance(row.end, str), row.end, row.job))
     ]
     until = _format_timestamp(until_s)
-    return {"rows": formatted, "until": until, "is_cut": is_cut, "waiting": waiting, "too_late": list(too_late)}
+    plan = {"rows": formatted, "until": until, "is_cut": is_cut, "waiting": waiting.total(), "too_late": list(too_late)}
+    return plan | ({"reasons": dict(waiting.most_common())} if waiting else {})
+
+
+def list_unknown(is_start_unknown: bool, is_end_unknown: bool) -> tuple[str, ...]:
+    """Return the value of `PlanRow.unknown`."""
+    return ("start", "end") if is_start_unknown else ("end",) * is_end_unknown
 
 
 def _format_timestamp(time_s: int) -> str:

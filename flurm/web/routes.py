@@ -15,6 +15,7 @@ from flurm.otp.specs import resolve_start
 PAGES = {
     "/": "jobs",
     "/jobs/{job}": "job",
+    "/arrays/{job}": "array",
     "/history": "history",
     "/nodes": "nodes",
     "/nodes/{node}": "node",
@@ -43,6 +44,7 @@ REDIRECTS = {
 }
 FORMS = {
     "/jobs": "actions:apply_action",
+    "/arrays/{job}/retry": "array:retry_failed",
     "/admin/{form}": "admin:submit_form",
     "/submit": "submit:submit_job",
     "/login": "login:log_in",

@@ -21,6 +21,7 @@ from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.diagnostics.will_run import will_run
 from flurm.sched.partition_access import expand_reservation_groups
 from flurm.slurm import name_service
+from flurm.slurm.reason_phrases import describe_reason
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, PrivateData
 
@@ -58,7 +59,7 @@ def explain_for_caller(job: Job, context: Context) -> str:
         authorization.is_hidden_from_caller(context, PrivateData.NODES)
         or authorization.is_hidden_from_caller(context, PrivateData.PARTITIONS)
     ):
-        return f"Job {format_squeue_id(job)} is pending: {job.reason_text or job.reason}."
+        return f"Job {format_squeue_id(job)} is pending: {describe_reason(job.reason_text or job.reason)}."
     return explain_pending(context.cluster, job, {} if is_private else context.pending_reasons, context.now_s)
 
 

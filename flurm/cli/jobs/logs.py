@@ -20,8 +20,8 @@ def command(config_path: Path | None, follow: bool, tail: int | None, job: str) 
     """Print the output of a batch job.
 
     You do not need to know the output file or its node. If the job was retried or requeued, its runs are printed in
-    order, even if their nodes share no file system. For a range of array tasks, the outputs are printed one after
-    another.
+    order, even if their nodes share no file system. For an array or a range of its tasks, the outputs are printed one
+    after another. A line on stderr introduces each task and each retry.
 
     \b
     Examples:

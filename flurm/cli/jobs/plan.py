@@ -10,6 +10,7 @@ import click
 from flurm.cli.common import NoControlAccessError, format_table, read_config, to_local_time
 from flurm.cli.control import ask_and_print
 from flurm.cli.group import config_option
+from flurm.slurm.reason_phrases import describe_reason
 from protocol import admin_requests as admin
 
 _TIME_FORMAT = "%Y-%m-%d %H:%M"
@@ -22,7 +23,8 @@ _TIME_FORMAT = "%Y-%m-%d %H:%M"
 def command(config_path: Path | None, days: int, as_json: bool) -> None:
     """Show when and where jobs are expected to run.
 
-    The forecast assumes that no new jobs arrive and that every job runs until its time limit.
+    The forecast assumes that no new jobs arrive and that every job runs until its time limit. A time that rests on a
+    job without one is unknown.
 
     On a controller host, root and the controller's user get a simulation of the whole queue. Other users see the jobs
     that squeue shows them, with the scheduler's current start time estimates. The web UI shows a forecast at
@@ -47,9 +49,7 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
 
 def _format_forecast(forecast: dict[str, Any]) -> str:
     """Format the expected start and end times for `flurm plan` as a table, followed by notes."""
-    rows = [
-        row | {name: to_local_time(row[name], _TIME_FORMAT) for name in ("start", "end")} for row in forecast["rows"]
-    ]
+    rows = list(map(_with_local_times, forecast["rows"]))
     until = to_local_time(forecast["until"], _TIME_FORMAT)
     lines = [format_table(rows) or "No jobs or reservations are scheduled."]
     if forecast["is_cut"]:
@@ -59,7 +59,19 @@ def _format_forecast(forecast: dict[str, Any]) -> str:
     if forecast.get("user_view"):
         if forecast["waiting"]:
             lines.append(f"Pending jobs without an estimated start before {until}: {forecast['waiting']}")
+            lines += _list_reasons(forecast)
         lines.append("Only jobs visible to you are shown, with the scheduler's current start time estimates.")
     elif forecast["waiting"]:
         lines.append(f"Jobs still pending at {until}: {forecast['waiting']}")
+        lines += _list_reasons(forecast)
     return "\n".join(lines)
+
+
+def _with_local_times(row: dict[str, Any]) -> dict[str, Any]:
+    row = row | {name: to_local_time(row[name], _TIME_FORMAT) for name in ("start", "end")}
+    unknown = dict.fromkeys(row.pop("unknown", ()), "unknown")
+    return row | unknown
+
+
+def _list_reasons(forecast: dict[str, Any]) -> list[str]:
+    return [f"  {count}: {describe_reason(reason)}" for reason, count in forecast.get("reasons", {}).items()]

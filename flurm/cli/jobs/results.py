@@ -11,11 +11,9 @@ from flurm.cli import job_commands
 from flurm.cli.common import json_option
 from flurm.cli.group import config_option
 from flurm.client.sweeps.metrics import Value
-from flurm.client.sweeps.results import ResultTable, fetch_results
+from flurm.client.sweeps.results import ResultTable, fetch_results, format_value
 from flurm.util.safe_csv import format_csv
 from flurm.util.terminal_text import align_columns, sanitize_text
-
-MAX_CELL_CHARS = 80
 
 
 @click.command("results")
@@ -53,9 +51,4 @@ def command(config_path: Path | None, as_json: bool, as_csv: bool, sort: str, re
 def _format_table(table: ResultTable) -> str:
     rows: list[list[Value]] = [[name.upper() for name in table.columns], *map(table.cells, table.tasks)]
     has_notes = any(row.note for row in table.tasks)
-    return align_columns([[*map(_format_cell, row[:-1]), *[sanitize_text(str(row[-1]))] * has_notes] for row in rows])
-
-
-def _format_cell(value: Value) -> str:
-    text = "-" if value in (None, "") else f"{value:.6g}" if isinstance(value, float) else sanitize_text(str(value))
-    return text if len(text) <= MAX_CELL_CHARS else f"{text[: MAX_CELL_CHARS - 3]}..."
+    return align_columns([[*map(format_value, row[:-1]), *[sanitize_text(str(row[-1]))] * has_notes] for row in rows])

@@ -10,6 +10,7 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
+from flurm.cli.jobs.array_summary import show_if_array
 from flurm.client import job_monitor
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
@@ -41,6 +42,8 @@ def command(config_path: Path | None, job: str) -> int:
     For a job with --sync, it adds the job's directory and whether that expires (job_directory_days). It also says
     which nodes have the second copies of the directory and of the output, and when they were made.
 
+    For the ID of an array, it counts the tasks by state and the failures by cause instead.
+
     \b
     Example:
       flurm show 12
@@ -50,6 +53,8 @@ def command(config_path: Path | None, job: str) -> int:
     if is_range or _SINGLE_ID.fullmatch(job):
         with job_commands.connect(config_path) as controller:
             choose_job_version(controller)
+            if show_if_array(job, controller):
+                return 0
             records = _fetch_records(job, controller, is_range=is_range)
             directories = describe_directories(records, controller)
             origin = _describe_origin(records[0], controller) if records else ""

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from pathlib import Path
 
 import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
+from flurm.cli.jobs.array_summary import is_summarized, print_summary
 from flurm.client import job_monitor, jobs
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
@@ -37,7 +37,7 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
     """Explain why one of your jobs is pending or has failed.
 
     For each run that has ended, the report shows the nodes, the cause and the last lines of output, followed by advice.
-    For a job array, it summarizes the failures.
+    For a job array, it counts the tasks by state and the failures by cause.
 
     \b
     Example:
@@ -60,7 +60,7 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
 
 def _print_explanation(name: str, controller: ControllerClient) -> None:
     """Print the job's current state, followed by the history of its runs."""
-    records = job_monitor.fetch_with_history(name, controller)
+    records = job_monitor.fetch_all_tasks(name, controller)
     _print_state(name, records, controller)
     if any(job.restart_cnt or jobs.is_finished(job) for job in records):
         from flurm.client.history.query import history_of_records  # Slow to import.
@@ -71,12 +71,15 @@ def _print_explanation(name: str, controller: ControllerClient) -> None:
 
 def _print_state(name: str, records: list[JobInfo], controller: ControllerClient) -> None:
     """Print why the job or each of its array tasks is waiting, or else its state."""
-    tasks = Counter(state_names.format_job_state(job.job_state) for job in records for _ in array_task_ids(job))
-    if tasks.total() > 1 and all(map(jobs.is_finished, records)):
-        state_counts = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
-        click.echo(f"All array tasks of job {name} have ended ({state_counts}).")
-        return
     waiting = sorted((record for record in records if jobs.base_state(record) in _WAITING), key=array_task_ids)
+    if is_summarized(name, records):
+        print_summary(name, records)
+        if all(map(jobs.is_finished, records)):
+            return
+        first_by_reason: dict[int, JobInfo] = {}
+        for job in waiting:
+            first_by_reason.setdefault(job.state_reason, job)
+        waiting = list(first_by_reason.values())
     for job in waiting or [min(records, key=jobs.is_finished)]:
         click.echo(_explain_job(job, controller))
         if jobs.base_state(job) == JobState.RUNNING:
@@ -120,7 +123,9 @@ def _explain_job(job: JobInfo, controller: ControllerClient) -> str:
         if not is_purged and error.number != Errno.ESLURM_DISABLED:
             raise
     if jobs.is_pending(job):
-        return f"Job {jobs.format_job_id(job)} is pending: {jobs.format_reason(job)}."
+        from flurm.slurm.reason_phrases import describe_reason  # Slow to import.
+
+        return f"Job {jobs.format_job_id(job)} is pending: {describe_reason(jobs.format_reason(job))}."
     if jobs.is_finished(job):
         return f"Job {jobs.format_job_id(job)} has ended as {state_names.format_job_state(jobs.base_state(job))}."
     return f"Job {jobs.format_job_id(job)} is not pending: it is {state_names.format_job_state(job.job_state)}."

@@ -6,9 +6,11 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from flurm.client.formatting import format_duration
+from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.storage import FullDisk
 from flurm.core.records.wait_status import describe_signal, split_wait_status
+from flurm.slurm.run_records import CAUSE_BY_STATE
 from protocol.errno import Errno
 from protocol.hostlist import fold
 from protocol.sizes import format_size
@@ -21,6 +23,7 @@ _DESCRIPTIONS = {
     RunCause.STALL: "stalled",
     RunCause.LAUNCH_FAILURE: "failed to launch",
     RunCause.IDLE_GPUS: "ended for idle GPUs",
+    RunCause.GPU_MEMORY: "exceeded its part of a GPU's memory",
     RunCause.GPU_MEMORY: "exceeded its part of a GPU",
 }
 
@@ -119,6 +122,11 @@ def describe_full_disk(disk: FullDisk) -> str:
     if not disk.needed_bytes:
         return f"the disk of {disk.path} on {disk.node} was full"
     return f"there was no space for {format_size(disk.needed_bytes)} in {disk.path} on {disk.node}"
+
+
+def describe_end(state: int, status: int) -> str:
+    """Say how a job ended, given its final state and wait status."""
+    return "missed the deadline" if state == JobState.DEADLINE else describe_cause(CAUSE_BY_STATE[state], status)
 
 
 def describe_usage(run: RunInfo) -> str:

@@ -25,6 +25,7 @@ from flurm.client.output import errors
 from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sources, read_locally
 from flurm.client.output.parts import Part, batch_hosts, find_parts, later_starts
 from flurm.client.output.paths import STREAMS, expand_job_path, job_streams, stream_path
+from flurm.client.output.run_marks import Mark, describe_run_start, find_marks, split_at_marks
 from flurm.client.output.sources import SourceError, Sources
 from flurm.client.output.spans import OVERLAP_BYTES, Position, Span, keep_last_lines
 from flurm.slurm.run_records import JobRuns
@@ -56,7 +57,7 @@ class OutputReader:
     ) -> None:  # fmt: skip
         """Prepare to read `streams`, of whose existing output only the last `tail` lines if that is given.
 
-        `log` reports missing output, and `announce` introduces runs that wrote to separate files. `fetch_latest`
+        `log` reports missing output, and `announce` introduces the runs of a job that has several. `fetch_latest`
         returns a job's current record, and `fetch_runs` what the cluster has recorded of its runs.
         """
         self._controller, self._streams, self._tail, self._follows = controller, streams, tail, follows
@@ -76,6 +77,8 @@ class OutputReader:
         self._first_positions: dict[str, Position] = {}
         """Where the output of a job that was submitted to append begins, by stream."""
         self._announced_run: int | None = None
+        self._marks: list[Mark] = []
+        """The runs that are still to be announced in a file that all runs share, for the first stream."""
         self._requeues_seen = 0
         self._runs_from_copies: set[int] = set()
 
@@ -180,9 +183,17 @@ class OutputReader:
             latest[stream] = spans[-1]
         confirm()  # Nothing has changed so far, so that an outdated plan can be discarded.
         self._backlog += sorted(ended, key=lambda span: span.file.part.run)
+        self._marks = (
+            [] if is_split or not streams else self._find_marks(parts_by_stream[streams[0]], latest[streams[0]])
+        )
         self._run, self._latest, self._file_ends = job.restart_cnt, latest, file_ends
         self._is_split, self._tail = is_split, None
         return True
+
+    def _find_marks(self, parts: Sequence[Part], span: Span) -> list[Mark]:
+        """Return the marks of the new runs. One that has not reported its start begins after the output seen so far."""
+        new_parts = [part for part in parts if part.run > (self._run or 0)]
+        return find_marks(new_parts, None if self._run is None else span.position.offset)
 
     def _plan_ended_runs(
         self, parts: Sequence[Part], sources: Sources, file_ends: dict[tuple[str, int], int]
@@ -244,14 +255,26 @@ class OutputReader:
     def _read_span(self, span: Span, confirm: Callable[[], None], final_errors: Sequence[int]) -> Chunks:
         part = span.file.part
         if self._is_split and part.run != self._announced_run:
-            self._announce(f"run {part.run + 1} on {part.host}:")
+            self._announce(f"{describe_run_start(part)}:")
         self._announced_run = part.run
-        yield from ((part.stream, chunk) for chunk in span.read_new(confirm, final_errors))
+        for chunk in span.read_new(confirm, final_errors):
+            yield from self._announce_within(span, chunk)
+        yield from self._announce_within(span, b"")  # A run may not have written anything yet.
         if span.file.copy and part.run not in self._runs_from_copies:
             self._runs_from_copies.add(part.run)
             self._log(
                 f"{part.host} does not serve the output of run {part.run + 1}; this was {span.file.copy.describe()}"
             )
+
+    def _announce_within(self, span: Span, chunk: bytes) -> Chunks:
+        """Yield the chunk that a span has just read, and announce the runs that begin in it."""
+        marks = self._marks if span is next(iter(self._latest.values()), None) else []
+        for piece in split_at_marks(chunk, span.position.offset - len(chunk), marks.copy()):
+            if isinstance(piece, Mark):
+                marks.remove(piece)
+                self._announce(f"{piece.text}:")
+            else:
+                yield span.file.part.stream, piece
 
     def _report_unreachable_node(self, job: JobInfo) -> None:
         node = job.batch_host if any(span.file.is_host_unreachable for span in self._latest.values()) else None

@@ -140,6 +140,8 @@ class SqueueRequest(msgspec.Struct):
     header: bool = True
     is_for_terminal: bool = False
     """Whether to add a GPU column and whole names to a default format. Only `flurm queue` does."""
+    in_plain_words: bool = False
+    """Whether a default format has phrases in place of reason codes. Only `flurm queue` does."""
 
     def has(self, name: str) -> bool:
         """Return whether the option was given."""
@@ -150,9 +152,15 @@ class SqueueRequest(msgspec.Struct):
         return self.options.get(name)
 
 
-def run(argv: list[str], controller: Callable[[], ControllerClient], *, is_for_terminal: bool = False) -> int:
+def run(
+    argv: list[str],
+    controller: Callable[[], ControllerClient],
+    *,
+    is_for_terminal: bool = False,
+    in_plain_words: bool = False,
+) -> int:
     """Run squeue and return the exit status."""
-    request = replace(parse_request(argv), is_for_terminal=is_for_terminal)
+    request = replace(parse_request(argv), is_for_terminal=is_for_terminal, in_plain_words=in_plain_words)
     if help_lists.print_if_requested(_HELP_LISTS, request.options):
         return 0
     return cluster_selection.show_listing("squeue", request.options, controller, partial(_show, request))
@@ -315,7 +323,12 @@ def build_job_table(
         request, default, JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, "squeue: error: Invalid job format specification"
     )
     rows = request.filter.select(records)
-    if request.is_for_terminal and not any(map(request.has, ("format", "Format", "only_job_state"))):
+    has_default_format = not any(map(request.has, ("format", "Format", "only_job_state")))
+    if request.in_plain_words and has_default_format and rows:
+        from flurm.client.squeue.plain_words import with_plain_words
+
+        columns = with_plain_words(columns, records)
+    if request.is_for_terminal and has_default_format:
         from flurm.client.squeue.gpu_column import with_gpu_column
         from flurm.client.squeue.whole_names import with_whole_names
 

@@ -5,22 +5,23 @@ from __future__ import annotations
 import contextlib
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
-from flurm.client.purged_jobs import fetch_finished_history
+from flurm.client.job_targets import array_task_ids
 from flurm.client.sweeps.metrics import MAX_VALUES, Metrics, Value, read_metrics
 from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.script import parse_sweep
 from flurm.slurm import state_names
+from flurm.util.terminal_text import sanitize_text
 from protocol import messages as wire
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 
+MAX_CELL_CHARS = 80
 _OWN_COLUMNS = ("task", "state", "note")
 
 
@@ -72,6 +73,12 @@ class ResultTable(NamedTuple):
         return self._replace(tasks=[row for _, row in sorted(keyed, key=lambda pair: pair[0][0])])
 
 
+def format_value(value: Value) -> str:
+    """Format a cell for display."""
+    text = "-" if value in (None, "") else f"{value:.6g}" if isinstance(value, float) else sanitize_text(str(value))
+    return text if len(text) <= MAX_CELL_CHARS else f"{text[: MAX_CELL_CHARS - 3]}..."
+
+
 def _sort_key(value: Value) -> tuple[int, float, str]:
     if value in (None, ""):
         return 2, 0, ""
@@ -98,23 +105,18 @@ def build_table(records: Iterable[wire.JobInfo], sweep: Sweep | None, metrics: M
 
 def fetch_results(name: str, controller: ControllerClient) -> ResultTable:
     """Return the table for an ID such as `12` or `12_[1-4]`. Raises CommandError or RpcError."""
-    records = _fetch_records(name, controller)
+    records = job_monitor.fetch_all_tasks(name, controller)
     if not any(job.batch_flag or job.array_job_id for job in records):
         raise CommandError(f"job {name} is not a batch job, so it has no results")
     if records[0].user_id != controller.uid and controller.uid != 0:
         raise CommandError(f"job {name} belongs to another user")
+    return fetch_table(records, controller)
+
+
+def fetch_table(records: Sequence[wire.JobInfo], controller: ControllerClient) -> ResultTable:
+    """Return the table for some of the records of one of the caller's jobs. Raises CommandError or RpcError."""
     sweep = _fetch_sweep(records[0].array_job_id, controller) if records[0].array_job_id else Sweep()
     return build_table(records, sweep, read_metrics(records, controller))
-
-
-def _fetch_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
-    records, target = job_monitor.fetch_with_history(name, controller), parse_job_target(name)
-    if all(map(jobs.is_finished, records)) or not records[0].array_job_id:
-        return records
-    # The controller purges the first tasks of a long array while the others still run.
-    known = {task for job in records for task in array_task_ids(job)}
-    purged = filter_by_target(fetch_finished_history(target.job_id, controller), target)
-    return records + [job for job in purged if known.isdisjoint(array_task_ids(job))]
 
 
 def _fetch_sweep(job_id: int, controller: ControllerClient) -> Sweep | None:

@@ -28,6 +28,11 @@ class JobState(IntEnum):
         """Whether this is a terminal state."""
         return self > JobState.SUSPENDED
 
+    @property
+    def is_failure(self) -> bool:
+        """Whether a job in this state has ended without completing or being cancelled."""
+        return self > JobState.CANCELLED
+
 
 class JobFlag(IntFlag):
     """Flags that supplement a job's base state."""

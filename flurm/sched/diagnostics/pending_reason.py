@@ -13,6 +13,7 @@ from itertools import islice, takewhile
 from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.budget import HOLD_REASON
 from flurm.core.jobs.defaults import misses_deadline, time_limit_of, with_default_memory
+from flurm.core.jobs.unknown_times import NOMINAL_LIMIT_S
 from flurm.core.nodes import reboots
 from flurm.core.policy import tres
 from flurm.core.policy.assoc_qos_limits import Measure, tres_name_of
@@ -50,8 +51,6 @@ MAX_JOBS_COUNTED = 1000
 """Bounds the queue scan, because a web page asks about hundreds of jobs at once."""
 MAX_RELATIVE_S = 600
 """Times further away than this are shown as a date."""
-NOMINAL_LIMIT_S = 30 * 86400
-"""The default `max_time_limit`, which every job without --time gets on a cluster from `flurm init`."""
 _TOO_FEW_NODES = (Reason.BAD_CONSTRAINTS, Reason.PARTITION_CONFIG, Reason.PARTITION_NODE_LIMIT)
 _WAITS_FOR_NODES = (Reason.NONE, Reason.PRIORITY, Reason.RESOURCES, Reason.NODE_NOT_AVAIL)
 
@@ -106,6 +105,13 @@ def _describe_over_budget(job: Job) -> str | None:
     return f"is held ({job.reason_text}): {advice}, then run `scontrol release {_command_line_id(job)}`"
 
 
+def has_unknown_start(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Return whether the expected start in a pending job's record rests on a job without a time limit."""
+    is_own_choice = job.start_s <= job.spec.begin_s
+    pending = PendingReason(job.reason, job.reason_text, job.start_s, job.planned_nodes)
+    return job.is_pending and not is_own_choice and _is_behind_unlimited_job(cluster, job, pending, now_s)
+
+
 def has_meaningful_start(cluster: Cluster, job: Job, pending: PendingReason, now_s: int) -> bool:
     """Return whether a job's expected start time is reliable enough to show."""
     return not (
@@ -133,12 +139,18 @@ def _is_behind_unlimited_job(cluster: Cluster, job: Job, pending: PendingReason,
     partition = cluster.partitions.get(pending.partition or job.partition)
     nodes = pending.nodes & partition.node_mask if partition else 0  # Nodes may have been removed since.
     running = (cluster.jobs[other] for node in cluster.nodes_in(nodes) for other in node.jobs)
-    return any(_has_unknown_end(other) and other.end_s <= pending.start_s for other in running) or (
-        pending.start_s >= now_s + YEAR_S and not pending.reservation
+    if any(has_unknown_end(other) and other.end_s <= pending.start_s for other in running):
+        return True
+    if pending.start_s < now_s + NOMINAL_LIMIT_S or pending.reservation:
+        return False
+    planned = map(cluster.jobs.__getitem__, islice(cluster.planned, MAX_JOBS_COUNTED))
+    return pending.start_s >= now_s + YEAR_S or any(
+        other.spec.takes_max_time and other.planned_nodes & nodes and other.start_s + NOMINAL_LIMIT_S <= pending.start_s
+        for other in planned
     )
 
 
-def _has_unknown_end(job: Job) -> bool:
+def has_unknown_end(job: Job) -> bool:
     """Return whether a running job has no time limit, or only a maximum that says nothing about its end."""
     return has_unlimited_time(job) or (job.spec.takes_max_time and job.end_s - job.start_s >= NOMINAL_LIMIT_S)
 

@@ -16,6 +16,8 @@ document, and then as a stream of changed blocks to the script in `static/`.
     rows, purged_jobs       display values of a job; jobs from accounting
     probes, usage_sampler   output and usage from nodes; `charts` plots the usage
     array_folding           one row for many tasks of a job array
+    array_tasks             the tasks of an array for its page
+    user_client             the client of the commands, as the logged-in user
     registry, admin         accounts and QOS from accounting; the administration forms
     forecast                data for the schedule page
 

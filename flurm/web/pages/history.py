@@ -26,7 +26,8 @@ async def gather(page: PageRequest) -> None:
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values for one page of finished jobs."""
     folder = ArrayFolder(page)
-    jobs = folder.fold(folder.select(page.gathered["jobs"]))
+    only_failed = page.query.get("state") == "failed"
+    jobs = folder.fold(folder.select([job for job in page.gathered["jobs"] if job.state.is_failure or not only_failed]))
     offset = page.list_offset(len(jobs), PAGE_SIZE)
     return {
         "rows": [folder.row(job) for job in jobs[offset : offset + PAGE_SIZE]],

@@ -69,9 +69,9 @@ class JobGroupCache:
         changes = defaultdict[Hashable, tuple[list[Job], list[Job]]](lambda: ([], []))
         for _, old, new in iter_changed_jobs(jobs, cluster.jobs):
             if old is not None:
-                changes[_group_key(old)][0].append(old)
+                changes[group_key(old)][0].append(old)
             if new is not None:
-                changes[_group_key(new)][1].append(new)
+                changes[group_key(new)][1].append(new)
         groups = groups.copy()
         for key, (removed, added) in changes.items():
             _, members, total = groups.pop(key, (None, list[Job](), 0))
@@ -82,7 +82,7 @@ class JobGroupCache:
         return groups
 
 
-def _group_key(job: Job) -> Hashable:
+def group_key(job: Job) -> Hashable:
     """Return the fields of a job that permission checks and group filters read."""
     spec = job.spec
     placement = job.partition, job.allocation is None, job.suspension.by_signal

@@ -21,6 +21,7 @@ import anyio.to_thread
 from flurm.bridge.jobs.copies import list_holders
 from flurm.bridge.jobs.run_history import to_job_runs
 from flurm.client.output.parts import Part
+from flurm.client.output.run_marks import insert_marks
 from flurm.client.output.sources import NODE_UNREACHABLE, OutputFile, SourceError, Sources
 from flurm.client.output.tail import read_tail, to_display_lines
 from flurm.controller.environment import ControllerEnvironment
@@ -222,7 +223,8 @@ class NodeProbes:
 def _read_lines(file: OutputFile, known_size: int) -> OutputTail:
     """Return the last lines of a file for the job page. Raises SourceError."""
     data, size, path = read_tail(file, known_size=known_size)
-    lines, is_cut = to_display_lines(data.decode(errors="replace")), len(data) < size
+    marked = insert_marks(data, size - len(data), file.part)
+    lines, is_cut = to_display_lines(marked.decode(errors="replace")), len(data) < size
     whole_lines = lines[1:] if is_cut and len(lines) > 1 else lines
     tail = OutputTail("\n".join(whole_lines[-MAX_LINES:]), str(path), size, not is_cut and len(lines) <= MAX_LINES)
     return (

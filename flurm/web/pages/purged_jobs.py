@@ -60,6 +60,16 @@ def fetch_jobs_ended_since(user: HttpUser, since_s: int) -> list[Job]:
     return [_to_job(record, cluster) for record in sorted(records, key=lambda record: (-record.end, -record.jobid))]
 
 
+def fetch_finished_tasks(user: HttpUser, array_id: int) -> list[Job]:
+    """Fetch the finished tasks of an array. This call blocks. Raises PageError."""
+    if array_id >= NO_VAL:
+        return []
+    selector = SelectedStep(StepId(0, array_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)
+    records = _query_finished_jobs(user, JobCondFlag.NO_STEP, step_list=[selector])
+    cluster = user.system.env.published.cluster
+    return [_to_job(record, cluster) for record in records if record.array_job_id == array_id]
+
+
 def _query_target(user: HttpUser, target: Target) -> list[DbJob]:
     """Fetch the accounting records that match a job, array task or heterogeneous job component."""
 

@@ -48,6 +48,7 @@ STATE_FILTERS: dict[str, Callable[[Job], bool]] = {
     "running": lambda job: job.state is JobState.RUNNING,
     "pending": lambda job: job.state is JobState.PENDING,
     "ended": lambda job: job.state.is_finished,
+    "failed": lambda job: job.state.is_failure,
     "all": lambda job: True,
 }
 """The allowed values of the `state` query parameter, in addition to squeue's state names."""
@@ -101,7 +102,7 @@ def _state_filter(text: str) -> Callable[[Job], bool]:
         return STATE_FILTERS[text]
     states = {name: parse_job_state(name) for name in text.split(",")}
     if unknown := [name for name, state in states.items() if state is None]:
-        hint = f"Valid states are {', '.join(STATE_FILTERS)}, and squeue's state names such as failed, timeout or PD."
+        hint = f"Valid states are {', '.join(STATE_FILTERS)}, and squeue's state names such as timeout or PD."
         raise PageError(400, f"Unknown job state “{unknown[0]}”", hint)
     codes = {format_job_state_compact(state or 0) for state in states.values()}
     return lambda job: not codes.isdisjoint(map(format_job_state_compact, (job.state, job.state | int(job.flags))))

@@ -7,6 +7,7 @@ from functools import cached_property
 from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_run_time_s, time_limit_min, wire_job_state
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
+from flurm.client.history.report import describe_end
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.records.enums import JobState, Reason
@@ -15,8 +16,9 @@ from flurm.core.records.jobs import Job
 from flurm.core.select.gres_request import valid_gres_requests_of
 from flurm.core.select.memory import has_proportional_memory
 from flurm.core.select.node_names import compress
-from flurm.sched.diagnostics.reason_codes import describe_reason
+from flurm.sched.diagnostics.pending_reason import has_unknown_start
 from flurm.slurm.name_service import uid_of, user_name
+from flurm.slurm.reason_phrases import describe_reason
 from flurm.slurm.state_names import format_job_state
 
 __all__ = [
@@ -61,7 +63,7 @@ class JobRow:
         """The buttons to show. The controller still authorizes each action."""
         self.folded_tasks = 0
         """The number of array tasks that the row stands for if it is folded (`array_folding`)."""
-        self._cluster = cluster
+        self._cluster, self._now_s = cluster, context.now_s
 
     @cached_property
     def target(self) -> str:
@@ -75,8 +77,16 @@ class JobRow:
 
     @property
     def reason_phrase(self) -> str:
-        """The job's reason, in plain words if it is pending."""
-        return describe_reason(self.reason) if self.job.is_pending else self.reason
+        """Why the job waits or has failed, in plain words."""
+        job = self.job
+        if job.state.is_failure:
+            return job.reason_text or describe_end(job.state, job.exit_status)
+        return describe_reason(self.reason) if job.is_pending and self.reason else self.reason
+
+    @property
+    def is_start_unknown(self) -> bool:
+        """Whether the job's expected start rests on a job without a time limit."""
+        return has_unknown_start(self._cluster, self.job, self._now_s)
 
     @property
     def memory_mib(self) -> int:

@@ -38,6 +38,7 @@ class Site:
         self.probes = NodeProbes(system.env)
         self.usage_sampler = UsageSampler(system.env, self.probes)
         self.histories = RefreshingCache()
+        self.results = RefreshingCache()
         self.controllers = RefreshingCache()
         self.gpu_listings = RefreshingCache()
         self.forecasts = ForecastCache(system.env)

@@ -108,12 +108,18 @@ async def submit_job(page: PageRequest, form: Form) -> Response:
     return await page.compute(lambda: render.render_page(page, "submit", view(page) | values, status))
 
 
-async def _show_submitted_job(page: PageRequest, response: SubmitResponse) -> Response:
-    """Redirect to the new job, or show the job_submit plugin's message, which is sent only once."""
+async def wait_for_job(page: PageRequest, response: SubmitResponse) -> int:
+    """Return the ID of a new job once this controller can show it."""
     job_id = response.job_id or response.step.job_id
     with anyio.move_on_after(REPLICATION_WAIT_S):  # A follower learns of the job slightly later.
         while job_id not in page.viewer.context.cluster.jobs:
             await anyio.sleep(0.01)
+    return job_id
+
+
+async def _show_submitted_job(page: PageRequest, response: SubmitResponse) -> Response:
+    """Redirect to the new job, or show the job_submit plugin's message, which is sent only once."""
+    job_id = await wait_for_job(page, response)
     if not response.job_submit_user_msg:
         return RedirectResponse(f"/jobs/{job_id}", 303)
     values = {"job_id": job_id, "lines": response.job_submit_user_msg.splitlines()}

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from flurm.core.jobs.arrays import format_squeue_id
 from flurm.core.records.jobs import Job
 from flurm.core.select.node_names import compress
+from flurm.sched.diagnostics.pending_reason import has_unknown_end
 from flurm.sched.diagnostics.what_if import NO_END_S, run_end_s
 from flurm.sched.local_time import local_windows, utc_offset_s
 from flurm.web.pages import rows
@@ -33,6 +34,7 @@ class ScheduleRow(NamedTuple):
     nodes: str
     css_class: str
     windows: list[tuple[int, int]]
+    is_end_unknown: bool = False
 
 
 async def gather(page: PageRequest) -> None:
@@ -86,7 +88,14 @@ def _job_row(page: PageRequest, job: Job, visible_nodes: set[str], until_s: int)
     name, end_s = (f"(suspended) {job.script.name}", until_s) if is_suspended else (job.script.name, job.end_s)
     nodes = compress([name for name in job.node_names if name in visible_nodes])
     return ScheduleRow(
-        format_squeue_id(job), rows.job_url(job), name, rows.owner_name(job), nodes, css_class, [(job.start_s, end_s)]
+        format_squeue_id(job),
+        rows.job_url(job),
+        name,
+        rows.owner_name(job),
+        nodes,
+        css_class,
+        [(job.start_s, end_s)],
+        is_suspended or has_unknown_end(job),
     )
 
 

@@ -163,7 +163,7 @@ def test_retry_submits_failed_tasks_with_same_script_environment_and_options(tmp
     assert second.wait(120) == 0
     assert {task.task_id: task.output() for task in second.tasks()} == {1: "é 2\n", 3: "é 2\n"}
     assert second.info().fault_tolerance == "--max-failures=9"
-    assert "ArrayTaskThrottle=3" in cli("show", second).stdout
+    assert "ArrayTaskThrottle=3" in cli("scontrol", "show", "job", second).stdout
     assert "nothing to retry" in cli("retry", second).stderr
     assert cli("retry", "--cancelled", first).stdout.endswith(f"to retry {first}_[1,3-4]\n")
 

@@ -61,7 +61,7 @@ def lines_of(runs):
 
 
 def announced_nodes(result):
-    return re.findall(r"(?m)^flurm: run \d+ on (\w+):$", result.stderr)
+    return re.findall(r"(?m)^flurm: run \d+ on (\w+)(?: \(run .*\))?:$", result.stderr)
 
 
 def test_runs_on_separate_disks_are_printed_in_order_before_and_after_the_purge(lab):
@@ -87,7 +87,7 @@ def test_python_reads_and_follows_runs_on_separate_disks(lab):
 def test_identical_runs_are_each_printed_once(lab, directory):
     job_id = finish(lab, f"{RETRIES} 2 'echo same; exit 1'", directory)
     result = alice(lab, f"flurm logs {job_id}")
-    assert (result.stdout, len(announced_nodes(result))) == ("same\n" * 3, 3 * (directory == PRIVATE))
+    assert (result.stdout, len(announced_nodes(result))) == ("same\n" * 3, 3 if directory == PRIVATE else 2)
 
 
 def test_silent_first_run_on_a_shared_file_system_gets_no_output(lab):
@@ -166,8 +166,9 @@ def test_purged_array_is_listed_shown_and_retried(lab):
     await_purge(lab, job_id)
     line = alice(lab, "flurm history --limit 1").stdout.splitlines()[-1]
     assert re.match(rf"{job_id} +sweep +3 COMPLETED, 1 FAILED +1 +1 +\w+ \d\d-\d\d \d\d:\d\d +0:0\d +- +gpu", line)
-    for name, tasks in ((job_id, "1234"), (f"{job_id}_3", "3"), (f"'{job_id}_[2-3]'", "23")):
+    for name, tasks in ((f"'{job_id}_[1-4]'", "1234"), (f"{job_id}_3", "3"), (f"'{job_id}_[2-3]'", "23")):
         assert re.findall(r"ArrayTaskId=(\d)", alice(lab, f"flurm show {name}").stdout) == [*tasks]
+    assert "has 4 tasks: 3 completed, 1 failed." in alice(lab, f"flurm show {job_id}").stdout
     assert alice(lab, f"flurm retry {job_id}").stdout.endswith(f"to retry {job_id}_[3]\n")
 
 

@@ -39,7 +39,7 @@ def test_a_job_from_submit_to_cancel(site):
     )
     assert site.check_output("flurm queue -h -o '%i %j %C %m'") == f"{job} python 2 4G\n"
     assert "JobState=PENDING" in site.check_output(f"flurm show {job}")
-    assert site.try_run(f"flurm logs {job}") == CommandResult("", f"flurm: job {job} is pending: JobHeldUser\n", 0)
+    assert site.try_run(f"flurm logs {job}") == CommandResult("", f"flurm: job {job} is pending: held by its user\n", 0)
     assert site.try_run(f"flurm cancel {job}; flurm wait {job}") == CommandResult(f"{job} CANCELLED 1\n", "", 1)
 
 
@@ -107,13 +107,14 @@ def test_options_after_shell_command_are_reported(site):
     assert site.try_run("touch 'my tool'; flurm submit -H './my tool' --gpus 1").stderr == ""
 
 
-def test_wait_covers_whole_array_and_logs_needs_task(site):
+def test_wait_and_logs_cover_whole_array(site):
     job = submit_batch(site, "-a 0-2%1 --wrap 'echo task $SLURM_ARRAY_TASK_ID; exit $SLURM_ARRAY_TASK_ID'")
     assert site.check_output(f"flurm logs -f {job}_2") == "task 2\n"
     assert site.try_run(f"flurm wait {job}") == CommandResult(
         f"{job}_0 COMPLETED 0\n{job}_1 FAILED 1\n{job}_2 FAILED 2\n", "", 2
     )
-    assert "is an array" in site.try_run(f"flurm logs {job}").stderr
+    marks = "".join(f"flurm: job {job}_{task}:\n" for task in range(3))
+    assert site.try_run(f"flurm logs {job}") == CommandResult("task 0\ntask 1\ntask 2\n", marks, 0)
 
 
 def test_logs_are_private_and_read_with_owner_permissions(site):

@@ -213,7 +213,7 @@ def test_job_list_explains_pending_reasons(web_ui):
     site.cluster = put_job(site.cluster, job)
     web_ui.show(site)
     page = WebClient(web_ui.port).get("/")
-    assert "GPU or GRES limit of its user reached" in page.text and 'title="QOSMaxGRESPerUser: ' in page.html
+    assert "GPU or device limit of its user reached" in page.text and 'title="QOSMaxGRESPerUser: ' in page.html
 
 
 def test_only_operators_get_the_tab_for_controllers_and_processes(anonymous, web_ui):

@@ -14,6 +14,7 @@ from flurm.client.history import query
 from flurm.client.output import client_sources
 from flurm.client.output.errors import OutputMissingError
 from flurm.client.steps.node_client import NodeClient
+from flurm.slurm.reason_phrases import describe_reason
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobReason, JobState, JobStateFlag
@@ -81,7 +82,7 @@ def test_pending_reason_none_is_not_printed(scripted_controller):
         "7", scripted_controller(pending_job(0), pending_job(JobReason(1)), COMPLETED), messages.append, follow=True
     )
     job_monitor.show_output("7", scripted_controller(pending_job(0)), messages.append, follow=False)
-    assert messages == ["job 7 is pending: Priority", "job 7 is pending"]
+    assert messages == ["job 7 is pending: behind other jobs", "job 7 is pending"]
 
 
 def test_wait_warns_once_about_job_that_will_never_start(scripted_controller):
@@ -91,7 +92,7 @@ def test_wait_warns_once_about_job_that_will_never_start(scripted_controller):
             ["7"], scripted_controller(pending_job(JobReason(1)), stuck, stuck, COMPLETED), messages.append
         )
     )
-    assert messages == ["job 7 will not start without intervention: DependencyNeverSatisfied"]
+    assert messages == ["job 7 will not start without intervention: its dependency can never be met"]
 
 
 def test_run_warns_once_about_job_that_will_never_start(scripted_controller):
@@ -102,7 +103,10 @@ def test_run_warns_once_about_job_that_will_never_start(scripted_controller):
         messages.append,
         follow=True,
     )
-    assert messages == ["job 7 is pending: Priority", "job 7 will not start without intervention: PartitionConfig"]
+    assert messages == [
+        "job 7 is pending: behind other jobs",
+        "job 7 will not start without intervention: its partition cannot run it",
+    ]
 
 
 def test_hold_reason_matches_squeue(scripted_controller):
@@ -149,7 +153,7 @@ def test_requeued_job_reports_path_of_previous_output(scripted_controller, tmp_p
     (tmp_path / "out").touch()
     job_monitor.show_output("7", scripted_controller(requeued), messages.append, follow=False)
     assert messages == [
-        *["job 7 is pending: Priority"] * 2,
+        *["job 7 is pending: behind other jobs"] * 2,
         f"the job was requeued; the output of its previous run is in {tmp_path}/out",
     ]
 
@@ -171,7 +175,7 @@ def test_requeued_job_reports_path_of_previous_output(scripted_controller, tmp_p
 def test_wait_warns_about_other_permanent_reasons(scripted_controller, reason):
     messages, (code,) = [], (member for member in JobReason if member.text == reason)
     list(job_monitor.wait_for_jobs(["7"], scripted_controller(pending_job(code), COMPLETED), messages.append))
-    assert messages == [f"job 7 will not start without intervention: {reason}"]
+    assert messages == [f"job 7 will not start without intervention: {describe_reason(reason)}"]
 
 
 def test_wait_reports_incomplete_stage_out(scripted_controller):
@@ -231,4 +235,4 @@ def test_missing_output_of_job_cancelled_in_prolog_is_explained(scripted_control
 def test_wait_for_a_quota_names_the_command_that_explains_it(scripted_controller):
     messages, job = [], replace(pending_job(0), state_desc="QOSMaxGRESPerUser")
     job_monitor.wait_for_start("7", scripted_controller(job, job, RUNNING), messages.append)
-    assert messages == ["job 7 is pending: QOSMaxGRESPerUser (a quota or limit, which `flurm why 7` explains)"]
+    assert messages == ["job 7 is pending: GPU or device limit of its user reached"]

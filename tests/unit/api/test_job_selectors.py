@@ -85,12 +85,16 @@ def test_selector_matching_no_job_is_rejected(controller, name):
 
 def test_logs_shows_first_component_and_each_task_in_range(controller):
     assert run_command(logs, "20+0") == ["20"]
-    assert run_command(logs, "12_[4,7-8]") == ["flurm: job 12_4:", "14", "flurm: job 12_[7-8] is pending: Priority"]
+    assert run_command(logs, "12_[4,7-8]") == [
+        "flurm: job 12_4:",
+        "14",
+        "flurm: job 12_[7-8] is pending: behind other jobs",
+    ]
 
 
 def test_suggested_task_belongs_to_the_array(controller):
     with pytest.raises(CommandError, match="such as 12_4"):
-        run_command(logs, "12")
+        job_monitor.show_output("12", controller, print, follow=False)
 
 
 @pytest.mark.parametrize(
@@ -99,7 +103,7 @@ def test_suggested_task_belongs_to_the_array(controller):
         ("12_[7-8]", "of 12"),
         ("12_5", "Job 12_5 has ended as CANCELLED."),
         ("20+1", "of 21"),
-        ("30", "of 31"),
+        ("30_[1-2]", "of 31"),
     ],
 )
 def test_why_queries_record_of_selected_job(controller, name, line):
@@ -123,14 +127,31 @@ def test_dependency_on_unknown_job_logs_warning(controller, caplog):
     assert [entry.getMessage().split()[3] for entry in caplog.records] == ["12_77"]
 
 
+def test_logs_of_an_array_include_purged_tasks(controller):
+    lines = run_command(logs, "12")
+    assert [line for line in lines if line.endswith(":")] == [f"flurm: job 12_{task}:" for task in (3, 4, 5)]
+    assert "14" in lines and lines[-1] == "flurm: job 12_[6-9] is pending: behind other jobs"
+
+
+def test_why_summarises_a_running_array_with_its_purged_tasks(controller):
+    assert run_command(why, "12") == [
+        "Array 12 has 7 tasks: 4 pending, 1 completed, 1 failed, 1 cancelled.",
+        "  1 failed: exited with code 3 (task 4)",
+        "  4 pending: behind other jobs (tasks 6-9)",
+        "of 12",
+    ]
+
+
 def test_why_summarises_all_tasks_of_finished_array(controller):
     assert run_command(why, "12_[3-5]") == [
-        "All array tasks of job 12_[3-5] have ended (1 CANCELLED, 1 COMPLETED, 1 FAILED)."
+        "Array 12_[3-5] has 3 tasks: 1 completed, 1 failed, 1 cancelled.",
+        "  1 failed: exited with code 3 (task 4)",
     ]
 
 
 @pytest.mark.parametrize(
-    ("name", "line"), [("12_7", "Job 12_7 is pending: Priority."), ("30", "Job 30_1 is not pending: it is RUNNING.")]
+    ("name", "line"),
+    [("12_7", "Job 12_7 is pending: behind other jobs."), ("30_[1-2]", "Job 30_1 is not pending: it is RUNNING.")],
 )
 def test_why_falls_back_to_reason_or_state_with_slurmctld(controller, monkeypatch, name, line):
     def fetch_like_slurmctld(_, __, job):
@@ -180,7 +201,7 @@ def test_invalid_time_or_size_error_gives_example(controller, option, example):
 
 def test_why_lists_requeued_task_in_task_order(controller, monkeypatch):
     monkeypatch.setitem(LIVE_JOBS, 12, [*LIVE_JOBS[12], job_record(15, JobState.PENDING, 1, array_job_id=12)])
-    assert run_command(why, "12") == ["of 15", "of 12"]
+    assert run_command(why, "12")[-2:] == ["of 15", "of 12"]
 
 
 def test_show_accepts_task_range_in_squeue_format(controller):

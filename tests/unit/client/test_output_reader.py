@@ -95,7 +95,36 @@ def test_runs_that_overtake_the_polls_are_printed_once_and_in_order(cluster):
     cluster.start_run("n0", 2)
     cluster.start_run("n1", 2)
     assert cluster.poll(outdated, n0=b"0\n2\n", n1=b"1\n3\n") == b"0\n1\n2\n3\n"
-    assert cluster.messages == ["run 1 on n0:", "run 2 on n1:", "run 3 on n0:", "run 4 on n1:"]
+    assert cluster.messages == [
+        "run 1 on n0:",
+        "run 2 on n1 (run 1 failed):",
+        "run 3 on n0 (run 2 failed):",
+        "run 4 on n1 (run 3 failed):",
+    ]
+
+
+def read_with_marks(cluster, content):
+    """Return the new output of node n0, with the messages where they were given."""
+    cluster.files["n0"] = content
+    for _, chunk in cluster.reader.read_new(cluster.job, is_last=False):
+        cluster.messages.append(chunk)
+    return cluster.messages
+
+
+@pytest.mark.parametrize(("tail", "start"), [(None, 0), (1, 3)])
+def test_retries_in_one_file_are_marked_where_they_begin(cluster, tail, start):
+    cluster.open(tail)
+    for offset in (2, 4, 6):
+        cluster.start_run("n0", offset)
+    marks = [f"run {run + 1} on n0 (run {run} failed):" for run in (1, 2, 3)]
+    assert read_with_marks(cluster, b"a\nb\nc\n") == [b"a\n", marks[0], b"b\n", marks[1], b"c\n", marks[2]][start:]
+
+
+def test_followed_retry_is_marked_once_after_the_rest_of_the_earlier_run(cluster):
+    read_with_marks(cluster, b"a\n")
+    cluster.start_run("n0", 4)
+    read_with_marks(cluster, b"a\nb\n")
+    assert read_with_marks(cluster, b"a\nb\nc\n") == [b"a\n", b"b\n", "run 2 on n0 (run 1 failed):", b"c\n"]
 
 
 def test_appended_output_is_returned_exactly_once(cluster, tmp_path):

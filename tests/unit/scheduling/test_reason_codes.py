@@ -1,7 +1,7 @@
 """Plain phrases for pending reasons."""
 
 from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, limit_reason_name
-from flurm.sched.diagnostics.reason_codes import describe_reason
+from flurm.slurm.reason_phrases import describe_reason
 from tests.support.scheduling.site import SchedulingSite
 
 
@@ -15,3 +15,7 @@ def test_every_reason_of_a_limit_has_a_phrase():
 
 def test_free_text_is_not_changed():
     assert describe_reason("launch failed requeued held") == "launch failed requeued held"
+
+
+def test_unavailable_nodes_are_named():
+    assert describe_reason("ReqNodeNotAvail, UnavailableNodes:n1") == "needs a node that is not available: n1"

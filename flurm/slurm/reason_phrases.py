@@ -1,4 +1,4 @@
-"""Short phrases for the pending reasons that squeue prints, for lists that have no room for `explain_pending`."""
+"""Short phrases for the pending reasons that squeue prints, which shorten the sentences of `flurm why`."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ def _limit_phrases(limits: tuple[Limit, ...], group: str) -> Iterator[tuple[str,
 
 
 _PHRASES: dict[str, str] = {
+    Reason.NONE: "waits for the scheduler",
     Reason.PRIORITY: "behind other jobs",
     Reason.RESOURCES: "waits for free resources",
     Reason.DEPENDENCY: "waits for another job",
@@ -60,9 +61,12 @@ _PHRASES: dict[str, str] = {
     Reason.MAX_POWERED_NODES: "no more nodes may be powered up",
     **dict(_limit_phrases(QOS_LIMITS, "its QOS")),
     **dict(_limit_phrases(ASSOCIATION_LIMITS, "its user or account")),
+    "QOSMaxWallDurationPerJobLimit": "exceeds the time limit of its QOS",
+    "AssocMaxWallDurationPerJobLimit": "exceeds the time limit of its user or account",
 }
 
 
 def describe_reason(reason: str) -> str:
     """Return a pending reason such as `QOSMaxGRESPerUser` in plain words. Any other text is returned unchanged."""
-    return _PHRASES.get(reason, reason)
+    code, _, nodes = reason.partition(", UnavailableNodes:")
+    return _PHRASES.get(code, code) + f": {nodes}" * bool(nodes)

@@ -1,0 +1,41 @@
+"""The summary of an array that `flurm show` and `flurm why` print."""
+
+from __future__ import annotations
+
+import click
+
+from flurm.client import job_monitor, jobs
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import RpcError
+from flurm.client.job_targets import array_task_ids
+from protocol.errno import Errno
+from protocol.messages import JobInfo
+
+
+def is_summarized(name: str, records: list[JobInfo]) -> bool:
+    """Return whether the records are several tasks, and either a whole array or all finished."""
+    has_many = sum(len(array_task_ids(job)) for job in records[:2]) > 1
+    return has_many and (name.isdecimal() or all(map(jobs.is_finished, records)))
+
+
+def print_summary(name: str, records: list[JobInfo]) -> None:
+    """Print the tasks by state, and the causes of failing and waiting."""
+    from flurm.client.sweeps.summary import summarize_records  # Slow to import.
+
+    click.echo(summarize_records(records).format(name))
+
+
+def show_if_array(name: str, controller: ControllerClient) -> bool:
+    """If `name` is an array's ID, print its summary and where to find more. Return whether it is. Raises RpcError."""
+    try:
+        records = job_monitor.fetch_all_tasks(name, controller) if name.isdecimal() else []
+    except RpcError as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID:
+            raise
+        return False
+    if not is_summarized(name, records):
+        return False
+    print_summary(name, records)
+    first = min(task for job in records for task in array_task_ids(job))
+    click.echo(f"`flurm show {name}_{first}` has the details of a task, and `flurm results {name}` lists them all.")
+    return True

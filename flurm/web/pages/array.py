@@ -1,0 +1,167 @@
+"""The page of an array or a sweep. Only its owner and root see the parameters and metrics, or retry its tasks."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Any, NamedTuple
+
+from starlette.responses import RedirectResponse, Response
+
+from flurm.client.errors import CommandError, RpcError
+from flurm.client.rerun.submission import Submission, fetch_submission_text
+from flurm.client.sweeps.parameters import Sweep
+from flurm.client.sweeps.results import ResultTable, build_table, fetch_table, format_value
+from flurm.client.sweeps.summary import STATES
+from flurm.client.sync.upload import confirm_snapshot
+from flurm.core.records.bits import bit_indexes
+from flurm.core.records.jobs import Job
+from flurm.web.auth import PersistentRpcError
+from flurm.web.pages import rows
+from flurm.web.pages.array_tasks import ArrayTasks, load_array, task_ids
+from flurm.web.pages.handlers import Form
+from flurm.web.pages.request import PageError, PageRequest
+from flurm.web.pages.submit import wait_for_job
+from flurm.web.pages.user_client import UserClient
+from protocol.constants import MessageType
+from protocol.messages import JobInfo, SubmitResponse
+
+__all__ = ["gather", "retry_failed", "view"]
+
+ALWAYS_REFRESH = True
+PAGE_SIZE = 100
+MAX_SORTED = 2000
+"""Sorting needs the metrics of all selected tasks. Of more than these, only the visible ones are read."""
+MAX_CAUSES = 20
+RESULTS_TTL_S, MAX_WAIT_S = 5.0, 3.0
+_CSS_CLASSES = dict(zip(STATES, ("runs", "waits", "waits", "good", "bad", "calm"), strict=True))
+
+
+class _Selection(NamedTuple):
+    """The number of tasks that match the filters, and records for those whose results are needed."""
+
+    total: int
+    offset: int
+    records: list[JobInfo]
+
+    @property
+    def is_sortable(self) -> bool:
+        return self.total <= MAX_SORTED
+
+
+async def gather(page: PageRequest) -> None:
+    """Load the array in the URL, and for its owner the results of the selected tasks. Raises PageError."""
+    array = page.gathered["array"] = await load_array(page)
+    selection = page.gathered["selection"] = await page.compute(lambda: _select_tasks(page, array))
+    page.gathered["results"] = await _fetch_results(page, array, selection) if _is_owner(page, array) else None
+
+
+def view(page: PageRequest) -> dict[str, Any]:
+    """Return the template values of the array page."""
+    array, selection, results = (page.gathered[name] for name in ("array", "selection", "results"))
+    summary, job = array.summary, array.records[0]
+    table = _with_results(build_table(selection.records, Sweep(), {}), results)
+    if selection.is_sortable:
+        table = _sort(table, page.query.get("sort", "task"))
+        table = table._replace(tasks=table.tasks[selection.offset : selection.offset + PAGE_SIZE])
+    has_notes = any(row.note for row in table.tasks)
+    return {
+        "array": array,
+        "job": job,
+        "owner": rows.owner_name(job),
+        "counts": summary.counts,
+        "size": summary.select().bit_count(),
+        "css_classes": _CSS_CLASSES,
+        "causes": {
+            state: [group for group in summary.groups if group.state == state][:MAX_CAUSES]
+            for state in ("failed", "pending")
+        },
+        "may_cancel": page.user is not None and page.context.may_modify(job),
+        "is_owner": _is_owner(page, array),
+        "notes": results.notes if results else ["Loading the results …"] * _is_owner(page, array),
+        "columns": table.columns if has_notes else table.columns[:-1],
+        "rows": [[*map(format_value, table.cells(row)[:-1]), *[row.note] * has_notes] for row in table.tasks],
+        "selection": selection,
+        "per_page": PAGE_SIZE,
+    }
+
+
+async def retry_failed(page: PageRequest, form: Form) -> Response:
+    """Submit an array's failed tasks as a new array, as `flurm retry` does, and go to its page. Raises PageError."""
+    user, array = page.require_user(), await load_array(page)
+    if not _is_owner(page, array):
+        raise PageError(403, "Only the array's owner and root can retry its tasks", "Nothing was submitted.")
+    if not (failed := array.summary.select("failed")):
+        raise PageError(409, "No task of this array has failed", "Nothing was submitted.")
+
+    def submit() -> SubmitResponse:
+        client = UserClient(user)
+        if (text := fetch_submission_text(array.id, client)) is None:
+            raise CommandError("its script is no longer stored")
+        request = Submission.parse(text).build_request(list(bit_indexes(failed)))
+        confirm_snapshot(request, client)
+        return client.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, request)
+
+    try:
+        job_id = await wait_for_job(page, await user.run_in_thread(submit))
+    except (CommandError, RpcError) as error:
+        raise PageError(409, "Could not retry the failed tasks", f"Array {array.id}: {_explain(error)}.") from None
+    return RedirectResponse(f"/arrays/{job_id}", 303)
+
+
+def _is_owner(page: PageRequest, array: ArrayTasks) -> bool:
+    return page.user is not None and (page.user.uid == 0 or page.context.owns(array.records[0]))
+
+
+def _explain(error: CommandError | RpcError) -> str:
+    return (isinstance(error, RpcError) and error.message) or str(error)
+
+
+def _select_tasks(page: PageRequest, array: ArrayTasks) -> _Selection:
+    """Apply the `state`, `cause` and `page` query parameters."""
+    tasks = array.summary.select(page.query.get("state", ""), page.query.get("cause", ""))
+    offset = page.list_offset(total := tasks.bit_count(), PAGE_SIZE)
+    ids = bit_indexes(tasks)
+    wanted = set(ids if total <= MAX_SORTED else islice(ids, offset, offset + PAGE_SIZE))
+    # The controller's records come first, and replace those of accounting.
+    by_task = {task: job for job in reversed(array.records) for task in task_ids(job) if task in wanted}
+    return _Selection(total, offset, [_to_job_info(array.id, task, job) for task, job in sorted(by_task.items())])
+
+
+def _to_job_info(array_id: int, task: int, job: Job) -> JobInfo:
+    """Return as much of a task's record as the table of results needs."""
+    return JobInfo(
+        job_id=job.id, array_job_id=array_id, array_task_id=task, user_id=job.spec.user_id, job_state=job.state,
+        batch_flag=1, batch_host=job.batch_host, work_dir=job.script.work_dir,
+    )  # fmt: skip
+
+
+async def _fetch_results(page: PageRequest, array: ArrayTasks, selection: _Selection) -> ResultTable | None:
+    """Return the cached table of `flurm results` for the selected tasks, or None until there is one."""
+    user, records = page.require_user(), selection.records
+    if not records:
+        return ResultTable([], [], [], [])
+
+    async def fetch(previous: ResultTable | None) -> ResultTable:
+        try:
+            return await user.run_in_thread(lambda: fetch_table(records, UserClient(user)))
+        except (CommandError, RpcError, PersistentRpcError) as error:
+            return (previous or ResultTable([], [], [], []))._replace(notes=[f"cannot read the results: {error}"])
+
+    filters = page.query.get("state"), page.query.get("cause"), 0 if selection.is_sortable else selection.offset
+    key = user.uid, array.id, filters, not array.summary.unfinished
+    table: ResultTable | None = await page.site.results.get(key, fetch, RESULTS_TTL_S, MAX_WAIT_S)
+    return table
+
+
+def _with_results(table: ResultTable, results: ResultTable | None) -> ResultTable:
+    """Add the cached parameters and metrics to the current tasks and states, which the counts must match."""
+    if results is None:
+        return table
+    by_task = {row.task: row for row in results.tasks}
+    return results._replace(tasks=[by_task.get(row.task, row)._replace(state=row.state) for row in table.tasks])
+
+
+def _sort(table: ResultTable, sort: str) -> ResultTable:
+    """Order the table by a column, or in reverse after a "-". A column may not have been reported yet."""
+    column = sort if sort in table.columns else sort.removeprefix("-")
+    return table.sorted_by(column, descending=column != sort) if column in table.columns else table
