@@ -18,11 +18,12 @@ from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from itertools import filterfalse
 
+from flurm.core.jobs.unknown_times import START_TOLERANCE_S
 from flurm.core.commands import PendingUpdate
 from flurm.core.records.cluster import Cluster
 from flurm.sched.backfill import Effort
 from flurm.sched.cache.cycle_cache import CycleCache
-from flurm.sched.cache.pending_reasons import START_TOLERANCE_S, PendingReasons
+from flurm.sched.cache.pending_reasons import PendingReasons
 from flurm.sched.cache.queue_entries import RANK, JobGroup, QueueEntry
 from flurm.sched.cache.queue_index import QueueIndex
 from flurm.sched.job_start import AttemptResult, JobStarter, NoFit

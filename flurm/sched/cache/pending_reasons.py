@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
+from flurm.core.jobs.unknown_times import START_TOLERANCE_S
 from flurm.core.commands import PendingUpdate
 from flurm.sched.cache.queue_entries import RANK, QueueEntry
 from flurm.sched.cache.queue_index import QueueIndex
 from flurm.sched.results import PendingReason
 
-START_TOLERANCE_S = 60
-"""An expected start that moves by no more than this does not cause a record update."""
 
 
 class PendingReasons(Mapping[int, PendingReason]):

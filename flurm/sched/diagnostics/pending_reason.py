@@ -13,7 +13,7 @@ from itertools import islice, takewhile
 from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.budget import HOLD_REASON
 from flurm.core.jobs.defaults import misses_deadline, time_limit_of, with_default_memory
-from flurm.core.jobs.unknown_times import NOMINAL_LIMIT_S
+from flurm.core.jobs.unknown_times import NOMINAL_LIMIT_S, START_TOLERANCE_S
 from flurm.core.nodes import reboots
 from flurm.core.policy import tres
 from flurm.core.policy.assoc_qos_limits import Measure, tres_name_of
@@ -108,7 +108,7 @@ def _describe_over_budget(job: Job) -> str | None:
 def has_unknown_start(cluster: Cluster, job: Job, now_s: int) -> bool:
     """Return whether the expected start in a pending job's record rests on a job without a time limit."""
     is_own_choice = job.start_s <= job.spec.begin_s
-    pending = PendingReason(job.reason, job.reason_text, job.start_s, job.planned_nodes)
+    pending = PendingReason(job.reason, job.reason_text, job.start_s + START_TOLERANCE_S, job.planned_nodes)
     return job.is_pending and not is_own_choice and _is_behind_unlimited_job(cluster, job, pending, now_s)
 
 

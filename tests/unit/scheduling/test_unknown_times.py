@@ -34,6 +34,6 @@ def test_plan_says_why_the_other_jobs_wait():
 
 def test_listing_has_unknown_starts_only_behind_such_a_job():
     running = JobInfo(job_state=JobState.RUNNING, start_time=1, time_limit=NOMINAL_LIMIT_S // 60, nodes="g1")
-    starts = [(100, "g1"), (NOMINAL_LIMIT_S + 1, "g2"), (NOMINAL_LIMIT_S + 100, "g1"), (NOMINAL_LIMIT_S + 100, "g2")]
+    starts = [(100, "g1"), (NOMINAL_LIMIT_S - 5, "g2"), (NOMINAL_LIMIT_S + 100, "g1"), (NOMINAL_LIMIT_S + 100, "g2")]
     pending = [JobInfo(job_state=JobState.PENDING, start_time=when, sched_nodes=node) for when, node in starts]
     assert [has_unknown_start(job, list_open_runs([running])) for job in pending] == [False, True, True, False]
