@@ -18,8 +18,8 @@ from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from itertools import filterfalse
 
-from flurm.core.jobs.unknown_times import START_TOLERANCE_S
 from flurm.core.commands import PendingUpdate
+from flurm.core.jobs.unknown_times import START_TOLERANCE_S
 from flurm.core.records.cluster import Cluster
 from flurm.sched.backfill import Effort
 from flurm.sched.cache.cycle_cache import CycleCache

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from flurm.core.jobs.unknown_times import START_TOLERANCE_S
 from flurm.core.commands import PendingUpdate
+from flurm.core.jobs.unknown_times import START_TOLERANCE_S
 from flurm.sched.cache.queue_entries import RANK, QueueEntry
 from flurm.sched.cache.queue_index import QueueIndex
 from flurm.sched.results import PendingReason
-
 
 
 class PendingReasons(Mapping[int, PendingReason]):

@@ -86,7 +86,9 @@ def test_page_of_100_000_tasks_is_short(web_ui):
     ]
     waiting = meta.array.waiting & ~sum(1 << job.array.task_id for job in ended)
     site.cluster = put_new_jobs(site.cluster, ended)
-    site.cluster = site.cluster.with_(jobs=site.cluster.jobs.set(1, meta.with_(array=meta.array.with_(waiting=waiting))))
+    site.cluster = site.cluster.with_(
+        jobs=site.cluster.jobs.set(1, meta.with_(array=meta.array.with_(waiting=waiting)))
+    )
     web_ui.show(site)
     page = WebClient(web_ui.port).get("/arrays/1?page=1000")
     assert "Pending 98,000 Failed 2,000" in page.text and len(page.html) < 50_000

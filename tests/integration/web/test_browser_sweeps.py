@@ -36,7 +36,9 @@ def start_lab(directory, toml=""):
     with pytest.MonkeyPatch.context() as patch:
         MockNvidia(directory, directory).activate(patch).add_gpus(0)
         patch.chdir(project)
-        with flurm.testing.cluster(gpus=1, toml=f'http_port = {port}\njob_directory = "{directory}/jobs"\n{toml}') as lab:
+        with flurm.testing.cluster(
+            gpus=1, toml=f'http_port = {port}\njob_directory = "{directory}/jobs"\n{toml}'
+        ) as lab:
             lab.port, lab.link = port, run_command(lab, "login").strip().replace("localhost", "127.0.0.1")
             lab.directory = directory
             yield lab
@@ -51,7 +53,9 @@ def start_sweep(lab, values, counts):
 
 
 def run_with_notices(*args):
-    return subprocess.run([FLURM, *args], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120, check=False).stdout
+    return subprocess.run(
+        [FLURM, *args], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120, check=False
+    ).stdout
 
 
 def press(page, locator):
