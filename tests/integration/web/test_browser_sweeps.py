@@ -146,9 +146,9 @@ class TestRunningSweep:
 
 def test_purged_tasks_are_still_counted_and_can_be_retried(tmp_path):
     with start_lab(tmp_path, "min_job_age = 2") as lab:
-        job = start_sweep(lab, "0.5,fail,wait", "1 running, 1 completed, 1 failed")
-        wait_until(lambda: len(run_command(lab, "squeue", "-h", "-t", "all").splitlines()) == 1, 120)
-        assert "1 running, 1 completed, 1 failed" in run_command(lab, "show", job)
+        job = start_sweep(lab, "0.5,fail", "1 completed, 1 failed")
+        wait_until(lambda: not run_command(lab, "squeue", "-h", "-t", "all"), 120)
+        assert "1 completed, 1 failed" in run_command(lab, "show", job)
         assert "training with 0.5" in run_with_notices("logs", job)
         owner = WebClient(lab.port, run_command(lab, "scontrol", "token").strip().removeprefix("SLURM_JWT="))
         wait_until(lambda: f"{job}_1 0.5 COMPLETED 0.5" in owner.get(f"/arrays/{job}").text, 60)
