@@ -119,6 +119,7 @@ class TestRunningSweep:
             expect(page.locator("td.job")).to_have_text([f"{lab.sweep}_2", f"{lab.sweep}_4"])
             page.goto("/?state=all", wait_until="commit")
             expect(page.locator(".jobs")).to_contain_text("exited with code 3 on n1")
+            expect(page.locator(".jobs")).to_contain_text("waits for free resources, start unknown")
             page.screenshot(path=lab.directory / f"jobs-{size}.png", full_page=True)
 
     def test_owner_cancels_the_rest_and_retries_the_failed(self, lab, browser):
