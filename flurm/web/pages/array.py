@@ -25,8 +25,6 @@ from flurm.web.pages.user_client import UserClient
 from protocol.constants import MessageType
 from protocol.messages import JobInfo, SubmitResponse
 
-__all__ = ["gather", "retry_failed", "view"]
-
 ALWAYS_REFRESH = True
 PAGE_SIZE = 100
 MAX_SORTED = 2000

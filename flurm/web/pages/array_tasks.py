@@ -15,8 +15,6 @@ from flurm.web.pages.job_ids import parse_job_id
 from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.viewer import filter_visible_jobs
 
-__all__ = ["ArrayTasks", "load_array", "task_ids"]
-
 MIN_PAUSE_S, COOLDOWN_FACTOR = 2.0, 20
 """An open page asks accounting again only after this pause, and this many times as long as the last query took."""
 

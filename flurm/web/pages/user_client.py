@@ -11,8 +11,6 @@ from protocol.constants import MessageType
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["UserClient"]
-
 _R = TypeVar("_R", bound=Record)
 
 
