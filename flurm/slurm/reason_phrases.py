@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, Limit, Measure, reason_names
 from flurm.core.records.enums import Reason
 
-_RESOURCES = {"cpu": "CPU", "mem": "memory", "gres": "GPU or GRES", "bb": "burst buffer", "unknown": "resource"}
+_RESOURCES = {"cpu": "CPU", "mem": "memory", "gres": "GPU or device", "bb": "burst buffer", "unknown": "resource"}
 _TEMPLATES = {
     Measure.SUBMITTED: "submission limit of {owner} reached",
     Measure.HELD: "{resource} limit of {owner} reached",
