@@ -17,9 +17,10 @@ from flurm.client.connection import ControllerClient
 from flurm.client.steps.ports import bind_srun_port
 from flurm.config.addresses import is_loopback
 from flurm.net.hosts import local_address_for
+from flurm.net.memory_identity import server_context_from_pem
 from flurm.net.transport import switched_cluster
 from flurm.util.threads import background_thread
-from flurm.util.tls_socket import Session, TlsSocket, pin_of, server_context_from_pem
+from flurm.util.tls_socket import Session, TlsSocket, pin_of
 
 __all__ = ["WorkerListener"]
 

@@ -24,6 +24,7 @@ from pathlib import Path
 from flurm import nesting
 from flurm.otp.release import build_release
 from flurm.otp.upgrade import UpgradeError
+from flurm.portable.files import sync_file_system
 from flurm.storage.files import write_atomically
 
 RELEASES, SELECTOR = "flurm-releases", "flurm-release.pth"
@@ -125,7 +126,7 @@ class Installation:
             (directory := Path(temporary, release)).mkdir()
             yield directory
             build_release(directory, "flurm", version or release, nesting.packages(nested=True))
-            subprocess.run(["/bin/sync", "-f", directory], check=True)  # The next boot may run these files.
+            sync_file_system(directory)  # The next boot may run these files.
             directory.rename(self.releases / release)
 
 

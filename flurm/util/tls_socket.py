@@ -202,14 +202,6 @@ def server_context(certificate_path: str, key_path: str | None = None) -> ssl.SS
     return context
 
 
-def server_context_from_pem(identity: str) -> ssl.SSLContext:
-    """Return a server's context for a certificate and key that must not reach a disk. Linux only. Raises OSError."""
-    with os.fdopen(os.memfd_create("identity"), "w") as file:
-        file.write(identity)
-        file.flush()
-        return server_context(f"/proc/self/fd/{file.fileno()}")
-
-
 def client_context(authorities: str | None) -> ssl.SSLContext:
     """Return a context that trusts only the CAs in a PEM text. With None, the session must check a pin."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -86,11 +86,12 @@ def accept_tls(connection: socket.socket) -> socket.socket:
 
 @cache
 def _own_identity() -> tuple[str, ssl.SSLContext]:
+    from flurm.net.memory_identity import server_context_from_pem
     from flurm.tls.pinned import derive_identity
     from flurm.util import tls_socket
 
     identity = derive_identity(os.urandom(32))
-    return tls_socket.pin_of(identity), tls_socket.server_context_from_pem(identity)
+    return tls_socket.pin_of(identity), server_context_from_pem(identity)
 
 
 def bind_srun_port(config: Config, host: str = "") -> socket.socket:

@@ -25,9 +25,10 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
+from flurm.net.memory_identity import server_context_from_pem
 from flurm.net.ports import listen_on_first_free
 from flurm.util.threads import background_thread
-from flurm.util.tls_socket import Session, TlsSocket, pin_of, pinned_session, server_context_from_pem
+from flurm.util.tls_socket import Session, TlsSocket, pin_of, pinned_session
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import PmixSection

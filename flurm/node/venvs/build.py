@@ -25,6 +25,7 @@ from uv import find_uv_bin
 from flurm.node.venvs.editables import install_once
 from flurm.node.venvs.recipe import Recipe, load_recipe
 from flurm.node.venvs.store import Store, lock, read_stamp, remove_layer, write_stamp
+from flurm.portable.files import sync_file_system
 from protocol.venvs import VERSION_VARIABLE
 
 PROGRESS_INTERVAL_S = 15.0
@@ -77,7 +78,7 @@ class Builder:
                 remove_layer(shared)
                 variables = self._versions if self._recipe.builds_local_packages else {}
                 self._recipe.fill_shared(shared, partial(self._run_uv, shared, variables))
-                subprocess.run(["/bin/sync", "-f", shared], check=True)  # The stamp must not outlive the files.
+                sync_file_system(shared)  # The stamp must not outlive the files.
                 write_stamp(shared, "")
         return shared
 

@@ -127,7 +127,7 @@ def test_file_from_windows_is_accepted(host):
 
 def test_ordinary_user_cannot_fetch_a_signed_update(host):
     settings = load(host.path)
-    client = RpcClient(("127.0.0.1", settings.slurmctld_port), create_signer(settings, (4321, 4321)), Version.V24_11)
+    client = RpcClient(("127.0.0.1", settings.slurmctld_port), create_signer(settings, (65534, 65534)), Version.V24_11)
     with pytest.raises(RpcRejectedError):
         client.request(MessageType.REQUEST_CONFIG, ConfigRequest(flags=MANAGED_HOST_FLAG))
 

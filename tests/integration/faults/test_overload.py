@@ -350,7 +350,8 @@ def test_overloaded_controller_requests_backoff_and_loses_no_job(cluster):
         cluster.client.ping()
         jobs = cluster.client.jobs()
         assert time.monotonic() - start_s < 2, "reads do not wait behind writes"
-        assert cluster.metric("flurm_protocol_refused_total", kind="overloaded") == refused_before + 2
+        # The node's periodic reports are refused and counted too.
+        assert cluster.metric("flurm_protocol_refused_total", kind="overloaded") >= refused_before + 2
     jobs = cluster.client.jobs()
     assert {job_id: jobs[job_id].name for job_id, _ in outcomes} == dict(outcomes)
     assert len(outcomes) == MAX_ADMITTED

@@ -19,6 +19,7 @@ from flurm.controller.join import client, tokens
 from flurm.controller.peers.identity import TlsIdentity, UntrustedPeerError
 from flurm.net import rpc, transport
 from flurm.net.gateway_client import trust_only
+from flurm.net.memory_identity import server_context_from_pem
 from flurm.net.server import partial_requests
 from flurm.net.server.listener import Listener
 from flurm.net.server.sockets import send_all
@@ -237,7 +238,7 @@ def test_each_request_names_the_pin_of_its_sender(site):
 
 def test_command_is_recognized_only_by_its_own_pin():
     def shake_hands(identity, pin):
-        command = tls_socket.Session(tls_socket.server_context_from_pem(identity))
+        command = tls_socket.Session(server_context_from_pem(identity))
         daemon = tls_socket.pinned_session(pin)
         daemon.shake_hands(command.shake_hands(daemon.shake_hands(b"")))
         return daemon.is_established
