@@ -64,8 +64,9 @@ def versions(host):
 
 def test_one_command_upgrades_a_loaded_lab_and_a_host_that_was_off(lab, packages):
     one, two, three, desk = lab
-    assert desk.run("python -c 'import itsdangerous'").exit
-    wheel = packages.build("9.1", requires="itsdangerous")
+    assert desk.run("python -c 'import newdependency'").exit
+    packages.add_dependency("newdependency")
+    wheel = packages.build("9.1", requires="newdependency")
     one.check("rm -f ends", "alice")
     for host in (one, two, three):
         one.check(f'sbatch -w {host.name} -o /dev/null --wrap "{UNTIL_RELEASED}"', "alice")
@@ -78,7 +79,7 @@ def test_one_command_upgrades_a_loaded_lab_and_a_host_that_was_off(lab, packages
 
     assert status == 0 and "4 of 4 hosts run release 9.1+" in output, output
     assert [versions(host) for host in (one, two, three)] == [("9.1", "9.1")] * 3
-    desk.check("python -c 'import itsdangerous'", "alice")
+    desk.check("python -c 'import newdependency'", "alice")
     assert "9.1" in desk.check("flurm --version", "alice")
     wait_for(desk, "[ $(grep -c 'daemon ready' /var/log/flurm/flurmd.log) = 2 ]")
     one.check("touch ends", "alice")
@@ -93,7 +94,7 @@ def test_one_command_upgrades_a_loaded_lab_and_a_host_that_was_off(lab, packages
     three.boot()
     packages.mount(three)
     assert "9.1" in three.check("flurm --version")
-    three.check("flurmd")
+    three.check("flurm start")
     wait_for(one, "flurm versions --cluster | grep '4 of 4 hosts run release 9.2'")
     assert versions(three) == ("9.2", "9.2")
 

@@ -46,11 +46,24 @@ class Packages:
                 new.writestr(entry, content)
         return path
 
+    def add_dependency(self, name: str) -> None:
+        """Offer the hosts an empty module as a package."""
+        files = {
+            f"{name}.py": "",
+            f"{name}-1.dist-info/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n",
+            f"{name}-1.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+            f"{name}-1.dist-info/RECORD": "",
+        }
+        with zipfile.ZipFile(self.directory / f"{name}-1-py3-none-any.whl", "w") as wheel:
+            for path, text in files.items():
+                wheel.writestr(path, text)
+
     def mount(self, host: Host) -> None:
-        """Give a host its own copy of the installation. Call this after each boot."""
+        """Give a host its own copy of the installation, and these packages as its index. Call this after each boot."""
         own = self.directory / "hosts" / host.name
         options = f"lowerdir={self.venv},upperdir={own}/files,workdir={own}/work"
         host.check(f"mkdir -p {own}/files {own}/work; mount -t overlay -o {options} overlay {self.venv}")
+        host.check(f"printf '[global]\\nno-index = true\\nfind-links = {self.directory}\\n' > /etc/pip.conf")
 
     def _run(self, *argv: object) -> None:
         subprocess.run([*map(str, argv)], check=True, umask=0o022)
