@@ -17,6 +17,8 @@ from protocol import messages as wire
 from protocol.constants import JobReason, JobState
 from protocol.dbd_constants import AccountFlag, AssocCondFlag, DbJobFlag, JobCondFlag, QosCondFlag
 
+__all__ = ["ACCOUNTS", "ASSOCIATIONS", "CLUSTERS", "INSTANCES", "JOBS", "QOS", "USERS", "WCKEYS"]
+
 _NAMES = TEXTS._replace(read=lambda data, _: read_csv(data) or None)
 """An empty value such as `account=` does not filter, like a blank form field."""
 _NAMES_OR_EMPTY = TEXTS._replace(read=lambda data, _: read_csv(data) or [""])

@@ -56,7 +56,7 @@ def test_groups_equal_those_of_a_full_scan(monkeypatch, merge_fraction):
     for world in random_states(merge_fraction):
         expected = {}
         for job in sorted(world.cluster.jobs.values(), key=job_groups.squeue_key):
-            expected.setdefault(job_groups._group_key(job), []).append(job)
+            expected.setdefault(job_groups.group_key(job), []).append(job)
         groups = cache.visible_groups(view_of(world, Published()).context)
         assert sorted(groups, key=lambda group: job_groups.squeue_key(group.first)) == [
             (jobs[0], jobs, sum(map(count_jobs, jobs))) for jobs in expected.values()
