@@ -112,7 +112,7 @@ class WatchedDisk(msgspec.Struct, frozen=True):
 
 
 class StorageOrders(msgspec.Struct, frozen=True):
-    """What a node must do about its data sets and disks until its next report."""
+    """The orders for a node's data sets and disks until its next report."""
 
     interval_s: float
     copy: VersionInfo | None = None

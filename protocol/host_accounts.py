@@ -48,7 +48,7 @@ class AccountOrder(msgspec.Struct, frozen=True):
 
 
 class UserStatus(msgspec.Struct, frozen=True):
-    """What each poll tells a host about the cluster's users."""
+    """The status of the cluster's users, which a host gets with each poll."""
 
     revision: int = 0
     user_count: int = 0

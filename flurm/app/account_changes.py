@@ -43,7 +43,7 @@ class AccountError(Exception):
 
 
 class AccountRecord(msgspec.Struct, omit_defaults=True):
-    """What FLURM has done to one account of this host."""
+    """The changes that FLURM has made to one account of this host."""
 
     revision: int = 0
     """The latest order that it has completed."""

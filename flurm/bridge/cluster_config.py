@@ -21,7 +21,7 @@ MANAGED_HOST_FLAG = 1 << 30
 HOSTS_FLAG = 1 << 29
 """With `MANAGED_HOST_FLAG`, also asks for the address table, which a host needs only when its digest has changed."""
 USERS_FLAG = 1 << 28
-"""Likewise asks for the list of users, which a host needs only when its `UserStatus` has changed."""
+"""A flag that asks for the list of users, which a host needs only when its `UserStatus` has changed."""
 MIN_POLL_INTERVAL_S, MAX_POLLS_PER_S = 2.0, 10
 
 _NO_TABLE = AddressTable("", ())

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 MIN_FREE_BYTES = 1 << 20
 """A file system with less counts as full."""
 FILE_OVERHEAD_BYTES = 4096
-"""What a file may take beyond its size."""
+"""The disk space that a file may take beyond its size."""
 
 
 class NoRoomError(Exception):

@@ -1,4 +1,4 @@
-"""What FLURM states in the realm of a MUNGE credential, which munged accepts and Slurm ignores.
+"""The names that FLURM states in the realm of a MUNGE credential, which munged accepts and Slurm ignores.
 
 The realm starts with a proof that a holder of the key has stated these names for this uid, time and payload. The MAC
 of the credential is not enough, because a real munged signs whatever realm its client asks for.

@@ -44,7 +44,7 @@ class TimeRange(NamedTuple):
 
 
 class Hours(NamedTuple):
-    """What a user or account was allocated. `gpu_hours` is None if accounting does not track GPUs."""
+    """The hours allocated to a user or account. `gpu_hours` is None if accounting does not track GPUs."""
 
     name: str
     gpu_hours: float | None

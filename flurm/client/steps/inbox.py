@@ -58,7 +58,7 @@ class Inbox:
         """Opens a connection to the X11 display to which nodes may forward."""
         self.port = listen(config, self._handle_connection, long_lived=_MAX_X11_CONNECTIONS)
         self.pin = "" if controller.is_remote else callback_pin(config)
-        """What the controller needs to reach `port` with TLS."""
+        """The certificate pin with which the controller reaches `port` over TLS."""
 
     def ignore_signals(self, *signals: signal.Signals) -> None:
         """Ignore these signals from now on, even if they are later passed to `catch_signals`."""

@@ -25,7 +25,7 @@ MAX_GROUPS, MAX_RANGES = 10, 10
 
 
 class Status(NamedTuple):
-    """What a summary needs to know of a job record."""
+    """The fields of a job record that a summary needs."""
 
     state: int
     exit_status: int

@@ -32,7 +32,7 @@ class Message(NamedTuple):
     facts: tuple[str, ...]
     output: tuple[str, ...] = ()
     id: str = ""
-    """The same in every attempt of every leader, so that a mail server can discard a duplicate."""
+    """The ID that every attempt of every leader uses, so that a mail server can discard a duplicate."""
 
 
 class Result(NamedTuple):

@@ -33,7 +33,7 @@ Revision = tuple[DataVersion, DataVersion | None]
 
 
 class Holdings(NamedTuple):
-    """What a node has reported about its store."""
+    """A node's report on its store."""
 
     node: str
     digests: Mapping[str, str]

@@ -1,4 +1,4 @@
-"""What this node has to copy, where each copy is, and the decisions when and where to send it.
+"""The files that this node has to copy, their holders, and the decisions when and where to send it.
 
 The spool has a record of each copy, which outlives the job so that a lost holder can be replaced. Times are those of
 the wall clock. `Ledger` does no I/O except on these records, and belongs to one thread.
@@ -21,7 +21,7 @@ from protocol import job_copies as wire
 
 RECORDS_DIR = "copied"
 UNREACHABLE_S, REFUSED_S, AWAY_S = 15.0, 30.0, 600.0
-"""How long a holder may fail to answer, how long it is then passed over, and when an ended job gets another."""
+"""How long a holder may fail to answer, how long it is then skipped, and when an ended job gets another."""
 RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S = 2.0, 30.0, 30.0
 
 

@@ -1,4 +1,4 @@
-"""What the steps actor tells the actor that copies jobs' files (`actors.flurmd.copies`)."""
+"""The messages from the steps actor to the actor that copies jobs' files (`actors.flurmd.copies`)."""
 
 from __future__ import annotations
 

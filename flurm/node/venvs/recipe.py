@@ -1,4 +1,4 @@
-"""What determines a shared layer, and the uv commands that fill the two layers.
+"""The inputs that determine a shared layer, and the uv commands that fill the two layers.
 
 A layer's key is a digest of everything that uv reads for it. It leaves out the project's code and the settings of other
 tools, so that editing those needs no new layer. Packages that lie in the snapshot never stay in a shared layer.

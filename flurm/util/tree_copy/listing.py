@@ -55,11 +55,11 @@ class Entry(NamedTuple):
 
 
 class Head(NamedTuple):
-    """What a holder knows about a copy."""
+    """A holder's record of a copy."""
 
     owner: str = ""
     labels: dict[str, Any] = {}
-    """What the sender has noted about the copy."""
+    """The sender's notes on the copy."""
     epoch: int = 0
     """A sender with a lower number can no longer commit."""
     generation: int = 0

@@ -37,7 +37,7 @@ class Sighting(NamedTuple):
 
 
 class Look(NamedTuple):
-    """What one pass over a tree has found."""
+    """The result of one pass over a tree."""
 
     time_s: float
     digest: int

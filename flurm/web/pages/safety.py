@@ -1,4 +1,4 @@
-"""What the front page says about the safety of work: the "failover" and "copies" lines of `flurm status`."""
+"""The front page's notes on the safety of work: the "failover" and "copies" lines of `flurm status`."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ _ALLOWED = {
     "operators and that user": ("set-default-account",),
 }  # fmt: skip
 WHO_MAY = {form: who for who, forms in _ALLOWED.items() for form in forms}
-"""Whom a refusal of each form names. The controller and accounting make the decision."""
+"""The callers that the refusal of each form names. The controller and accounting make the decision."""
 _UNANSWERED = (Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT, Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
 _OUTCOME_UNKNOWN = "If you submitted a change, check whether it was made before you try again."
 _T = TypeVar("_T")
