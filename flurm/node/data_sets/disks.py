@@ -22,8 +22,8 @@ log = structlog.get_logger(__name__)
 
 def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> Iterator[tuple[int, str, int]]:
     """Yield the uid, path and free bytes of each disk, after evicting cached data sets if that makes enough room."""
-    least_needed = {(disk.uid, disk.path): disk for disk in sorted(disks, key=lambda disk: -disk.needed_bytes)}
-    for disk in least_needed.values():
+    smallest_requests = {(disk.uid, disk.path): disk for disk in sorted(disks, key=lambda disk: -disk.needed_bytes)}
+    for disk in smallest_requests.values():
         uid, gid = (disk.user and name_service.uid_and_gid(restore_text(disk.user))) or (disk.uid, disk.gid)
         gids = [*name_service.groups_of(uid).gids] or [gid]
         request = {"do": "free", "uid": uid, "gid": gid, "gids": gids, "path": disk.path}

@@ -62,7 +62,7 @@ class Store:
             self.own.with_suffix(".lock").unlink(missing_ok=True)
             for jobs in self.root.glob("*.jobs"):
                 (jobs / self.own.name).unlink(missing_ok=True)
-                # Whoever holds the lock is about to use the layer.
+                # The process that holds the lock is about to use the layer.
                 with contextlib.suppress(BlockingIOError, FileNotFoundError), lock(jobs.with_suffix(""), waits=False):
                     if not any(jobs.iterdir()):
                         remove_layer(jobs.with_suffix(""))

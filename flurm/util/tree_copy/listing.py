@@ -16,7 +16,7 @@ DIRECTORY, FILE, LINK = "d", "f", "l"
 LOG = "g"
 """The beginning of a file that was still growing."""
 ORIGINAL = "o"
-"""A file without content in the copy, because whoever restores it has another source."""
+"""A file without content in the copy, because a restore takes it from another source."""
 UNREADABLE, VANISHED = "u", "v"
 """Only `walk` yields these. `target` has the reason why an entry is unreadable."""
 

@@ -1,4 +1,4 @@
-"""What crosses the network between the hosts of a joined cluster, as captured on their own interfaces."""
+"""The traffic between the hosts of a joined cluster, as captured on their own interfaces."""
 
 from __future__ import annotations
 

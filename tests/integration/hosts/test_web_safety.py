@@ -1,4 +1,4 @@
-"""What the web UI says about the safety of work, in a lab of three machines of which one loses power."""
+"""The web UI's notes on the safety of work, in a lab of three machines of which one loses power."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Whose connections a forwarded port accepts."""
+"""The connections that a forwarded port accepts."""
 
 import pytest
 

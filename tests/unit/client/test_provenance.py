@@ -1,4 +1,4 @@
-"""What a submission records about its git repository and its Python environment."""
+"""A submission's record of its git repository and its Python environment."""
 
 import shlex
 from types import SimpleNamespace

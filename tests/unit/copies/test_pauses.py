@@ -1,4 +1,4 @@
-"""What a copy has at each second while a program saves checkpoints. The files are real, and the clock is simulated."""
+"""A copy's content at each second while a program saves checkpoints. The clock is simulated."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""Who may use the copies that a node holds."""
+"""Access to the copies that a node holds."""
 
 from types import SimpleNamespace
 

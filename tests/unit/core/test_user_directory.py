@@ -83,9 +83,9 @@ def test_job_that_needs_a_node_without_the_account_says_so_and_starts_once_it_ex
 
 def test_node_that_cannot_translate_gets_only_users_with_one_uid(world):
     report(world, "login/l1", role="login", alice=1500, bob=BOB)
-    hers, his = world.submit(user=ALICE), world.submit(user=BOB)
-    assert world.schedule() == [his]
-    assert "cannot translate" in explain_pending(world.cluster, world.job(hers), {}, 1000)
+    alice_job, bob_job = world.submit(user=ALICE), world.submit(user=BOB)
+    assert world.schedule() == [bob_job]
+    assert "cannot translate" in explain_pending(world.cluster, world.job(alice_job), {}, 1000)
 
 
 @pytest.mark.parametrize(("host", "role", "expected"), [("ctl", "controller", ("ctl",)), ("n1", "node", ())])

@@ -1,4 +1,4 @@
-"""Who counts as an automatic host, and which keys such a host gets."""
+"""The enrolment of automatic hosts, and the keys that they get."""
 
 from __future__ import annotations
 
