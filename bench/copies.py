@@ -8,13 +8,14 @@ exit status is 1 if a target is missed.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import os
 import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from bench.code_sync import time_start_s
@@ -25,6 +26,7 @@ from tests.support.waiting import wait_until
 
 MAX_RSYNC_RATIO, MAX_JOB_SLOWDOWN, MAX_START_SLOWDOWN = 1.0, 1.05, 2.0
 _SSH = "ssh -i /run/key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error"
+_JOB_CPU, *_OTHER_CPUS = sorted(os.sched_getaffinity(0))
 _BUSY = "import time; t = time.time(); sum(i * i for i in range(60_000_000)); print(time.time() - t)"
 
 
@@ -75,10 +77,18 @@ class Bench:
         command = "awk '/VmHWM/ { print $2 }' /proc/$(pgrep -of flurmd)/status"
         return sum(int(node.check(command)) for node in self.lab.nodes) >> 10
 
+    @contextlib.contextmanager
+    def holder_on_other_cpus(self) -> Iterator[None]:
+        """Keep the holder's daemon, which would run on another machine, off the busy job's CPU."""
+        command = "taskset -acp {} $(pgrep -of flurmd)"
+        self.holder.check(command.format(",".join(map(str, _OTHER_CPUS))))
+        yield
+        self.holder.check(command.format(",".join(map(str, [_JOB_CPU, *_OTHER_CPUS]))))
+
     def time_busy_job_s(self, *, copies: bool) -> float:
         """Return the time of a computation in a job, during which its large file is copied or not."""
         take, give = ("mv ~/large data; sleep 4;", "mv data ~/large") if copies else ("", "")
-        script = f"""'{take} {sys.executable} -c "{_BUSY}"; {give}'"""
+        script = f"""'{take} taskset -c {_JOB_CPU} {sys.executable} -c "{_BUSY}"; {give}'"""
         seconds = float(self.controller.check(f"cd project; flurm run --sync -w node1 {script} | tail -n 1", "alice"))
         wait_until(lambda: not self.controller.run("flurm clean --older-than 1s", "alice").exit, TIMEOUT_S)
         return seconds
@@ -106,7 +116,8 @@ for n in range({files}):
             is_met &= own_s <= MAX_RSYNC_RATIO * rsync_s
         print(f"daemons' peak memory: {memory_mib} MiB after {mib // 8} MiB, {bench.peak_memory_mib()} MiB at the end")
 
-        pairs = [(bench.time_busy_job_s(copies=False), bench.time_busy_job_s(copies=True)) for _ in range(runs)]
+        with bench.holder_on_other_cpus():
+            pairs = [(bench.time_busy_job_s(copies=False), bench.time_busy_job_s(copies=True)) for _ in range(runs)]
         alone_s, copying_s = (statistics.median(times) for times in zip(*pairs, strict=True))
         print(f"busy job: {alone_s:.2f} s, copying {copying_s:.2f} s, ratio {copying_s / alone_s:.2f} (target: 1.05)")
 

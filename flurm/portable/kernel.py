@@ -24,8 +24,6 @@ _KEYCTL_DEFAULT = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
 _TIME_ERROR = 5
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-_MMAP_THRESHOLD_BYTES = 1100 << 10
-"""The heap reuses streamed chunks of 1 MiB. Larger buffers, such as sacct replies, return to the system when freed."""
 _DEFAULT_STACK_BYTES = 8 << 20
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -63,16 +61,18 @@ def bind_cpus(cpu_ids: list[int], pid: int = 0) -> None:
         os.sched_setaffinity(pid, usable)
 
 
-def tune_malloc() -> None:
+def tune_malloc(chunk_bytes: int = 1100 << 10, chunks: int = 4) -> None:
     """Make glibc reuse or release the memory that a daemon frees. Call this before starting threads.
 
     By default there are eight arenas per core, and each keeps freed buffers of up to 32 MiB for its own threads. Under
-    the GIL, threads rarely allocate at the same time, so one arena is enough. Large buffers get their own mappings.
+    the GIL, threads rarely allocate at the same time, so one arena is enough. The heap keeps room for so many
+    streamed chunks, because new pages cost more than copying. Larger buffers, such as sacct replies, get their own
+    mappings, which return to the system when freed.
     """
     if IS_LINUX and hasattr(_libc, "mallopt"):
         _libc.mallopt(_M_ARENA_MAX, 1)
-        _libc.mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
-        _libc.mallopt(_M_TRIM_THRESHOLD, 4 * _MMAP_THRESHOLD_BYTES)
+        _libc.mallopt(_M_MMAP_THRESHOLD, chunk_bytes)
+        _libc.mallopt(_M_TRIM_THRESHOLD, chunks * chunk_bytes)
 
 
 def trim_heap() -> None:

@@ -29,6 +29,7 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from flurm.util.direct_io import write_uncached
 from flurm.util.file_copy.operations import Fields, Message, encode
 from flurm.util.tree_copy.calls import BLOB_BYTES, CopyError
 from flurm.util.tree_copy.listing import Head, blobs_of_page
@@ -234,12 +235,9 @@ def _write(path: Path, data: bytes) -> None:
     """Create a file that is whole if it exists. Syncing each one also keeps a backlog from delaying others' syncs."""
     temp = path.with_name(f"{path.name}-{secrets.token_hex(4)}")
     try:
-        with open(os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            file.write(data)
-            file.flush()
+        with open(os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb", buffering=0) as file:
+            write_uncached(file.fileno(), data)
             os.fsync(file.fileno())
-            if len(data) == BLOB_BYTES and hasattr(os, "posix_fadvise"):  # The cache is for this host's jobs.
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         temp.rename(path)
     except OSError:
         temp.unlink(missing_ok=True)
