@@ -12,6 +12,8 @@ import msgspec
 from protocol.request import Request
 
 MAX_HOLDERS, MAX_REPORTED, MAX_TEXT_CHARS = 16, 500, 300
+BEHIND = "the copy is more than ten minutes behind"
+"""The start of the `problem` of a directory whose changes have long been in no generation."""
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 _Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXT_CHARS)]
 
@@ -106,6 +108,8 @@ class JobCopies(msgspec.Struct, frozen=True):
 
     directories: list[DirectoryPlace] = []
     nodes_of_runs: dict[int, list[str]] = {}
+    lost_runs: list[int] = []
+    """The runs that a node failure has ended."""
 
 
 class GetJobCopies(msgspec.Struct, Request[JobCopies]):

@@ -11,6 +11,7 @@ from flurm.core.effects import Done
 from flurm.core.jobs import copies
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.copies import CopyCount, JobDirectory
+from flurm.core.records.fault_tolerance import RunCause
 from protocol import job_copies as wire
 from protocol.errno import Errno
 from protocol.extensions import encode_reply
@@ -67,7 +68,8 @@ def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:
         for item in job.directories
     ]  # fmt: skip
     runs = {run.number: list(run.nodes) for run in job.runs if not (run.found_no_room and len(run.nodes) == 1)}
-    return encode_reply(wire.JobCopies(places, runs))
+    lost = [run.number for run in job.runs if run.cause is RunCause.NODE_FAILURE]
+    return encode_reply(wire.JobCopies(places, runs, lost))
 
 
 def summarize_single_copies(cluster: Cluster) -> wire.SingleCopies:

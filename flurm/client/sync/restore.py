@@ -2,6 +2,9 @@
 
 A directory belongs to a rank of the job. If this node's is the newest of its rank, it stays. Otherwise it is moved into
 `EARLIER_NAME`, so that no file of an older run is mistaken for a newer one or lost, and the copy is restored.
+
+A node failure can end a run in the middle of a save, or before its last files are on disk. The next run then gets the
+copy on the same node too, unless that has the same files or has fallen far behind.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import Call, CopyError, direct
 from flurm.util.tree_copy.restoring import restore_tree
 from protocol import job_directory as names
-from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies, directory_copy_name
+from protocol.job_copies import BEHIND, DirectoryPlace, GetJobCopies, JobCopies, directory_copy_name
 
 CONTROLLER_TIMEOUT_S, HOLDER_TIMEOUT_S, RETRY_DELAY_S = 600.0, 60.0, 1.0
 _TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN)
@@ -68,8 +71,29 @@ class Restorer:
         self._copies = _retry(lambda: ask(controller.request, GetJobCopies(place.job_id)), CONTROLLER_TIMEOUT_S)
 
     def is_needed(self, marker: bytes) -> bool:
-        """Return whether the directory, which has this marker, is new or not the newest."""
-        return not (is_newest(self._copies, self._place, marker) and (marker or self._list_files()))
+        """Return whether the directory, which has this marker, is new, not the newest, or possibly torn."""
+        if not (is_newest(self._copies, self._place, marker) and (marker or self._list_files())):
+            return True
+        newest = _find_rank(self._copies, self._place)
+        if (
+            newest is None
+            or newest.run not in self._copies.lost_runs
+            or names.run_in_marker(marker) not in (newest.run, None)
+        ):
+            return False
+        if newest.is_shared or newest.problem.startswith(BEHIND) or not newest.holder:
+            return False
+        try:
+            return _retry(lambda: self._differs_from(self._call_holder(newest)), HOLDER_TIMEOUT_S)
+        except CopyError:  # The node's own files are then the best that there are.
+            return False
+
+    def _differs_from(self, call: Call) -> bool:
+        if not (head := listing.read_head(call)).pages:
+            return False
+        left_out = self._left_out(head)
+        pairs = listing.pair_up(listing.walk(str(self._directory), left_out), listing.read_entries(call, head.pages))
+        return any(_may_be_torn(found, copied) for found, copied in pairs if not (copied and copied.path in left_out))
 
     def set_aside(self, marker: bytes) -> str:
         """Move an earlier run's files out of the way, and return the notice about that, if there are any."""
@@ -102,8 +126,7 @@ class Restorer:
             if newest.is_given_up or newest.node == node:
                 return f"{afresh}, because no copy of {lost} can be reached"
             raise CommandError(f"{lost} has no copy")
-        name = directory_copy_name(self._directory.name, self._place.rank)
-        call = direct(exchange_with(self._controller, newest.holder, name))
+        call = self._call_holder(newest)
         try:
             head = _retry(lambda: self._restore_from(call), HOLDER_TIMEOUT_S)
         except CopyError as error:
@@ -122,15 +145,21 @@ class Restorer:
         if not head.generation:
             raise CopyError(errno.ENOENT, "there is no such copy")
         is_repeated, self._has_begun = self._has_begun, True
-        left_out = {*names.OWN_NAMES, *self._own_outputs(), *head.labels.get("outputs", ())}
         try:
             with room_for(str(self._directory), 0 if is_repeated else head.size):
-                restore_tree(call, head.pages, str(self._directory), left_out=left_out)
+                restore_tree(call, head.pages, str(self._directory), left_out=self._left_out(head))
         except CopyError as error:
             if error.number == errno.ENOENT:  # The earlier run's node has just sent its last generation.
                 raise CopyError(errno.EAGAIN, str(error)) from None
             raise
         return head
+
+    def _call_holder(self, newest: DirectoryPlace) -> Call:
+        name = directory_copy_name(self._directory.name, self._place.rank)
+        return direct(exchange_with(self._controller, newest.holder, name))
+
+    def _left_out(self, head: listing.Head) -> set[str]:
+        return {*names.OWN_NAMES, *self._own_outputs(), *head.labels.get("outputs", ())}
 
     def _list_files(self) -> list[str]:
         return [name for name in os.listdir(self._directory) if name not in names.OWN_NAMES]  # noqa: PTH208
@@ -138,6 +167,15 @@ class Restorer:
     def _own_outputs(self) -> list[str]:
         relative = (posixpath.relpath(path, self._directory) for path in self._place.outputs)
         return [path for path in relative if not path.startswith("..")]
+
+
+def _may_be_torn(found: listing.Entry | None, copied: listing.Entry | None) -> bool:
+    """Return whether a file was written or deleted after the copy was made, or has not reached the disk."""
+    if found is None or copied is None:
+        return any(entry and entry.kind != listing.DIRECTORY for entry in (found, copied))
+    if copied.kind == listing.LOG:
+        return found.size < copied.size
+    return found.kind == listing.FILE and (found.size, found.mtime_ns) != (copied.size, copied.mtime_ns)
 
 
 def _retry(work: Callable[[], _T], timeout_s: float) -> _T:

@@ -43,6 +43,8 @@ class DirectorySender:
         self._channel: socket.socket | None = None
         self._is_closed = False
         self._last_holder = ""
+        self._skipped: str | None = None
+        """The argument of `DirectoryCopy.with_lag` for the last round."""
 
     def close(self) -> None:
         """End the watcher and the round in progress."""
@@ -51,6 +53,13 @@ class DirectorySender:
 
     def run_round(self, copy: DirectoryCopy, holder: Holder | None) -> Round:
         """Look at the directory, and copy it if the moment is right."""
+        self._skipped = None
+        result = self._try_round(copy, holder)
+        if not isinstance(after := result.after, DirectoryCopy):
+            return result
+        return replace(result, after=after.with_lag(time.time(), self._skipped))
+
+    def _try_round(self, copy: DirectoryCopy, holder: Holder | None) -> Round:
         try:
             if (record := job_directory.load_record(Path(self._system.env.settings.spool_dir), copy.name)) is None:
                 return Round(copy, None)  # `flurm clean` has deleted it.
@@ -72,7 +81,7 @@ class DirectorySender:
         delay_s = min(max(LOOK_INTERVAL_S, found["cpu_s"] / CPU_SHARE), MAX_LOOK_INTERVAL_S)
         if found["state"] == "unfilled":
             return _while_unfilled(copy)
-        after = replace(copy, is_filled=True, earlier=None)
+        after, self._skipped = replace(copy, is_filled=True, earlier=None), found.get("skipped")
         if found["state"] == "shared":
             return Round(copy, replace(after, is_shared=True, is_done=True))
         if holder is None:
@@ -90,6 +99,7 @@ class DirectorySender:
         after = replace(after, holder=holder.name, problem=reply["unreadable"], is_done=copy.ending is not None)
         if reply["generation"]:
             after = replace(after, generation=reply["generation"], made_s=started_s)
+            self._skipped = reply.get("skipped", "")
         elif copy.ending:
             generation = copy.generation if holder.name == copy.holder else 0
             after = replace(after, generation=generation, ending=replace(copy.ending, is_torn=True))

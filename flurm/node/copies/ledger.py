@@ -22,7 +22,7 @@ from protocol import job_copies as wire
 RECORDS_DIR = "copied"
 UNREACHABLE_S, REFUSED_S, AWAY_S = 15.0, 30.0, 600.0
 """How long a holder may fail to answer, how long it is then skipped, and when an ended job gets another."""
-RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S = 2.0, 30.0, 30.0
+RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S, BEHIND_S = 2.0, 30.0, 30.0, 600.0
 
 
 class Ending(msgspec.Struct, frozen=True):
@@ -67,6 +67,10 @@ class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
     generation: int = 0
     """The holder's number of the latest whole generation from this node, or 0."""
     made_s: float = 0
+    changed_s: float = 0
+    """When a change was first seen that is in no whole generation yet, or 0."""
+    lag: str = ""
+    """The problem to report once that is too long ago."""
     earlier: DirectoryCopy | None = None
     """The unfinished copy of an earlier run, until this one has taken over the directory."""
 
@@ -75,11 +79,29 @@ class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
         """The name of the record."""
         return self.name
 
+    def describe_problem(self) -> str:
+        """Return why the copy is not current, or ""."""
+        return "; ".join(filter(None, [self.lag, self.problem]))
+
+    def with_lag(self, now_s: float, skipped: str | None) -> DirectoryCopy:
+        """Return the record after a round. Only the time in which the job runs counts towards `lag`.
+
+        `skipped` is None if the latest generation is outdated, and otherwise a file that it has left out, or "".
+        """
+        if skipped == "":
+            return replace(self, changed_s=0, lag="")
+        if self.ending or not self.is_filled:
+            return self
+        changed_s, lag = self.changed_s or now_s, self.lag
+        if now_s - changed_s > BEHIND_S:
+            lag = f"{wire.BEHIND}, because {skipped!r} is always being written" if skipped else lag or wire.BEHIND
+        return replace(self, changed_s=changed_s, lag=lag)
+
     def report(self) -> wire.DirectoryReport:
         """Return what the controller has to know."""
         return wire.DirectoryReport(
             self.job_id, self.name, self.rank, self.run, self.holder if self.generation else "", self.generation,
-            int(self.made_s), self.is_done, self.is_shared, self.problem[: wire.MAX_TEXT_CHARS],
+            int(self.made_s), self.is_done, self.is_shared, self.describe_problem()[: wire.MAX_TEXT_CHARS],
         )  # fmt: skip
 
 
@@ -254,8 +276,8 @@ class Ledger:
         self._reported |= {item.name: (item, now_s) for item in report.directories if item.name in self.copies}
 
     def _why_single(self, copy: AnyCopy, now_s: float) -> str:
-        if copy.problem:
-            return copy.problem
+        if problem := copy.describe_problem() if isinstance(copy, DirectoryCopy) else copy.problem:
+            return problem
         if copy.holder and not (self.holders and copy.holder in self.holders and self.holders[copy.holder].is_up):
             return f"the copy is on {copy.holder}, which is down"
         is_late = not (copy.holder or copy.is_done) and now_s - copy.started_s > LATE_S

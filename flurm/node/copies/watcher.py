@@ -99,7 +99,8 @@ class Watcher:
         self._plan: list[tuple[Moment, bool]] = []
         """The generations to make, each with whether it is whole."""
         self._never_closed: dict[str, bool] = {}
-        self._unreadable = ""
+        self._gaps = {"unreadable": "", "skipped": ""}
+        """What the latest generation lacks."""
 
     def look(self, command: Fields) -> Fields:
         """Decide whether to copy now. Raises OSError."""
@@ -123,7 +124,7 @@ class Watcher:
             self._plan = [(moment._replace(skips_changes=True), True)] if moment else []
             self._plan.append((everything, False))
         elif found.digest == self._copied[0]:
-            return {"state": "current", "unreadable": self._unreadable}
+            return {"state": "current"} | self._gaps
         elif (moment := finder.moment()) and (not moment.restless or abs(now_s - self._copied[1]) >= MIN_INTERVAL_S):
             self._plan = [(moment, True)]
         return {"state": "due" if self._plan else "waiting"}
@@ -145,9 +146,10 @@ class Watcher:
             return {}
         self._finder.note_copied()
         self._copied = None if moment.skips_changes else self._digest, time.time()
-        self._unreadable = next((f"cannot read {path}: {text}" for path, text in result.unreadable.items()), "")
+        unreadable = next((f"cannot read {path}: {text}" for path, text in result.unreadable.items()), "")
+        self._gaps = {"unreadable": unreadable, "skipped": result.skipped}
         has_whole = any(is_whole for _, is_whole in self._plan)
-        return {"generation": result.head.generation * has_whole, "unreadable": self._unreadable}
+        return {"generation": result.head.generation * has_whole} | self._gaps
 
     def _call(self, request: Fields, data: bytes) -> Message:
         send_frame(self._channel, encode(request), data)

@@ -27,6 +27,7 @@ from flurm.util.tree_copy.listing import DIRECTORY, FILE, LOG, ORIGINAL, UNREADA
 MEAN_PAGE_ENTRIES, MAX_PAGE_BYTES = 1024, 1 << 20
 MAX_OPEN_FILES, MAX_NAMES, MAX_UNREADABLE = 500, 2000, 100
 _BINARY = re.compile(rb"[\x00-\x06\x0e-\x1a]")
+_BINARY_LOG = re.compile(r"\.tfevents\.|\.wandb$")
 _ENTRY_BYTES = 150
 
 
@@ -61,6 +62,8 @@ class Result(NamedTuple):
 
     head: Head
     unreadable: dict[str, str]
+    skipped: str = ""
+    """The first file that has kept its previous version because it was being written."""
 
 
 def is_open_for_writing(fd: int) -> bool:
@@ -95,7 +98,7 @@ def send_tree(
             pages = [sender.send_page(page) for page in _paginate(sender.choose(pairs))]
             sender.send_large_files()
             request = {"do": "commit", "pages": pages, "age_s": time.monotonic() - started_s}
-            return Result(Head(**call(request | (commit or {}), b"")[0]), sender.unreadable)
+            return Result(Head(**call(request | (commit or {}), b"")[0]), sender.unreadable, sender.skipped)
         except CopyError as error:
             if error.number == errno.ENOSPC:
                 with contextlib.suppress(CopyError):
@@ -127,6 +130,7 @@ class _Sender:
         self._root, self._call, self._moment, self._originals, self._progress = root, call, moment, originals, progress
         self._large_files: list[tuple[Entry, int]] = []
         self.unreadable: dict[str, str] = {}
+        self.skipped = ""
 
     def close(self) -> None:
         while self._large_files:
@@ -165,6 +169,8 @@ class _Sender:
             raise ChangedError(entry.path)
         elif not is_late or entry.kind not in (FILE, VANISHED):
             return _Choice(entry, previous, entry.kind == FILE)
+        if entry.kind == FILE:
+            self.skipped = self.skipped or entry.path
         kept = self._previous_version(entry, previous)
         return kept and _Choice(kept)
 
@@ -307,8 +313,8 @@ class _Sender:
             os.close(fd)
 
     def _is_log(self, fd: int, entry: Entry, previous: Entry | None) -> bool:
-        # A checkpoint under a new name only grows too, so binary files do not count. TensorBoard's are an exception.
-        if not (_is_text(os.pread(fd, 4096, 0)) or ".tfevents." in entry.path):
+        # A checkpoint under a new name only grows too, so other binary files do not count.
+        if not (_is_text(os.pread(fd, 4096, 0)) or _BINARY_LOG.search(entry.path)):
             return False
         if self._moment.restless[entry.path] and (previous is None or previous.kind in (LOG, ORIGINAL)):
             return True

@@ -38,7 +38,7 @@ def lab(whole_lab):
 
 @pytest.fixture
 def project(lab, request):
-    project = lab.project(re.sub(r"\W", "", request.node.name)[5:45])
+    project = lab.project(re.sub(r"\W", "", request.node.name)[-40:])
     project.write("resume.sh", RESUME)
     project.write("unwanted", "x")
     return project
@@ -61,7 +61,8 @@ def wait_for_copy(lab, job, after):
         written_s = max(
             path.stat().st_ctime for path in lab.node(name).path("/mnt/alice").glob(f"flurm-jobs/job-{job}-*/*")
         )
-        return any(head["labels"]["node"] == name and head["made_s"] > written_s for head in heads_of(lab, job))
+        heads = (head for head in heads_of(lab, job) if head["pages"])  # The first generation is empty.
+        return any(head["labels"]["node"] == name and head["made_s"] > written_s for head in heads)
 
     names = nodes_of(lab, job)
     wait_until(lambda: all(map(is_copied, names)), TIMEOUT_S / 4)
@@ -108,6 +109,21 @@ def test_job_resumes_after_each_loss_and_an_old_directory_is_set_aside(lab, proj
     ]
     assert lab.node(first).check(f"cat flurm-jobs/job-{job}-*/.flurm-earlier/run-1/state", "alice") == "step0\n"
     assert f"restored the job's directory on {second} from the copy on" in project.check(f"flurm logs {job}")
+
+
+@pytest.mark.parametrize("is_saving", [False, True])
+def test_job_that_returns_to_its_rebooted_node_finds_a_whole_checkpoint(lab, project, is_saving):
+    job = project.submit(f"{RETRY} --nodelist node1 sh resume.sh 1")
+    wait_for_copy(lab, job, "run 0")
+    if is_saving:
+        save = "exec 3> state; printf st >&3; sleep 600 < /dev/null > /dev/null 2>&1 &"
+        lab.node("node1").check(f"cd flurm-jobs/job-{job}-*; {save}", "alice")
+    lab.power_off("node1")
+    lab.power_on()
+    assert finish(lab, job)[1:] == ["run 1 on node1 finds step0 in resume.sh state train.py"]
+    earlier = lab.node("node1").run(f"cat flurm-jobs/job-{job}-*/.flurm-earlier/run-1/state", "alice")
+    assert earlier.stdout == ("st" if is_saving else "")
+    assert ("restored the job's directory on node1" in project.check(f"flurm logs {job}")) == is_saving
 
 
 def test_each_rank_finds_its_own_files_when_the_first_node_is_lost(lab, project):

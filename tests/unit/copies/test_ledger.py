@@ -5,9 +5,9 @@ import errno
 import pytest
 from msgspec.structs import replace
 
-from flurm.node.copies.ledger import AWAY_S, UNREACHABLE_S, Ending, Ledger, Round
+from flurm.node.copies.ledger import AWAY_S, BEHIND_S, UNREACHABLE_S, Ending, Ledger, Round
 from flurm.node.daemon.messages import StepLaunched
-from protocol.job_copies import Holder
+from protocol.job_copies import BEHIND, Holder
 
 NAME, CLEAN = "job-7-abcdef", Ending(5, is_clean=True)
 
@@ -55,6 +55,23 @@ def test_finished_job_gets_a_new_copy_when_its_holder_is_gone(ledger, tmp_path, 
     now_s = 11 if is_removed else 10 + AWAY_S
     restarted.note_holders(holders(n3=True) + holders(n2=False) * (not is_removed), now_s)
     assert (succeed(restarted, now_s), restarted.build_report("n1", now_s).single) == ("n3", 0)
+
+
+@pytest.mark.parametrize(
+    ("skipped", "reason"), [(None, ""), ("study.db", ", because 'study.db' is always being written")]
+)
+def test_copy_is_behind_from_ten_minutes_after_a_change_until_it_is_complete(ledger, skipped, reason):
+    changed = ledger.copies[NAME].with_lag(10, skipped)
+    assert changed.with_lag(10 + BEHIND_S, skipped).report().problem == ""
+    behind = changed.with_lag(11 + BEHIND_S, skipped)
+    assert behind.report().problem == BEHIND + reason
+    assert replace(behind, ending=Ending(700, is_torn=True)).with_lag(9000, None).report().problem == BEHIND + reason
+    assert behind.with_lag(9000, "").report().problem == ""
+
+
+def test_time_without_power_does_not_put_a_copy_behind(ledger):
+    lost = replace(ledger.copies[NAME].with_lag(10, None), ending=Ending(9000, is_torn=True))
+    assert lost.with_lag(9000, None).report().problem == ""
 
 
 def test_job_that_ends_during_a_round_gets_another(ledger):
