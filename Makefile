@@ -23,7 +23,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
+.PHONY: help demo demo-failover demo-resume run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -48,6 +48,9 @@ demo: $(RUNS) $(NATIVE) ## start a cluster, run `echo Hello FLURM` on it, show i
 
 demo-failover: $(RUNS) $(NATIVE) ## start three controllers, kill the leader, and check that every job runs exactly once
 	@$(PY) -m flurm.cli.demo_failover
+
+demo-resume: $(RUNS) $(NATIVE) ## destroy the node of a training job, and check that it resumes on another with the same result
+	@$(PY) examples/resume/demo.py
 
 run: $(RUNS) $(NATIVE) ## run the demo and keep its cluster running until interrupted
 	@$(PY) -m flurm.cli.demo --stay

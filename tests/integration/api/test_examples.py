@@ -1,9 +1,13 @@
 """Runs the programs in examples/ as their README says."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from tests.support.transcripts import parse_examples, read_section
 from tests.thorough import thorough_only
 
 ROOT = Path(__file__).parents[3]
@@ -41,3 +45,15 @@ def test_python_api_example_runs_its_jobs():
         "exit code: 3",
         "squares: [0, 1, 4, 9, 16]",
     ]
+
+
+@thorough_only
+@pytest.mark.timeout(400)
+def test_resume_demo_prints_the_excerpt_in_the_readme():
+    (example,) = parse_examples(read_section("README.md", "Losing a machine"))
+    assert re.search(
+        f"(?m)^{example.commands.split()[1]}:.*\n.* examples/resume/demo.py$", (ROOT / "Makefile").read_text()
+    )
+    output, varying = "\n".join([*run_example("resume/demo.py"), ""]), re.compile(r"\d+ seconds|after epoch [1-3]")
+    for part in example.output.split("...\n"):
+        assert varying.sub("N", part) in varying.sub("N", output)

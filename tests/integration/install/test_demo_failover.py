@@ -1,4 +1,4 @@
-"""`make demo-failover` prints what the README shows, detects lost and repeated jobs, and always cleans up."""
+"""`make demo-failover` survives a failover, detects lost and repeated jobs, and always cleans up."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from flurm.cli.demo_failover import DemoError, check_jobs
 from flurm.node.processes import descendants, start_time
 from tests.support.faults.ha_cluster import ha_skip_reason
 from tests.support.slurm.sandbox import Sandbox
-from tests.support.transcripts import ROOT, read_section
+from tests.support.transcripts import ROOT
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.timeout(300)
@@ -42,16 +42,10 @@ def run_demo(command: list[str], while_jobs_run: Callable[[int], None] = lambda 
     return demo.returncode, output
 
 
-def test_demo_prints_the_excerpt_in_the_readme():
-    command, excerpt = re.search(
-        r"```console\n\$ (.*?)\n(.*?)```", read_section("README.md", "Failover demo"), re.S
-    ).groups()
+def test_demo_survives_the_loss_of_the_leader():
     already_installed = [f"VENV={sys.prefix}", f"--old-file={sys.prefix}/.runs", f"--old-file={sys.prefix}/.native"]
-    status, output = run_demo([*command.split(), *already_installed])
-    assert status == 0, output
-    varying = re.compile(r"(?<=ctl)\d|(?<=kill -9 )\d+")
-    for part in excerpt.split("...\n"):
-        assert varying.sub("N", part) in varying.sub("N", output)
+    status, output = run_demo(["make", "demo-failover", *already_installed])
+    assert status == 0 and SUCCESS in output, output
     assert re.search(r"Kill the leader, (\w+)", output)[1] != re.search(r"new leader is (\w+)", output)[1]
 
 

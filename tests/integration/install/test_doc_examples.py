@@ -62,9 +62,10 @@ def test_readme_quick_start(shell):
 
 
 def test_readme_takes_the_commands_for_a_lab_from_the_tested_tutorials():
-    commands = re.findall(r"^\w+@\w+[#$] .*", read_section("README.md", "A GPU lab"), re.M)
-    pages = "getting-started/cluster.md", "user-guide/laptop.md"
-    tested = {line for page in pages for line in (ROOT / "docs" / page).read_text().splitlines()}
+    command = re.compile(r"^(?:\w+@\w+)?[#$] (flurm .*)", re.M)
+    commands = command.findall(read_section("README.md", "A GPU lab"))
+    pages = "getting-started/cluster.md", "user-guide/laptop.md", "user-guide/experiments.md"
+    tested = {line for page in pages for line in command.findall((ROOT / "docs" / page).read_text())}
     assert len(commands) > 5 and set(commands) <= tested
 
 
