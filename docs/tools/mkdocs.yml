@@ -34,31 +34,33 @@ markdown_extensions:
 
 nav:
   - Home: index.md
+  - A GPU lab:
+      - getting-started/cluster.md
+      - user-guide/laptop.md
+      - user-guide/experiments.md
+      - user-guide/failures.md
+      - user-guide/sharing-gpus.md
   - Getting started:
       - getting-started/install.md
       - getting-started/first-jobs.md
       - getting-started/concepts.md
-      - getting-started/cluster.md
-      - getting-started/three-controllers.md
       - getting-started/slurm-compatibility.md
-      - getting-started/faq.md
   - User guide:
       - user-guide/batch-jobs.md
-      - user-guide/laptop.md
-      - user-guide/experiments.md
-      - user-guide/results.md
       - user-guide/interactive-jobs.md
-      - user-guide/gpus.md
-      - user-guide/sharing-gpus.md
+      - user-guide/remote-access.md
       - user-guide/code-snapshots.md
-      - user-guide/copies.md
       - user-guide/data.md
       - user-guide/containers.md
+      - user-guide/gpus.md
+      - user-guide/sharing-rules.md
       - user-guide/network-placement.md
-      - user-guide/fault-tolerance.md
-      - user-guide/training.md
       - user-guide/pending-jobs.md
+      - user-guide/results.md
       - user-guide/web-ui.md
+      - user-guide/fault-tolerance.md
+      - user-guide/copies.md
+      - user-guide/training.md
       - user-guide/python.md
       - user-guide/rest-api.md
   - Administration:

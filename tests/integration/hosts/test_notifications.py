@@ -74,7 +74,7 @@ def test_settings_in_the_manual_are_accepted_and_a_refusal_names_the_one_that_is
 
 def test_commands_of_the_user_guide(site, channel):
     lab = site[0]
-    (allow, _), (commands, _) = parse_examples(read_section("docs/user-guide/sharing-gpus.md", "Notifications"))
+    (allow, _), (commands, _) = parse_examples(read_section("docs/user-guide/batch-jobs.md", "Notifications"))
     lab.controller.check(allow.removeprefix("sudo "))
     lab.controller.check(f"flurm config set notify_allow slack={ORIGIN}")  # Only the mock may be contacted.
     lab.check(r"printf '#!/bin/sh\nexit 1\n' > train.sh", "alice")

@@ -200,9 +200,9 @@ def test_commands_of_the_manual():
                 for line in lines
             )
 
-        def run_for_headings(heading):
+        def run_for_headings(heading, page=PAGE):
             """Run commands whose example output comes from a longer history, and compare the tables' headings."""
-            for commands, output in parse_examples(read_section(PAGE, heading)):
+            for commands, output in parse_examples(read_section(page, heading)):
                 lines = [line.split() for line in run(commands).splitlines()]
                 shown = re.sub("NOTE|DONE", "", output or "")  # These columns appear only if a row needs them.
                 headings = [line.split() for line in shown.splitlines() if line.isupper() and "%" not in line]
@@ -210,14 +210,14 @@ def test_commands_of_the_manual():
 
         run_for_headings("Seeing who uses the GPUs")
         run_for_headings("Ending jobs with idle GPUs")
-        for heading in ("Quotas", "Preemptible jobs", "Fair share", "Upgraded clusters"):
-            if heading == "Upgraded clusters":
-                lab.controller.check("flurm config unset fair_sharing")
+        for heading in ("Quotas", "Preemptible jobs", "Fair share"):
             for commands, output in parse_examples(read_section(PAGE, heading)):
                 is_query = commands.startswith(("flurm quota show", "flurm why"))
                 result = poll(lambda: run(commands), 60 * is_query, until=output.__eq__) if output else run(commands)  # noqa: B023
                 assert output in (None, result)
+        run("sudo flurm config unset fair_sharing\nsudo flurm config set fair_sharing=true")
         lab.wait_for_jobs("-t R", ["normal"] * 4 + ["preemptible"], "%q")
         assert quotas(lab)["vision"] == (0, 6, 0)
         assert lab.check("flurm run printenv SLURM_JOB_ACCOUNT", "bob") == "vision\n"
-        run_for_headings("Previewing a change")
+        run_for_headings("Previewing a change", "docs/user-guide/sharing-rules.md")
+        run("sudo flurm config set default_time_limit=8:00:00 --preview 30d")

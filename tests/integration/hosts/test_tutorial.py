@@ -19,7 +19,37 @@ from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(900)]
 STEP = re.compile(r"^(\w+)@(\w+)[#$] (.*)\n((?:(?!\w+@|```).*\n)*)", re.M)
-FILE = re.compile(r"ave this [\w ]+ as `(\S+)`.*?```\w+\n(.*?)```", re.S)
+PROJECT = {
+    "train.py": """\
+import os
+import torch
+
+torch.distributed.init_process_group()
+device = f"cuda:{os.environ['LOCAL_RANK']}" if torch.cuda.is_available() else "cpu"
+model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(4, 1).to(device))
+optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+for step in range(100):
+    inputs = torch.randn(32, 4, device=device)
+    optimizer.zero_grad()
+    (model(inputs) - inputs.sum(1, keepdim=True)).square().mean().backward()
+    optimizer.step()
+if torch.distributed.get_rank() == 0:
+    print("weights:", [round(weight, 1) for weight in model.module.weight[0].tolist()])
+torch.distributed.destroy_process_group()
+""",
+    "train.sh": """\
+#!/bin/bash
+#SBATCH --job-name=train
+#SBATCH --nodes=2
+#SBATCH --exclusive
+
+head=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
+srun torchrun --nnodes=2 --nproc-per-node=auto --rdzv-backend=c10d --rdzv-endpoint="$head:29500" train.py
+""",
+}
+TRAIN_COMMAND = "cd project && flurm run --sync --nodelist two,three train.sh"
+TRAIN = ("alice", "two", TRAIN_COMMAND, "weights: [1.0, 1.0, 1.0, 1.0]")
+"""A last step: the remaining machines train together, and find each other by node name."""
 TLS = "/var/lib/flurm/tls"
 
 
@@ -31,14 +61,14 @@ def check_slurm_clients(host: Host) -> None:
 @needs_torch
 def test_tutorial_on_machines_with_different_uids():
     text = (ROOT / "docs/getting-started/cluster.md").read_text()
-    steps, pasted = STEP.findall(text), {}
+    steps, pasted = [*STEP.findall(text), TRAIN], {}
     with Network(has_slurm=False) as network:
         hosts = {name: network.add(name) for name in dict.fromkeys(step[1] for step in steps)}
         for number, host in enumerate(hosts.values()):
             install_accounts(host, alice=1001 + number, bob=1001 + (number + 1) % 3 + 3 * (number == 3))
             install_gpus(host, 0)
         check_as(hosts["two"], "alice", "mkdir project")
-        for name, content in FILE.findall(text):
+        for name, content in PROJECT.items():
             hosts["two"].path(f"/home/alice/project/{name}").write_text(content)
 
         for user, name, command, shown in steps:

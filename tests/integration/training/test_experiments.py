@@ -19,6 +19,7 @@ pytestmark = [thorough_only, needs_hosts, needs_firewall, needs_wheels, pytest.m
 PAGE = (ROOT / "docs/user-guide/experiments.md").read_text()
 STEPS = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", PAGE, re.M)
 NAMES = ("gpu1", "gpu2", "gpu3")
+PREPARE = "import pathlib; pathlib.Path('tokens').write_text(pathlib.Path('corpus/text').read_text())"
 
 
 def normalize(output):
@@ -48,6 +49,8 @@ def test_tutorial_works_and_a_rerun_outlives_an_edit_and_the_leader():
         project.write("pyproject.toml", pyproject(WHEELS, "numpy", "torch"))
         project.write("train.py", re.search(r"(?s)```python\n(.*?)```", PAGE)[1])
         project.write("train.sh", re.search(r"(?s)```bash\n(.*?)```", PAGE)[1])
+        project.write("corpus/text", "hello")
+        project.write("prepare.py", PREPARE)
         project.check("uv lock -q")
 
         for command, shown in STEPS:

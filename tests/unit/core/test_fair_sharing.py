@@ -159,7 +159,7 @@ def test_it_needs_built_in_accounting():
 
 def test_manual_lists_the_defaults():
     rows = [f"| `{key}` | `{value}` |" for key, value in (SLURM_DEFAULTS | preemption_defaults({})).items()]
-    assert "\n".join(rows) in read_section("docs/user-guide/sharing-gpus.md", "Upgraded clusters")
+    assert "\n".join(rows) in read_section("docs/user-guide/sharing-rules.md", "Settings")
 
 
 def test_user_can_put_a_job_ahead_of_their_own_sweep():
