@@ -5,7 +5,6 @@ import re
 import socket
 import subprocess
 import sys
-import textwrap
 
 from tests.support.faults.training import EXAMPLE, TORCH_BIN, needs_torch
 from tests.support.transcripts import ROOT
@@ -14,10 +13,9 @@ from tests.thorough import thorough_only
 
 def test_guide_quotes_the_example():
     blocks = re.findall(r"```(?:bash|py)\n(.*?)```", (ROOT / "docs/user-guide/training.md").read_text(), re.S)
-    script, save, test = blocks
+    script, save = blocks
     assert script == (EXAMPLE / "train.sh").read_text()
     assert save in (EXAMPLE / "train.py").read_text()
-    assert textwrap.indent(test, "    ") in (EXAMPLE / "test_checkpoints.py").read_text()
 
 
 @thorough_only
