@@ -117,58 +117,30 @@ nav:
       - internals/contributing.md
       - Design decisions:
           - decisions/README.md
-          - decisions/001-msgspec-records.md
-          - decisions/002-job-id-assignment.md
-          - decisions/003-connection-handling.md
-          - decisions/004-embedded-node-process.md
+          - decisions/001-state-machine.md
+          - decisions/004-helper-processes.md
           - decisions/005-actor-communication.md
-          - decisions/006-state-machine-exceptions.md
-          - decisions/007-greenlet-simulator.md
-          - decisions/008-munge-socket.md
-          - decisions/009-commit-after-local-sync.md
-          - decisions/010-consensus-gen-server.md
-          - decisions/011-controller-scripts.md
+          - decisions/009-raft-storage.md
           - decisions/012-stored-data-compatibility.md
-          - decisions/013-step-management.md
           - decisions/014-accounting-history.md
-          - decisions/015-deterministic-priorities.md
           - decisions/016-package-nesting.md
           - decisions/017-optional-c-extension.md
-          - decisions/018-shared-dispatcher-thread.md
-          - decisions/019-incremental-scheduling.md
+          - decisions/019-scheduling.md
           - decisions/020-job-listing-cache.md
           - decisions/021-short-job-overhead.md
           - decisions/022-federation-job-lock.md
-          - decisions/023-state-digests.md
-          - decisions/024-storage-identity.md
-          - decisions/025-versioned-rules.md
-          - decisions/026-pykka-actors.md
-          - decisions/027-supervised-threads.md
-          - decisions/028-stuck-actors.md
+          - decisions/026-actor-runtime.md
           - decisions/029-election-backoff.md
-          - decisions/030-restart-in-place.md
-          - decisions/031-self-repair.md
-          - decisions/032-retries.md
-          - decisions/033-fencing.md
-          - decisions/034-node-quarantine.md
-          - decisions/035-history-and-webhooks.md
+          - decisions/030-upgrades.md
+          - decisions/032-job-recovery.md
           - decisions/036-joining-hosts.md
-          - decisions/037-managed-configuration.md
-          - decisions/038-proportional-defaults.md
           - decisions/039-read-replica.md
           - decisions/040-warm-client.md
-          - decisions/041-fair-sharing.md
-          - decisions/042-gpu-samples.md
           - decisions/044-gateway.md
           - decisions/045-code-snapshots.md
-          - decisions/046-retained-jobs.md
           - decisions/047-tunnels.md
           - decisions/049-container-images.md
-          - decisions/050-forwarded-workers.md
           - decisions/051-user-names.md
-          - decisions/052-voter-placement.md
           - decisions/053-tls-between-hosts.md
-          - decisions/055-cluster-upgrades.md
           - decisions/056-second-copies.md
-          - decisions/057-data-sets.md
   - Changelog: changelog.md
