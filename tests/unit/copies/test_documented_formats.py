@@ -1,0 +1,41 @@
+"""docs/internals/storage-formats.md is enough to recover files from a holder's disk."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+
+from flurm.node.copies.output_store import OutputStore
+from flurm.util.tree_copy.calls import BLOB_BYTES
+from flurm.util.tree_copy.sending import Moment, send_tree
+from protocol.job_copies import OutputHeader
+from tests.support.copies import contents, write
+
+PAGE = Path(__file__).parents[3] / "docs/internals/storage-formats.md"
+
+
+def test_documented_program_recovers_a_copy(tree, holder, tmp_path):
+    large = os.urandom(2 * BLOB_BYTES + 5)
+    write(tree, {"a/b": b"1", "a/c": b"22", "empty": b"", "large": large, "full": large[:BLOB_BYTES], "\udcff\n": b"3"})
+    (tree / "link").symlink_to("a/b")
+    send_tree(str(tree), holder.call)
+    write(tree, {"a/b": b"changed", "log": b"line\n" * (BLOB_BYTES // 4)})
+    send_tree(str(tree), holder.call, Moment(restless={"log": True}, is_after_kill=True))
+    program = PAGE.read_text().partition("```python\n")[2].partition("```")[0]
+
+    copy, recovered = holder.store.root / holder.name, tmp_path / "recovered"
+    subprocess.run([sys.executable, "-I", "-S", "-c", program, copy, recovered], check=True)
+
+    assert contents(recovered) == contents(tree)
+
+
+def test_copy_of_output_is_a_plain_file_beside_its_header(tmp_path):
+    header = OutputHeader(10_012, "gpu1", "stdout", "alice", "job-10012", 0, "/home/alice/out", 0, 6, is_final=True)
+    OutputStore(tmp_path / "_output").append([(msgspec.to_builtins(header), 0)], b"hello\n")
+
+    assert (tmp_path / "_output/12.gpu1.stdout").read_bytes() == b"hello\n"
+    stored = json.loads((tmp_path / "_output/12.gpu1.stdout.json").read_text())
+    assert {"job_id", "owner", "run", "path", "size", "is_final"} <= stored.keys()
