@@ -17,6 +17,11 @@ from tests.support.protocol.wire_data import WIRE_DATA_DIR
 
 PAGE = Path(__file__).parents[3] / "docs" / "internals" / "wire-protocol.md"
 HEX = re.compile(r"((?:[0-9a-f]{2}(?: |$))+) *(.*)")
+TOKEN = (
+    b"MUNGE:AwQFAAD/4SK4Zw//61lTLIyDTjAgYNjNZS+NycNUSJ2kc+wHiYjZkz5dGoI0Jcap1CChw++Jh0NaDXWrFU8217/o"
+    b"POvJ2hgmLnsGphxw5XabgEYZZG/beY917MKr80Xq8u1LQ/+FfxWv6TuePiUIZHbbkBfL8mEaax3YoksbXkY9SVSeNg==:\0"
+)
+"""The credential of the example request, which the page abbreviates as `...`."""
 
 
 def fenced_blocks(language: str) -> list[tuple[str, str]]:
@@ -28,7 +33,7 @@ def annotated_lines(name: str) -> list[tuple[bytes, str, int | None]]:
     """Return (bytes, field name, value) for each line of an annotated hex block."""
     rows = []
     for line in dict(fenced_blocks("text"))[name].splitlines():
-        match = HEX.fullmatch(line)
+        match = HEX.fullmatch(TOKEN.hex(" ") if line.startswith("...") else line)
         assert match, line
         tokens = match[2].split()
         rows.append((bytes.fromhex(match[1]), tokens[0] if tokens else "", int(tokens[1], 0) if tokens else None))
