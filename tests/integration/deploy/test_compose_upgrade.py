@@ -51,7 +51,7 @@ def test_new_image_refuses_old_manifests(old_project, tmp_path):
 
 def test_upgrade_and_later_restart_keep_jobs_history_accounts_and_homes(machine):
     new = json.dumps(compose_config()).replace(str(images.DEPLOY), "/mnt/new")
-    page = (images.PROJECT / "docs/administration/deployment.md").read_text()
+    page = (images.PROJECT / "docs/administration/upgrading.md").read_text()
     shutil.copytree(images.DEPLOY, machine.host_path("/mnt/new"))
     machine.exec_in("login", "sacctmgr -i add account physics")
     machine.exec_in("login", "sbatch --wait -o first --wrap 'echo before'", "user")
