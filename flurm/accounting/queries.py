@@ -6,6 +6,7 @@ controller run it. The names are part of the protocol between controllers. A que
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -20,6 +21,7 @@ from flurm.net.persistent import PersistentRpcError
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.errno import Errno
+from protocol.job_history import find_selection
 from protocol.schema import Record
 
 MAX_RESPONSE_BYTES = 512 << 20
@@ -52,8 +54,12 @@ class HistoryQuery(NamedTuple):
 
 def _pack_matching_jobs(cond: wire.DbJobCond, txn: RegistryTransaction, connection: Any) -> bytearray:
     """Return the encoded DBD_GOT_JOBS body for the matching jobs. Records would take ten times the memory."""
+    try:
+        selection = find_selection(cond)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise PersistentRpcError(errno.EINVAL, f"The selection of jobs is invalid: {error}") from None
     body, count = bytearray(4), 0
-    for job in jobs.find_jobs(cond, txn, connection):
+    for job in jobs.find_jobs(cond, txn, connection, selection):
         body += pack(job, txn.version)
         count += 1
         if len(body) > MAX_RESPONSE_BYTES:

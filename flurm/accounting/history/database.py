@@ -110,6 +110,7 @@ class Database:
             self._create_if_missing()
         self.ensure_schema()
         self._create_missing_tables()
+        self._create_missing_indexes()
         if self._engine.name == "sqlite":
             file = Path(self._engine.url.database or "").absolute()
             self._sqlite_file = file, _inode(file)
@@ -145,6 +146,18 @@ class Database:
                 with _schema_lock(connection), connection.begin():
                     schema.METADATA.create_all(connection, missing)
                 log.warning("accounting tables were missing and have been recreated empty", tables=[*map(str, missing)])
+
+    def _create_missing_indexes(self) -> None:
+        """Create the job indexes that an earlier release did not have. Without them, queries are only slower."""
+        try:
+            with self.reading() as connection:
+                existing = {index["name"] for index in sa.inspect(connection).get_indexes(schema.jobs.name)}
+                if missing := [index for index in schema.jobs.indexes if index.name not in existing]:
+                    with _schema_lock(connection), connection.begin():
+                        for index in missing:
+                            index.create(connection, checkfirst=True)
+        except AccountingUnavailableError as error:
+            log.warning("cannot index the accounting database; `flurm history` will be slower", reason=str(error))
 
     @contextmanager
     def reading(self) -> Iterator[sa.Connection]:

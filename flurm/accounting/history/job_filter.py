@@ -31,6 +31,11 @@ def in_numbers(column: Any, values: Iterable[int]) -> Any:
     return column.in_(sa.bindparam(None, sorted(set(values)), sa.BigInteger, expanding=True, literal_execute=True))
 
 
+def unindexed(*conditions: Any) -> Any:
+    """Return an SQL condition that holds if all of these do, and for which a database considers no index."""
+    return sa.case((sa.and_(*conditions), 1), else_=0) != 0
+
+
 def with_default_window(cond: DbJobCond, now_s: int) -> DbJobCond:
     """Return the filter with sacct's default start and end times filled in."""
     start_s, end_s = cond.usage_start, cond.usage_end

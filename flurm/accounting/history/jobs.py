@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from functools import cache
 from typing import Any, NamedTuple
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from flurm.accounting.event_types import FlurmEventType, JobAmendment
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import columns_equal
+from flurm.accounting.history.folding import JobKey, fold_rows
 from flurm.accounting.history.job_filter import (
     is_job_selected,
     job_conditions,
@@ -23,6 +24,7 @@ from flurm.accounting.history.job_filter import (
     selected_array_task,
     with_default_window,
 )
+from flurm.accounting.history.recent_jobs import narrow_conditions
 from flurm.accounting.history.rows import Row
 from flurm.accounting.history.schema import NEVER, UINT64_MASK
 from flurm.accounting.registry.transaction import RegistryTransaction, access_denied_error, list_reply, no_change_error
@@ -40,6 +42,7 @@ from protocol.constants import MAX_NORMAL_STEP, NO_VAL, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import JobCondFlag
 from protocol.errno import Errno
+from protocol.job_history import Selection, Totals, attach_totals
 
 FETCH_BATCH_SIZE = 100
 _JOB_COLUMNS = [name for name in t.jobs.c.keys() if name in wire.DbJob.__struct_fields__]  # noqa: SIM118
@@ -47,13 +50,15 @@ _STEP_COLUMNS = [name for name in t.steps.c.keys() if name in wire.DbStep.__stru
 _STATS_FIELDS = {name.removeprefix("tres_usage_"): name for name in wire.DbStepStats.__struct_fields__}
 
 
-def find_jobs(cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection) -> Iterator[wire.DbJob]:
+def find_jobs(
+    cond: wire.DbJobCond, txn: RegistryTransaction, connection: sa.Connection, selection: Selection | None = None
+) -> Iterator[wire.DbJob]:
     """Yield the jobs that match a DBD_GET_JOBS_COND filter, holding only the keys of all matches in memory.
 
     Raises `PersistentRpcError` if the client disconnects before the last batch of a long result.
     """
     search = _JobSearch(_expand_hetjob_ids(with_default_window(cond, txn.now_s), txn, connection), txn, connection)
-    keys = search.find_keys()
+    keys = search.find_keys(selection or Selection())
     for first in range(0, len(keys), FETCH_BATCH_SIZE):
         if first and txn.has_disconnected():
             raise PersistentRpcError(errno.ECONNABORTED, "The client disconnected during the query")
@@ -101,18 +106,28 @@ class _JobSearch:
         self._matches_nodes = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
         # A cached bound method would form a reference cycle, which leaks if the heap is frozen during the query.
         self._owners: dict[tuple[str, int, str], Row] = {}
+        self._totals: dict[JobKey, Totals] = {}
 
-    def find_keys(self) -> list[tuple[int, int, str]]:
-        """Return `(job id, submit time, cluster)` for the matching job records.
+    def find_keys(self, selection: Selection) -> list[JobKey]:
+        """Return `(job id, submit time, cluster)` for the matching job records, or for those that stand for them.
 
         A requeued job contributes only its latest record unless duplicates are requested. Resize records are always
         included.
         """
-        job, latest = t.jobs.c, dict[object, Any]()
+        job, cond, connection = t.jobs.c, self._cond, self._connection
+        if self._selectors or self._nodes or self._text_kinds:  # These filters also apply while records are loaded.
+            selection = Selection()
+        conditions = narrow_conditions(list(job_conditions(cond, self._txn)), cond, selection, connection)
+        if selection.fold is not None:
+            self._totals, others = fold_rows(conditions, cond, selection, self._txn, connection)
+            return sorted([*self._totals, *self._latest_keys((*row, None) for row in sorted(others))])
         query = sa.select(job.jobid, job.submit, job.cluster, job.end_state, job.nodes if self._nodes else sa.null())
-        query = query.where(*job_conditions(self._cond, self._txn))
+        return self._latest_keys(sorted(map(tuple, connection.execute(query.where(*conditions)))))
+
+    def _latest_keys(self, rows: Iterable[tuple[Any, ...]]) -> list[JobKey]:
+        latest = dict[object, Any]()
         wants_all = bool(self._cond.flags & (JobCondFlag.DUP | JobCondFlag.RUNAWAY))
-        for jobid, submit, cluster, state, nodes in sorted(map(tuple, self._connection.execute(query))):
+        for jobid, submit, cluster, state, nodes in rows:
             if state == JobStateFlag.REVOKED and not wants_all:  # a federation sibling ran it
                 continue
             key = (jobid, submit, cluster) if self._matches_nodes(nodes) else None
@@ -153,6 +168,8 @@ class _JobSearch:
                     job.steps.append(self._build_step(step, row, suspensions[key]))
             if self._txn.is_lab and not self._is_owner_or_operator(row):
                 job.submit_line, job.steps = None, [replace(step, submit_line=None) for step in job.steps]
+            if totals := self._totals.get(key):
+                attach_totals(job, totals)
             yield job
 
     def _selected_steps(self, row: Row) -> set[int]:

@@ -4,7 +4,8 @@ Primary keys come from the events and are never auto-incremented, so every contr
 `position` is an upper bound on the log index that last wrote a row. A controller that has missed entries uses it to
 fetch the affected rows.
 
-Any change here needs a revision in `migrations/versions`.
+Any change here needs a revision in `migrations/versions`, except a new index of `jobs`. `Database` creates that, and
+the previous release can still use the database then.
 """
 
 from __future__ import annotations
@@ -71,6 +72,8 @@ jobs = _table(
     *_text_columns("derived_es admin_comment system_comment extra failed_node exclusive oversubscribe"),
     sa.Index("flurm_jobs_by_time", "end", "eligible"),
     sa.Index("flurm_jobs_by_user", "uid", "end", "eligible"),
+    sa.Index("flurm_jobs_by_user_and_id", "uid", "array_job_id", "jobid", "end", "end_state"),
+    sa.Index("flurm_jobs_by_user_and_state", "uid", "end_state", "end"),
     sa.Index("flurm_jobs_by_array", "array_job_id"),
     sa.Index("flurm_jobs_by_het_job", "het_job_id"),
 )

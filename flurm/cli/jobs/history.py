@@ -6,7 +6,7 @@ import json
 import time
 from collections import Counter, defaultdict
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
@@ -14,9 +14,10 @@ from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
 from flurm.client import job_monitor, jobs
-from flurm.client.accounting.connection import open_accounting, parse_uid
+from flurm.client.accounting.connection import AccountingClient, open_accounting, parse_uid
 from flurm.client.formatting import format_duration
 from flurm.client.history.accounting import find_first_submissions
+from flurm.client.history.recent import recent_jobs_filter, select_last
 from flurm.client.job_targets import array_task_ids
 from flurm.client.purged_jobs import to_job_info
 from flurm.client.squeue.gpu_column import count_job_gpus
@@ -24,11 +25,13 @@ from flurm.client.users import current_uid
 from flurm.slurm.provenance import Provenance
 from flurm.slurm.state_names import format_job_state
 from protocol import hostlist
-from protocol.constants import DbdMessageType, JobState
-from protocol.dbd_constants import JobCondFlag
-from protocol.messages import DbJobCond, JobInfo
+from protocol.constants import NO_VAL, DbdMessageType, JobState
+from protocol.job_history import Selection, find_totals
+from protocol.messages import DbJob, DbJobCond, JobInfo
 
 DAY_S = 86400
+_Tasks = tuple[JobInfo, int]
+"""A record, and the number of jobs or array tasks that it stands for."""
 
 
 class Entry(NamedTuple):
@@ -75,25 +78,11 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
       flurm history
       flurm history --failed --days 30
     """
-    now_s, by_id = int(time.time()), defaultdict[int, dict[int, JobInfo]](dict)
     with job_commands.connect(config_path) as controller, open_accounting("history", controller) as session:
-        flags = JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC | JobCondFlag.NO_DEFAULT_USAGE  # Include held jobs.
-        cond = DbJobCond(cluster_list=[session.cluster], flags=flags, usage_start=now_s - days * DAY_S)
-        cond.userid_list = [str(parse_uid(user) if user else current_uid())]
-        records = sorted(session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond), key=lambda job: job.submit)
-        first_s = find_first_submissions(
-            records,
-            lambda **selection: session.fetch_items(
-                DbdMessageType.DBD_GET_JOBS_COND, DbJobCond(cluster_list=[session.cluster], **selection)
-            ),
-        )
-        for record in records:
-            record.submit = first_s.get((record.jobid, record.submit), record.submit)
-            by_id[record.array_job_id or record.jobid][record.jobid] = to_job_info(record, session)
-    entries = [summarize(list(records.values()), now_s) for _, records in sorted(by_id.items())]
-    entries = [entry for entry in entries if entry.has_failed or not failed]
+        uid, now_s = parse_uid(user) if user else current_uid(), int(time.time())
+        entries = fetch_entries(session, uid, now_s - days * DAY_S, select_last(limit, only_failed=failed), now_s)
     if omitted := max(0, len(entries) - limit) if limit else 0:
-        job_commands.print_notice(f"showing the last {limit} of {len(entries)} jobs; --limit 0 lists all")
+        job_commands.print_notice(f"showing the last {limit} jobs; --limit 0 lists all")
     if as_json:
         click.echo(json.dumps([entry._asdict() for entry in entries[omitted:]], indent=2))
     elif entries:
@@ -102,11 +91,39 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
         click.echo(f"No {'failed ' * failed}jobs in the last {f'{days} days' if days > 1 else 'day'}.")
 
 
-def summarize(records: list[JobInfo], now_s: int) -> Entry:
+def fetch_entries(session: AccountingClient, uid: int, since_s: int, selection: Selection, now_s: int) -> list[Entry]:
+    """Return the selected jobs of a user in the order of their IDs. Earlier ones may come before them."""
+
+    def fetch(**fields: Any) -> list[DbJob]:
+        return session.fetch_items(
+            DbdMessageType.DBD_GET_JOBS_COND, DbJobCond(cluster_list=[session.cluster], **fields)
+        )
+
+    records = sorted(fetch(**recent_jobs_filter(uid, since_s, selection)), key=lambda job: job.submit)
+    first_s, by_id = find_first_submissions(records, fetch), defaultdict[int, dict[int, _Tasks]](dict)
+    for record in records:
+        record.submit = first_s.get((record.jobid, record.submit), record.submit)
+        by_id[record.array_job_id or record.jobid][record.jobid] = _to_tasks(record, session)
+    entries = [summarize(list(tasks.values()), now_s) for _, tasks in sorted(by_id.items())]
+    return [entry for entry in entries if entry.has_failed or not selection.only_failed]
+
+
+def _to_tasks(record: DbJob, session: AccountingClient) -> _Tasks:
+    if (totals := find_totals(record)) is None:
+        job = to_job_info(record, session)
+        return job, max(1, len(array_task_ids(job)))
+    record.submit = min(task.submit_s for task in totals.tasks)
+    record.start = min(task.start_s or NO_VAL for task in totals.tasks)
+    record.end = max(task.end_s for task in totals.tasks)
+    return to_job_info(record, session), totals.count
+
+
+def summarize(tasks: list[_Tasks], now_s: int) -> Entry:
     """Combine the record of a job, or those of an array's tasks."""
+    records = [job for job, _ in tasks]
     first, states, origin = records[0], Counter[str](), Provenance.parse(records[0].submit_line)
-    for job in records:
-        states[format_job_state(jobs.base_state(job))] += max(1, len(array_task_ids(job)))
+    for job, count in tasks:
+        states[format_job_state(jobs.base_state(job))] += count
     started = [job for job in records if job.nodes]
     exited = [job for job in started if jobs.base_state(job) in (JobState.COMPLETE, JobState.FAILED)]
     end_s = max(job.end_time for job in records) if all(map(jobs.is_finished, records)) else None

@@ -23,6 +23,7 @@ from flurm.util.safe_csv import format_csv
 from protocol.constants import DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.fault_tolerance import parse_duration_s
+from protocol.job_history import Fold, Selection, find_totals
 from protocol.messages import DbJob, DbJobCond
 
 PERIODS = {"day": "Today", "week": "This week", "month": "This month"}
@@ -96,10 +97,10 @@ def fetch_usage(client: AccountingClient, time_range: TimeRange, by: str, only_u
     """Sum the hours of the runs that the client may see, or those of one user. `by` is one of `GROUPINGS`."""
     tres_ids = {name: number for number, name in client.tres.items()}
     gpu_s, cpu_s = dict[str, float](), Counter[str]()
-    for run in _fetch_runs(client, time_range, only_uid):
+    for run, elapsed_s in _fetch_runs(client, time_range, only_uid):
         name = (run.user or user_name(run.uid, str(run.uid))) if by == "user" else (run.account or "")
-        gpu_s[name] = gpu_s.get(name, 0) + run.elapsed * count_recorded_gpus(run.tres_alloc_str, tres_ids)
-        cpu_s[name] += run.elapsed * parse_amounts(run.tres_alloc_str).get(CPU, 0)
+        gpu_s[name] = gpu_s.get(name, 0) + elapsed_s * count_recorded_gpus(run.tres_alloc_str, tres_ids)
+        cpu_s[name] += elapsed_s * parse_amounts(run.tres_alloc_str).get(CPU, 0)
 
     def to_hours(name: str, gpu_s: float, cpu_s: float) -> Hours:
         return Hours(name, round(gpu_s / HOUR_S, 4) if "gres/gpu" in tres_ids else None, round(cpu_s / HOUR_S, 4))
@@ -109,15 +110,20 @@ def fetch_usage(client: AccountingClient, time_range: TimeRange, by: str, only_u
     return UsageReport(time_range, by, rows, to_hours("total", sum(gpu_s.values()), cpu_s.total()))
 
 
-def _fetch_runs(client: AccountingClient, time_range: TimeRange, only_uid: int | None) -> Iterator[DbJob]:
-    """Yield each part of a run that lies in one slice of the range."""
+def _fetch_runs(client: AccountingClient, time_range: TimeRange, only_uid: int | None) -> Iterator[tuple[DbJob, int]]:
+    """Yield the records of the runs in each slice of the range, with the seconds there that each stands for."""
     start_s, end_s = time_range
     slice_s = max(MIN_SLICE_S, (end_s - start_s) // MAX_SLICES + 1)
     flags = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE
-    for from_s in range(start_s, end_s, slice_s):
-        cond = DbJobCond(cluster_list=[client.cluster], flags=flags, usage_start=from_s)
-        cond.usage_end = min(from_s + slice_s, end_s)
+    while end_s > start_s:
+        cond = DbJobCond(cluster_list=[client.cluster], flags=flags, usage_start=max(start_s, end_s - slice_s))
+        cond.usage_end, end_s = end_s, cond.usage_start
+        cond.format_list = Selection(fold=Fold.USAGE).to_format_list()
         if only_uid is not None:
             cond.userid_list = [str(only_uid)]
-        records = client.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)
-        yield from (record for record in records if record.elapsed and record.tres_alloc_str)
+        for record in client.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond):
+            elapsed_s = record.elapsed
+            if totals := find_totals(record):  # This server folds records, so that the rest needs no slices.
+                elapsed_s, slice_s = totals.elapsed_s, time_range.end_s - start_s
+            if elapsed_s and record.tres_alloc_str:
+                yield record, elapsed_s

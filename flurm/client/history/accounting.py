@@ -9,6 +9,7 @@ from itertools import pairwise
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.gres import MILLIGPU, MILLIGPUS_PER_GPU, round_gpus
 from flurm.core.records.registry import MEMORY
+from flurm.slurm.gpu_usage import measure_run
 from flurm.slurm.run_records import CAUSE_BY_STATE, JobRuns, decode_comment
 from flurm.slurm.sanitize import restore_record
 from flurm.slurm.tres import parse_amounts
@@ -113,19 +114,8 @@ def count_recorded_gpus(tres: str | None, tres_ids: dict[str, int]) -> float:
 
 def measure_gpu_usage(record: DbJob, tres_ids: dict[str, int]) -> tuple[int, int] | None:
     """Return a run's mean utilization per GPU and its peak GPU memory in MiB, or None if they are incomplete."""
-    gpu, memory, utilization = (tres_ids.get(name, 0) for name in ("gres/gpu", "gres/gpumem", "gres/gpuutil"))
-    steps = [
-        (step.elapsed, parse_amounts(step.stats.tres_usage_in_tot))
-        for step in record.steps
-        if step.stepname != "extern"
-    ]
-    measured = [(elapsed_s, used) for elapsed_s, used in steps if used.get(utilization, -1) >= 0]
-    gpus, run_s = parse_amounts(record.tres_alloc_str).get(gpu), max(1, record.elapsed)
-    # A long step that reported nothing may have done all the work.
-    if not gpus or not measured or sum(elapsed_s for elapsed_s, used in steps if not used) > run_s / 10:
-        return None
-    busy = sum(max(1, elapsed_s) * used[utilization] for elapsed_s, used in measured)
-    return min(100, round(busy / run_s / gpus)), max(0, *(used.get(memory, 0) for _, used in measured)) >> 20
+    steps = ((step.stepname, step.elapsed, step.stats.tres_usage_in_tot) for step in record.steps)
+    return measure_run(record.tres_alloc_str, record.elapsed, steps, tres_ids)
 
 
 def _to_run(record: DbJob, number: int, start_s: int) -> JobRun:

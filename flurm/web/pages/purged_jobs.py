@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from flurm.client.history.accounting import find_first_submissions
+from flurm.client.history.recent import recent_jobs_filter
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
@@ -28,6 +29,7 @@ from flurm.web.pages.request import PageError
 from protocol.constants import JOB_STATE_BASE, NO_VAL, DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import HostlistError, expand
+from protocol.job_history import Selection, Task, find_totals
 from protocol.messages import DbJob, DbJobCond, SelectedStep, StepId
 from protocol.schema import Record
 
@@ -55,11 +57,21 @@ def fetch_finished_job(user: HttpUser, target: Target) -> FinishedJob | None:
     return FinishedJob(_to_jobs(user, [db_job])[0], cpu_s, max(0, peak) / (1 << 20))
 
 
-def fetch_jobs_ended_since(user: HttpUser, since_s: int) -> list[Job]:
-    """Fetch the user's own finished jobs, newest first. This call blocks. Raises PageError."""
-    flags = JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE  # Include jobs that never became eligible.
-    records = _query_finished_jobs(user, flags, userid_list=[str(user.uid)], usage_start=since_s)
-    return _to_jobs(user, sorted(records, key=lambda record: (-record.end, -record.jobid)))
+def fetch_jobs_ended_since(user: HttpUser, since_s: int, selection: Selection) -> list[Job]:
+    """Fetch at least the selected ones of the user's finished jobs, newest first. This blocks. Raises PageError."""
+    records, jobs = _query_finished_jobs(user, **recent_jobs_filter(user.uid, since_s, selection)), list[Job]()
+    for record, job in zip(records, _to_jobs(user, records), strict=True):
+        jobs += [_to_task(job, task) for task in totals.tasks] if (totals := find_totals(record)) else [job]
+    return sorted(jobs, key=lambda job: (-job.end_s, -job.id))
+
+
+def _to_task(first: Job, task: Task) -> Job:
+    """Return one of the array tasks that a folded record stands for."""
+    assert first.array is not None
+    return first.with_(
+        id=task.job_id, array=ArrayTask(first.array.job_id, task.task_id), submit_s=task.submit_s,
+        queued_s=task.submit_s, start_s=(task.start_s or NO_VAL) if first.node_names else 0, end_s=task.end_s,
+    )  # fmt: skip
 
 
 def fetch_finished_tasks(user: HttpUser, array_id: int) -> list[Job]:

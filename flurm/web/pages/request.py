@@ -70,9 +70,13 @@ class PageRequest:
 
     def list_offset(self, total: int, per_page: int) -> int:
         """Return the index of the first row on the requested page of a list, clamped to the last page."""
+        return min(self.page_number - 1, max(0, total - 1) // per_page) * per_page
+
+    @property
+    def page_number(self) -> int:
+        """The requested page of a list, counted from 1."""
         text = self.query.get("page", "")
-        number = max(1, int(text)) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
-        return min(number - 1, max(0, total - 1) // per_page) * per_page
+        return max(1, int(text)) if text.isascii() and text.isdecimal() and len(text) < 10 else 1
 
     def link(self, **changes: object) -> str:
         """Return this page's URL with changed query parameters and paging reset. None removes a parameter."""

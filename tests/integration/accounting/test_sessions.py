@@ -91,7 +91,7 @@ def test_job_query_stops_when_its_client_disconnects(controller, monkeypatch):
         batches.append(keys)
         return []
 
-    monkeypatch.setattr(jobs._JobSearch, "find_keys", lambda _: [(1, 1, "test")] * 3 * jobs.FETCH_BATCH_SIZE)
+    monkeypatch.setattr(jobs._JobSearch, "find_keys", lambda *_: [(1, 1, "test")] * 3 * jobs.FETCH_BATCH_SIZE)
     monkeypatch.setattr(jobs._JobSearch, "load_jobs", disconnect_during_batch)
     with open_session(controller) as client, pytest.raises(UnreachableError):
         client.ask(Dbd.DBD_GET_JOBS_COND, w.DbJobCond())
@@ -103,7 +103,7 @@ def test_failed_job_query_is_freed_without_the_cycle_collector(tmp_path, monkeyp
     """A controller freezes its heap during long queries, so a cycle through the exception would keep their data."""
     searches = []
 
-    def fail(search):
+    def fail(search, selection):
         searches.append(weakref.ref(search))
         raise PersistentRpcError(1, "too many jobs")
 

@@ -1,0 +1,27 @@
+"""The query for a user's recent jobs, which `flurm history`, `flurm stats` and the history page share."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from protocol.dbd_constants import JobCondFlag
+from protocol.job_history import MAX_LAST, Fold, Selection
+
+
+def select_last(count: int, *, by_end: bool = False, only_failed: bool = False, array_id: int = 0) -> Selection:
+    """Return the selection for a listing of `count` jobs, or of all if that is 0.
+
+    It has one job more, which tells whether the listing leaves any out.
+    """
+    return Selection(count + 1 if 0 < count < MAX_LAST else 0, by_end, only_failed, array_id, Fold.TASKS)
+
+
+def recent_jobs_filter(uid: int, since_s: int, selection: Selection) -> dict[str, Any]:
+    """Return the fields of a `DbJobCond` for a user's jobs that had not ended by a time, including held ones."""
+    details = JobCondFlag.DUP if selection.fold is Fold.DAYS else JobCondFlag.NO_STEP
+    return {
+        "flags": details | JobCondFlag.NO_TRUNC | JobCondFlag.NO_DEFAULT_USAGE,
+        "userid_list": [str(uid)],
+        "usage_start": since_s,
+        "format_list": selection.to_format_list(),
+    }
