@@ -61,10 +61,10 @@ def view(page: PageRequest) -> dict[str, Any]:
 def _jobs_with_one_copy(page: PageRequest) -> Iterator[Job]:
     """Yield the jobs whose copies `flurm show` would describe to the user, if a directory lacks its second one."""
     context = page.context
-    for group in page.site.job_groups.visible_groups(context):
-        for job in group.jobs if context.may_modify(group.first) else ():
-            if job.directories and any(has_single_copy(context.cluster, item) for item in job.directories):
-                yield job
+    for group in page.site.copy_groups.visible_groups(context):
+        first = group.first
+        if context.may_modify(first) and any(has_single_copy(context.cluster, item) for item in first.directories):
+            yield from group.jobs
 
 
 def _ask_leader(system: ControllerSystem) -> dict[str, Any] | None:

@@ -10,6 +10,7 @@ from flurm.core.records.jobs import CodeSnapshot
 from flurm.core.records.storage import DataVersion, JobInput
 from flurm.core.records.tables import put_job
 from flurm.web.pages import job as job_page
+from flurm.web.pages import safety
 from tests.support.core.shared_lab import SharedLab
 from tests.support.core.world import ALICE
 from tests.support.web.harness import MARKUP, WebClient, token_of
@@ -41,6 +42,20 @@ def test_inputs_are_shown_as_text_and_only_to_those_who_may_read_the_script(web_
     assert "Inputs corpus from data set alice/corpus@3" in root.text and "from job 7" in root.text
     assert "Python environment built from uv.lock" in root.text
     assert "<img src=x" not in root.html and "corpus" not in other.html
+
+
+def test_first_page_follows_the_copies_of_jobs_and_examines_one_of_those_that_are_alike(web_ui, monkeypatch):
+    lab, examined = SharedLab(), []
+    monkeypatch.setattr(safety, "has_single_copy", lambda _, item: examined.append(item) or bool(item.problem))
+    lab.cluster = lab.cluster.with_(copy_counts=Map(n1=CopyCount(1, 1, "no room")))
+    jobs = [lab.job(lab.sbatch(ALICE, name="train")) for _ in range(5)]
+    for single, expected in ((2, "Only one copy: 2 train ."), (4, "Only one copy: 4 train .")):
+        for job in jobs:
+            directory = JobDirectory(0, 0, "n1", "n2", problem="no room" * (job.id == single))
+            lab.cluster = put_job(lab.cluster, job.with_(directories=(directory,)))
+        web_ui.show(lab)
+        examined.clear()
+        assert expected in WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/").text and len(examined) == 2
 
 
 def test_first_page_names_a_job_whose_only_copy_is_on_a_node_that_is_down(web_ui):
