@@ -30,6 +30,7 @@ from protocol.messages.launch import ForwardData
 from protocol.messages.replies import ReturnCodeText
 from protocol.node_health import HealthChecks, HealthReport
 from protocol.quotas import QuotaRequest, QuotaStatus
+from protocol.read_batch import ReadBatch
 from protocol.request import Reply, Request, reply_type
 from protocol.run_messages import RunReport, TimeLeft
 from protocol.schema import Record
@@ -248,6 +249,9 @@ TO_NODE = _by_address(
         (_JOB_ID, Argument("directory_name", "job-[0-9a-f_-]{1,40}|", str)), is_relayed=True, is_slow=True),
     # Its handler checks the owner of each directory.
     Extension(ReadJobFiles, "gather", Callers.ANY_USER, "Read a small file from many of the caller's job directories",
+        is_relayed=True, is_slow=True),
+    # Each item needs the permission of a request of its own.
+    Extension(ReadBatch, "batch", Callers.ANY_USER, "Read the output, files or copies of many jobs",
         is_relayed=True, is_slow=True),
     # Their handlers check the owner's name, because a holder may lack the account.
     Extension(StoredCopy, "copy", Callers.ANY_USER, "Read the caller's copy of a directory, or as a daemon change one",

@@ -7,6 +7,8 @@ import logging
 import math
 import signal as signals
 import time
+from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Literal
 
@@ -26,6 +28,8 @@ from flurm.client.history.report import JobHistory
 from flurm.client.output.errors import open_failure_message
 from flurm.client.output.paths import STREAMS
 from flurm.client.output.reader import OutputReader
+from flurm.client.output.task_outputs import SiblingOutputs
+from flurm.client.read_ahead import ReadAhead
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno
@@ -61,6 +65,9 @@ class Job:
         task_id: The array index, or `None` if the handle does not refer to a single array task.
     """
 
+    _siblings: _Siblings | None = None
+    """The list from `tasks()` that this handle is in. A pickle leaves it out."""
+
     def __init__(self, controller: ControllerClient, id: int, task_id: int | None = None) -> None:
         """Refer to job `id`, or to its array task `task_id`, without contacting the controller."""
         self.id, self.task_id = id, task_id
@@ -89,7 +96,8 @@ class Job:
     def __getstate__(self) -> dict[str, Any]:
         """Pickle the cluster's identity too, because the loading process may have another default cluster."""
         controller = self._controller
-        return vars(self) | {"_controller": Whence.of(controller) if isinstance(controller, Connection) else controller}
+        state = {name: value for name, value in vars(self).items() if name != "_siblings"}
+        return state | {"_controller": Whence.of(controller) if isinstance(controller, Connection) else controller}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Restore a pickled job handle and look up its cluster; raise Unreachable if that is not found."""
@@ -135,8 +143,14 @@ class Job:
             One `Job` per task, in index order. For a job that is not an array, the list contains only that job.
         """
         # A task may be addressed by its own job ID.
-        task_ids = (info.task_id for info in self._fetch_infos() if info.id == self.id)
-        return [self.task(task_id) for task_id in task_ids if task_id is not None] or [self]
+        task_ids = [info.task_id for info in self._fetch_infos() if info.id == self.id and info.task_id is not None]
+        siblings, seen = _Siblings(self, task_ids), defaultdict[int, dict[int, wire.JobInfo]](dict)
+        for key, record in self._seen.items():
+            seen[record.array_task_id][key] = record
+        tasks = [self._make_task(task_id, seen[task_id]) for task_id in task_ids]
+        for task in tasks:
+            task._siblings = siblings
+        return tasks or [self]
 
     def task(self, task_id: int) -> Job:
         """Select one task of a job array.
@@ -148,9 +162,11 @@ class Job:
             A `Job` that refers to that task.
         """
         task_id = require_int("task_id", task_id, 0)
+        return self._make_task(task_id, {key: job for key, job in self._seen.items() if job.array_task_id == task_id})
+
+    def _make_task(self, task_id: int, seen: dict[int, wire.JobInfo]) -> Job:
         task = Job(self._controller, self.id, task_id)
-        task._seen = {key: record for key, record in self._seen.items() if record.array_task_id == task_id}
-        task._roll = self._roll.for_task(task_id)
+        task._seen, task._roll = seen, self._roll.for_task(task_id)
         return task
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
@@ -226,7 +242,10 @@ class Job:
         Raises:
             Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
         """
-        return b"".join(self._read_new_output(self._open_output(stream), self._fetch_batch_record()))
+        _check_stream(stream)
+        record = self._fetch_batch_record()
+        ahead = self._siblings.read_ahead(record, stream) if self._siblings else None
+        return b"".join(self._read_new_output(self._open_output(stream, ahead=ahead), record))
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
         """Stream the job's output until the job ends, through all of its retries.
@@ -356,18 +375,42 @@ class Job:
         with translate_errors(self._controller, self):
             return job_monitor.single_batch_record(str(self), records)
 
-    def _open_output(self, stream: Stream, *, follows: bool = False, tail: int | None = None) -> OutputReader:
+    def _open_output(
+        self, stream: Stream, *, follows: bool = False, tail: int | None = None, ahead: ReadAhead | None = None
+    ) -> OutputReader:
         """Return a reader of one stream of all runs."""
-        if stream not in STREAMS:
-            raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(STREAMS)}")
+        _check_stream(stream)
         return job_monitor.open_output(
-            self._controller, log.warning, (stream,), tail=tail, follows=follows, announce=log.info
+            self._controller, log.warning, (stream,), tail=tail, follows=follows, announce=log.info, ahead=ahead
         )
 
     def _read_new_output(self, output: OutputReader, record: wire.JobInfo) -> Iterator[bytes]:
         """Yield the chunks that `output` has not read yet."""
         with translate_errors(self._controller, self):
             yield from (chunk for _, chunk in output.read_new(record, is_last=jobs.is_finished(record)))
+
+
+class _Siblings:
+    """The tasks that one call of `Job.tasks` has listed, whose output a program often reads one after another."""
+
+    def __init__(self, array: Job, task_ids: list[int]) -> None:
+        self._array, self._task_ids = array, task_ids
+        self._outputs = {stream: SiblingOutputs(array._controller, stream) for stream in STREAMS}
+
+    def read_ahead(self, record: wire.JobInfo, stream: str) -> ReadAhead | None:
+        """Return what has been read ahead of a task's output, given its current record."""
+        position = bisect_right(self._task_ids, record.array_task_id)
+
+        def list_following(count: int) -> list[wire.JobInfo]:
+            known = {job.array_task_id: job for job in self._array._seen.values()}
+            return [known[task_id] for task_id in self._task_ids[position : position + count] if task_id in known]
+
+        return self._outputs[stream].prepare(record, position, list_following)
+
+
+def _check_stream(stream: str) -> None:
+    if stream not in STREAMS:
+        raise ValueError(f"unknown output stream {stream!r}; expected {' or '.join(STREAMS)}")
 
 
 class JobWaiter:

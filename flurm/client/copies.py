@@ -16,6 +16,7 @@ from flurm.client.formatting import format_time
 from flurm.client.nodes import find_holders
 from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sources
 from flurm.client.output.parts import Part
+from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.expiry import directory_of
 from flurm.slurm.run_records import JobRuns
 from flurm.util.terminal_text import sanitize_text
@@ -30,9 +31,11 @@ from protocol.messages import JobInfo
 MAX_DESCRIBED = 16
 
 
-def exchange_with(controller: ControllerClient, node: str, name: str, retry_s: float = RETRY_S) -> Exchange:
+def exchange_with(
+    controller: ControllerClient, node: str, name: str, retry_s: float = RETRY_S, ahead: ReadAhead | None = None
+) -> Exchange:
     """Return the way to the copy of this name on a node. A node that does not answer raises EHOSTUNREACH."""
-    files = NodeFiles(controller, node)
+    files = NodeFiles(controller, node, ahead)
 
     def exchange(request: bytes) -> bytes:
         try:
@@ -51,10 +54,24 @@ class FoundCopy(NamedTuple):
     call: Call
 
 
-def find_directory_copies(controller: ControllerClient, node: str, directory_name: str, rank: int) -> list[FoundCopy]:
+def find_directory_copies(
+    controller: ControllerClient, node: str, directory_name: str, rank: int, ahead: ReadAhead | None = None
+) -> list[FoundCopy]:
     """Return the copies of a job's directory on a node that can be reached, with the newest first."""
     name = directory_copy_name(directory_name, rank)
-    return search_holders(find_holders(controller, node), node, lambda holder: exchange_with(controller, holder, name))
+
+    def search() -> list[FoundCopy]:
+        holders = ahead.holders(node) if ahead else find_holders(controller, node)
+        return search_holders(holders, node, lambda holder: exchange_with(controller, holder, name, ahead=ahead))
+
+    return ahead.remember(("copies", node, name), search) if ahead else search()
+
+
+def list_places(holders: Holders, node: str) -> list[str]:
+    """Return the nodes that are up and may have a copy of one of a node's directories."""
+    # A job that has moved to the holder of its copy has that one until it has made another.
+    has_own = bool(holders.nodes and holders.is_origin_up)
+    return [holder.name for holder in holders.nodes if holder.is_up] + [node] * has_own
 
 
 def search_holders(holders: Holders, node: str, connect: Callable[[str], Exchange]) -> list[FoundCopy]:
@@ -68,12 +85,8 @@ def search_holders(holders: Holders, node: str, connect: Callable[[str], Exchang
             return None
         return FoundCopy(holder, head, call) if head.updated_s else None
 
-    # A job that has moved to the holder of its copy has that one until it has made another.
-    names = [holder.name for holder in holders.nodes if holder.is_up] + [node] * bool(
-        holders.nodes and holders.is_origin_up
-    )
     with create_thread_pool("looks for copies", MAX_HOLDERS) as pool:
-        found = list(filter(None, pool.map(find, names)))
+        found = list(filter(None, pool.map(find, list_places(holders, node))))
     return sorted(found, key=lambda copy: (copy.head.labels.get("run", 0), copy.head.updated_s), reverse=True)
 
 

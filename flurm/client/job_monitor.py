@@ -6,7 +6,6 @@ it.
 
 from __future__ import annotations
 
-import contextlib
 import signal
 import sys
 import time
@@ -28,6 +27,7 @@ from protocol.errno import Errno
 
 if TYPE_CHECKING:
     from flurm.client.output.reader import OutputReader
+    from flurm.client.read_ahead import ReadAhead
     from flurm.slurm.run_records import JobRuns
 
 
@@ -38,6 +38,10 @@ PENDING_NOTICE_DELAY_S = 1.0
 
 class _WholeArrayError(CommandError):
     """The ID of an array was given where one task is needed."""
+
+    def __init__(self, text: str, records: list[wire.JobInfo]) -> None:
+        super().__init__(text)
+        self.records = records
 
 
 def fetch_job_records(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
@@ -54,23 +58,32 @@ def fetch_with_history(name: str, controller: ControllerClient) -> list[wire.Job
     )
 
 
-def fetch_all_tasks(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
-    """Fetch records as `fetch_with_history` does, and also the purged tasks of an array whose others still run."""
-    records, target = fetch_with_history(name, controller), parse_job_target(name)
+def fetch_all_tasks(
+    name: str, controller: ControllerClient, known: list[wire.JobInfo] | None = None
+) -> list[wire.JobInfo]:
+    """Fetch records as `fetch_with_history` does, and also the purged tasks of an array whose others still run.
+
+    `known` is the result of that function, if the caller has just got it.
+    """
+    records, target = known or fetch_with_history(name, controller), parse_job_target(name)
     is_one_task = target.tasks is not None and not is_task_range(target)
     if all(map(jobs.is_finished, records)) or records[0].array_job_id != target.job_id or is_one_task:
         return records
-    known = {task for job in records for task in array_task_ids(job)}
+    listed = {task for job in records for task in array_task_ids(job)}
     purged = filter_by_target(_fetch_from_accounting(target.job_id, controller), target)
-    return records + [job for job in purged if known.isdisjoint(array_task_ids(job))]
+    return records + [job for job in purged if listed.isdisjoint(array_task_ids(job))]
 
 
-def fetch_all_jobs(controller: ControllerClient, uid: int | None = None) -> list[wire.JobInfo]:
-    """Fetch the controller's jobs for one user, or for all users if `uid` is None. Raises RpcError."""
+def fetch_all_jobs(controller: ControllerClient, uid: int | None = None, state_flags: int = 0) -> list[wire.JobInfo]:
+    """Fetch the controller's jobs for one user, or for all users if `uid` is None. Raises RpcError.
+
+    With `state_flags` from `protocol.state_filters`, the controller may leave out the jobs in other states.
+    """
+    flags = int(ShowFlag.ALL) | state_flags
     if uid is None:
-        request = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL))
+        request = wire.JobInfoRequest(show_flags=flags)
         return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
-    user_request = wire.UserJobsRequest(uid, int(ShowFlag.ALL))
+    user_request = wire.UserJobsRequest(uid, flags)
     return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, user_request).jobs
 
 
@@ -153,6 +166,7 @@ def show_output(
     reader: OutputReader | None = None,
     tail: int | None = None,
     record: wire.JobInfo | None = None,
+    ahead: ReadAhead | None = None,
 ) -> wire.JobInfo:
     """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
 
@@ -160,7 +174,7 @@ def show_output(
     saves a request. Raises RpcError or CommandError.
     """
     follow = follow and not (record and jobs.is_finished(record))
-    reader = reader or open_output(controller, log, tail=tail, follows=follow)
+    reader = reader or open_output(controller, log, tail=tail, follows=follow, ahead=ahead)
     last_reason, start_s = "", time.monotonic()
     for records_by_name in (
         _poll_jobs([name], controller, log)
@@ -194,6 +208,7 @@ def show_output(
 def open_output(
     controller: ControllerClient, log: Callable[[str], None], streams: Sequence[str] = STREAMS, *,
     tail: int | None = None, follows: bool = False, announce: Callable[[str], None] | None = None,
+    ahead: ReadAhead | None = None,
 ) -> OutputReader:  # fmt: skip
     """Return a reader for the output of one job. Runs are introduced through `log` unless `announce` is given."""
     from flurm.client.output.reader import OutputReader  # Many commands that monitor jobs read no output.
@@ -209,7 +224,7 @@ def open_output(
 
     return OutputReader(
         controller, streams, tail=tail, follows=follows, log=log, announce=announce or log,
-        fetch_latest=fetch_latest, fetch_runs=fetch_runs,
+        fetch_latest=fetch_latest, fetch_runs=fetch_runs, ahead=ahead,
     )  # fmt: skip
 
 
@@ -217,13 +232,18 @@ def show_outputs(
     name: str, controller: ControllerClient, log: Callable[[str], None], *, follow: bool, tail: int | None = None
 ) -> None:
     """Print the output of a job, or of each task of an array or a range in turn."""
+    from flurm.client.output.task_outputs import read_ahead_for  # Many commands that monitor jobs read no output.
+
+    known = None
     if not is_task_range(parse_job_target(name)):
-        with contextlib.suppress(_WholeArrayError):
+        try:
             _show_or_explain(name, controller, log, follow, tail)
             return
+        except _WholeArrayError as error:
+            known = None if follow else error.records
     elif follow:
         next(_poll_jobs([name], controller, log))  # This waits for a controller.
-    records = fetch_all_tasks(name, controller)
+    records = fetch_all_tasks(name, controller, known)
     # There may be very many tasks without output, so each of their records gets one line.
     silent = [
         job
@@ -233,11 +253,13 @@ def show_outputs(
     ]
     silent_ids, missing = set(map(id, silent)), []
     tasks = {task: job for job in records if id(job) not in silent_ids for task in array_task_ids(job)}
-    for task, job in sorted(tasks.items()):
+    ordered = sorted(tasks.items())
+    aheads = read_ahead_for([job for _, job in ordered], controller, follows=follow, has_tail=tail is not None)
+    for (task, job), ahead in zip(ordered, aheads, strict=True):
         label = f"{job.array_job_id}_{task}"
         log(f"job {label}:")
         try:
-            _show_or_explain(label, controller, log, follow, tail, job)
+            _show_or_explain(label, controller, log, follow, tail, job, ahead)
         except CommandError as error:
             log(str(error))
             missing.append(task)
@@ -267,7 +289,7 @@ def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
     if parse_job_target(name).tasks is None and (len(records) > 1 or records[0].array_task_str):
         first = min((task for job in records for task in array_task_ids(job)), default=1)
         raise _WholeArrayError(
-            f"job {name} is an array: specify one of its tasks, such as {records[0].array_job_id}_{first}"
+            f"job {name} is an array: specify one of its tasks, such as {records[0].array_job_id}_{first}", records
         )
     if not records[0].batch_flag:
         raise CommandError(f"job {name} is not a batch job, so its output goes to srun; try `flurm sattach {name}.0`")
@@ -281,9 +303,10 @@ def _show_or_explain(
     follow: bool,
     tail: int | None,
     record: wire.JobInfo | None = None,
+    ahead: ReadAhead | None = None,
 ) -> None:
     """Print a job's output, or explain that it ended while pending."""
-    job = show_output(name, controller, log, follow=follow, tail=tail, record=record)
+    job = show_output(name, controller, log, follow=follow, tail=tail, record=record, ahead=ahead)
     if jobs.base_state(job) in _ENDED_WHILE_PENDING and not job.batch_host:
         log(f"job {name} {_ENDED_WHILE_PENDING[jobs.base_state(job)]} while pending")
 

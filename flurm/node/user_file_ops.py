@@ -10,12 +10,15 @@ import contextlib
 import errno
 import signal
 import socket
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
 from flurm.node.copies.output_changes import read_changes
 from flurm.node.directory_cleanup import measure_trees, remove_trees
+from flurm.node.file_op_batch import run_batch
 from flurm.node.job_directory import copy_files, remove_tree, write_free_bytes
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
@@ -30,7 +33,7 @@ TIMEOUT_S = 60
 """How long the file system may take for one block."""
 WATCH_OP = "watch"
 """The request for a process of `flurm.node.copies.watcher`, which has no time limit."""
-_OPERATIONS = {
+_OPERATIONS: dict[str, Callable[[dict[str, Any], int], None]] = {
     "write": write_block,
     "read": read_output_chunk,
     "read_changes": read_changes,
@@ -38,6 +41,7 @@ _OPERATIONS = {
     "remove": remove_tree,
     "copy": copy_files,
     "read_small": read_small_files,
+    "batch": partial(run_batch, {"read": read_output_chunk, "copy": copy_files}),
     "measure": measure_trees,
     "remove_all": remove_trees,
     "free": write_free_bytes,

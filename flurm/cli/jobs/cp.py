@@ -5,14 +5,15 @@ from __future__ import annotations
 import contextlib
 import re
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 
 import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
-from flurm.client import jobs
 from flurm.client.cp import fetched_files
+from flurm.client.cp.array_download import prepare_downloads, task_destination
 from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
 from flurm.client.cp.local_edits import EditGuard
 from flurm.client.cp.transfer import Copier, Totals
@@ -57,13 +58,16 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
             remote = origin or target
             assert remote is not None
             records, is_array = fetch_jobs(remote[1], controller)
-            for job in records:
+            prepared: Iterable[JobDirectory | None] = [None] * len(records)
+            if is_array and not target:
+                prepared = prepare_downloads(records, remote[2], destination, controller, node)
+            for job, known in zip(records, prepared, strict=True):
                 try:
-                    directory = JobDirectory(job, controller, node)
+                    directory = known or JobDirectory(job, controller, node)
                     if target:
                         directory.upload(source, remote[2], copier, is_directory=is_directory)
                     else:
-                        local = f"{destination}/{jobs.format_job_id(job)}" if is_array else destination
+                        local = task_destination(destination, job) if is_array else destination
                         directory.download(remote[2], local, copier, guard, is_directory=is_directory or is_array)
                 except CommandError as error:
                     copier.fail(str(error))

@@ -42,7 +42,7 @@ class CopyEnd:
 
     def execute(self, request: Fields, data: bytes) -> Message:
         """Perform an operation. Raises CommandError."""
-        directory, pattern = posixpath.normpath(posixpath.join(self._root, request["path"])), request["pattern"]
+        directory, pattern = request["path"], request["pattern"]
         try:
             if request["do"] == "find":
                 found = [entry.path for entry in self._select(directory, pattern) if "/" not in entry.path]
@@ -54,9 +54,13 @@ class CopyEnd:
         except CopyError as error:
             raise CommandError(f"cannot read the copy on {self._copy.holder}: {error}") from None
 
+    def list_blobs(self, directory: str, pattern: str) -> list[str]:
+        """Return the blobs that a "read" of a source fetches. Raises CopyError."""
+        return [name for entry in self._select(directory, pattern) for name in entry.blob_names() if name]
+
     def _select(self, directory: str, pattern: str) -> Iterator[Entry]:
         """Yield the entries that match a pattern in a directory and those below them, with paths relative to it."""
-        prefix = directory.rstrip("/") + "/"
+        prefix = posixpath.normpath(posixpath.join(self._root, directory)).rstrip("/") + "/"
         for entry in listing.read_entries(self._copy.call, self._copy.head.latest_pages):
             absolute = posixpath.join(self._root, entry.path).rstrip("/")
             path = absolute.removeprefix(prefix)

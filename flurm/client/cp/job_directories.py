@@ -19,11 +19,12 @@ from flurm.client.copies import find_directory_copies
 from flurm.client.cp.copy_end import CopyEnd
 from flurm.client.cp.local_edits import EditGuard, Origin
 from flurm.client.cp.node_files import RETRY_S, NodeFiles, NodeOffError, NoDirectoryError
-from flurm.client.cp.transfer import Copier, LocalEnd, Reply, Source, call
+from flurm.client.cp.transfer import Copier, LocalEnd, Reply, Source, call, find_request, new_marker
 from flurm.client.errors import CommandError
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
 from flurm.client.job_targets import array_task_ids, is_task_range, parse_job_target
+from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.expiry import directory_of
 from flurm.util.file_copy import operations
 from flurm.util.file_copy.operations import Fields, Message
@@ -39,16 +40,21 @@ _E = TypeVar("_E", bound="NodeEnd | CopyEnd")
 class NodeEnd(NodeFiles):
     """A job's directory on one node."""
 
-    def __init__(self, controller: ControllerClient, node: str, job_id: int, directory_name: str) -> None:
+    def __init__(
+        self, controller: ControllerClient, node: str, job_id: int, directory_name: str, ahead: ReadAhead | None = None
+    ) -> None:
         """Prepare to work on the job's directory with this name, or without one on its working directory."""
-        super().__init__(controller, node)
+        super().__init__(controller, node, ahead)
         self._job_id, self._directory_name = job_id, directory_name
+
+    def to_request(self, request: Fields, data: bytes = b"") -> CopyFiles:
+        """Return the message for an operation."""
+        return CopyFiles(self._job_id, self._directory_name, operations.encode(request, data))
 
     def execute(self, request: Fields, data: bytes) -> Message:
         """Have the node perform an operation. Raises CommandError."""
-        copy = CopyFiles(self._job_id, self._directory_name, operations.encode(request, data))
         # An interrupted command must not wait long for its cleanup.
-        reply = self.ask(copy, 0 if request["do"] == "finish" else RETRY_S)
+        reply = self.ask(self.to_request(request, data), 0 if request["do"] == "finish" else RETRY_S)
         try:
             fields, data = operations.decode(reply)
         except ValueError as error:
@@ -59,16 +65,18 @@ class NodeEnd(NodeFiles):
 class JobDirectory:
     """The directory of one batch job or array task."""
 
-    def __init__(self, job: JobInfo, controller: ControllerClient, node: str | None) -> None:
+    def __init__(
+        self, job: JobInfo, controller: ControllerClient, node: str | None, ahead: ReadAhead | None = None
+    ) -> None:
         """Find the nodes that the job has run on, or use only `node`. Raises CommandError or RpcError."""
         self._name, self._work_dir = jobs.format_job_id(job), job.work_dir or "/"
-        self._submit_s = job.submit_time
+        self._submit_s, self._ahead, self.marker = job.submit_time, ahead, new_marker()
         if job.user_id != controller.uid and controller.uid != 0:
             raise CommandError(f"job {self._name} belongs to another user")
         if not job.batch_flag:
             raise CommandError(f"job {self._name} is not a batch job, so it has no directory")
         own = directory_of(job)
-        self._root, self._has_snapshot = posixpath.normpath(own or self._work_dir), bool(own)
+        self.root, self.has_snapshot = posixpath.normpath(own or self._work_dir), bool(own)
         # Only its first node has a record of a job without a snapshot.
         runs = [nodes if own else nodes[:1] for nodes in _nodes_of_runs(job, controller)]
         if not runs:
@@ -77,18 +85,21 @@ class JobDirectory:
         if node is not None and node not in names:
             raise CommandError(f"job {self._name} has a directory on {hostlist.fold_sorted(names)}, not on {node}")
         directory_name = posixpath.basename(own or "")
-        self._ends = [NodeEnd(controller, name, job.job_id, directory_name) for name in ([node] if node else names)]
+        self.ends = [
+            NodeEnd(controller, name, job.job_id, directory_name, ahead) for name in ([node] if node else names)
+        ]
         self._controller, self._runs, self._is_node_chosen = controller, runs, node is not None
-        self._latest = self._ends[: 1 if node else len(runs[0])]
+        self._latest = self.ends[: 1 if node else len(runs[0])]
+
+    def source_of(self, text: str) -> Source:
+        """Return the source for a path of the job. Raises CommandError."""
+        path = self._resolve(text)
+        return Source(*posixpath.split(self.root if path == "." else path), _names_contents(text))
 
     def download(self, text: str, destination: str, copier: Copier, guard: EditGuard, *, is_directory: bool) -> None:
         """Copy a path of the job to this host. Raises CommandError."""
-        path = self._resolve(text)
-        if path == ".":
-            source = Source(*posixpath.split(self._root), _names_contents(text))
-        else:
-            source = Source(*posixpath.split(path), _names_contents(text))
-        ends: list[NodeEnd | CopyEnd] = [*self._ends]
+        path, source = self._resolve(text), self.source_of(text)
+        ends: list[NodeEnd | CopyEnd] = [*self.ends]
         found = _find(ends, source)
         self._replace_with_copies(ends, found, source, copier)
         holders = {end: reply for end, reply in found.items() if isinstance(reply, Reply) and reply.identity}
@@ -96,7 +107,7 @@ class JobDirectory:
         first = next((end for end in ends if end in holders or end in failures), None)
         if first is None:
             if not found:
-                raise self._missing(self._ends)
+                raise self._missing(self.ends)
             nodes = hostlist.fold_sorted(end.node for end in found)
             copies = "".join(
                 f"; {end.node} is off, so this is {end.describe()}" for end in found if isinstance(end, CopyEnd)
@@ -115,13 +126,14 @@ class JobDirectory:
             )
         origin = Origin(
             submit_s=self._submit_s,
-            load_originals=cache(lambda: guard.manifests.read(first) if self._has_snapshot else {}),
+            load_originals=cache(lambda: guard.manifests.read(first) if self.has_snapshot else {}),
             locate=lambda entry: entry.partition("/")[2] if path == "." else posixpath.join(source.directory, entry),
             named_path=source.pattern,
         )
         local = LocalEnd(partial(guard.check, origin))
         try:
-            copier.copy(first, source, local, destination, is_directory=is_directory or not holders[first].is_literal)
+            is_directory = is_directory or not holders[first].is_literal
+            copier.copy(first, source, local, destination, is_directory=is_directory, marker=self.marker)
         except NodeOffError as error:
             raise CommandError(self._describe(error)) from None
 
@@ -131,17 +143,17 @@ class JobDirectory:
     ) -> None:  # fmt: skip
         """Look for the source in the copies of the nodes that are off."""
         for index, end in enumerate(ends):
-            if not (self._has_snapshot and isinstance(found.get(end), NodeOffError)):
+            if not (self.has_snapshot and isinstance(found.get(end), NodeOffError)):
                 continue
             nodes = next(nodes for nodes in self._runs if end.node in nodes)
             copies = find_directory_copies(
-                self._controller, end.node, posixpath.basename(self._root), nodes.index(end.node)
+                self._controller, end.node, posixpath.basename(self.root), nodes.index(end.node), self._ahead
             )
             # The latest run has started from the copy of an earlier one.
             is_any = nodes is self._runs[0] and not self._is_node_chosen
             if copy := next((copy for copy in copies if is_any or copy.head.labels["node"] == end.node), None):
                 del found[end]
-                ends[index] = CopyEnd(end.node, copy, self._root, copier.log)
+                ends[index] = CopyEnd(end.node, copy, self.root, copier.log)
                 found |= _find(ends[index : index + 1], source)
 
     def upload(self, text: str, destination: str, copier: Copier, *, is_directory: bool) -> None:
@@ -150,7 +162,7 @@ class JobDirectory:
         source = Source(str(local.parent), local.name, _names_contents(text))
         if not (local.name and os.path.lexists(text)):
             raise CommandError(f"cannot copy {text}: {os.strerror(errno.ENOENT if local.name else errno.EINVAL)}")
-        found, seen = _find(self._latest, Source(*posixpath.split(self._root))), set()
+        found, seen = _find(self._latest, Source(*posixpath.split(self.root))), set()
         if not found:
             raise self._missing(self._latest)
         for end in self._latest:
@@ -167,17 +179,17 @@ class JobDirectory:
 
     def _resolve(self, text: str) -> str:
         """Convert a path that is absolute or relative to the working directory to one in the job's directory."""
-        path = posixpath.relpath(posixpath.join(self._work_dir, text), self._root)
+        path = posixpath.relpath(posixpath.join(self._work_dir, text), self.root)
         if path.partition("/")[0] == "..":
-            raise CommandError(f"{text} is outside the directory of job {self._name}, {self._root}")
+            raise CommandError(f"{text} is outside the directory of job {self._name}, {self.root}")
         return path
 
     def _missing(self, ends: Sequence[NodeEnd]) -> CommandError:
         place = hostlist.fold_sorted(end.node for end in ends)
         cause = "it was deleted or is not unpacked yet"
-        if not self._has_snapshot:
+        if not self.has_snapshot:
             cause = "it was removed, or flurmd is older than 0.3 or has forgotten the job"
-        return CommandError(f"cannot find {self._root}, the directory of job {self._name}, on {place}: {cause}")
+        return CommandError(f"cannot find {self.root}, the directory of job {self._name}, on {place}: {cause}")
 
     def _describe(self, error: CommandError, relation: str = "has its directory") -> str:
         return f"job {self._name} {relation} on {error}" if isinstance(error, NodeOffError) else str(error)
@@ -209,12 +221,12 @@ def _find(ends: Sequence[_E], source: Source) -> dict[_E, Reply | CommandError]:
 
     def find(end: _E) -> Reply | CommandError:
         try:
-            return call(end, "find", source.directory, pattern=source.pattern)[0]
+            return call(end, **find_request(source))[0]
         except CommandError as error:
             return error
 
     with create_thread_pool("looks for a job's files", MAX_CONCURRENT_NODES) as pool:
-        results = zip(ends, pool.map(find, ends), strict=True)
+        results = zip(ends, pool.map(find, ends) if len(ends) > 1 else map(find, ends), strict=True)
         return {end: result for end, result in results if not isinstance(result, NoDirectoryError)}
 
 

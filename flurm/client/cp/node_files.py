@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import errno
 import time
+from functools import partial
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.nodes import describe_unreachable
+from flurm.client.read_ahead import ReadAhead
 from flurm.client.steps.node_client import NodeClient
 from flurm.util.terminal_text import sanitize_text
 from protocol.constants import MessageType
@@ -17,6 +19,7 @@ from protocol.extensions import SLOW_TIMEOUT_S, decode_reply, encode_request
 from protocol.messages import ForwardData
 from protocol.request import Reply as NodeReply
 from protocol.request import Request
+from protocol.schema import Record
 
 RETRY_S, RETRY_DELAY_S = 60.0, 0.2
 """How long a request is repeated while the gateways, or a node that has answered before, are busy or restarting."""
@@ -38,16 +41,18 @@ class NoDirectoryError(CommandError):
 class NodeFiles:
     """The connection to a node for requests that work on a user's files."""
 
-    def __init__(self, controller: ControllerClient, node: str) -> None:
-        """Prepare to send requests to the node with this name."""
-        self.node, self._controller = node, controller
+    def __init__(self, controller: ControllerClient, node: str, ahead: ReadAhead | None = None) -> None:
+        """Prepare to send requests to the node with this name, unless `ahead` has their replies."""
+        self.node, self._controller, self._ahead = node, controller, ahead
         self._client = NodeClient(controller, [node], timeout_s=SLOW_TIMEOUT_S / 6)
         self._has_answered = False
 
     def ask(self, request: Request[NodeReply], retry_s: float = RETRY_S) -> NodeReply:
         """Send a request that may be repeated, and return the reply. Raises CommandError."""
         record, deadline_s = encode_request(request), time.monotonic() + retry_s
-        while True:
+        response: Record | RpcError | None = self._ahead.answer(self.node, record) if self._ahead else None
+        is_known = response is not None
+        while not is_known:
             response = self._client.request(self.node, MessageType.REQUEST_FORWARD_DATA, record, SLOW_TIMEOUT_S)
             if not (isinstance(response, RpcError) and self._may_recover(response) and time.monotonic() < deadline_s):
                 break
@@ -71,7 +76,8 @@ class NodeFiles:
         if error.message:  # No gateway has reached the node.
             return CommandError(sanitize_text(error.message))
         if error.number == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
-            return NodeOffError(describe_unreachable(self._controller, self.node))
+            describe = partial(describe_unreachable, self._controller, self.node)
+            return NodeOffError(self._ahead.remember(("state", self.node), describe) if self._ahead else describe())
         if error.number in (Errno.ESLURM_INVALID_JOB_ID, errno.ENOENT):
             return NoDirectoryError(f"node {self.node} no longer has the job's directory")
         return CommandError(f"node {self.node}: {_NODE_ERRORS.get(error.number, error)}")

@@ -67,6 +67,22 @@ class Totals:
     failures: int = 0
 
 
+def find_request(source: Source) -> Fields:
+    """Return the request that looks for a source."""
+    return {"do": "find", "path": source.directory, "pattern": source.pattern}
+
+
+def read_request(source: Source, marker: str, name: str, cursor: list[str | int]) -> Fields:
+    """Return the request for the page of a source after a cursor. `name` is that of a `writing.Destination`."""
+    return find_request(source) | {"do": "read", "cursor": cursor, "marker": marker, "name": name}
+
+
+def read_file_request(path: str, cursor: list[str | int]) -> Fields:
+    """Return the request for a page of a file that is not copied to any destination."""
+    directory, _, name = path.rpartition("/")
+    return read_request(Source(directory, name), pages.TEMP_PREFIX, name, cursor)
+
+
 def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> tuple[Reply, bytes]:
     """Have an end perform an operation. Raises CommandError."""
     fields, data = end.execute({"do": do, "path": path, **arguments}, data)
@@ -81,9 +97,9 @@ def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> t
 
 def read_file(end: End, name: str, max_bytes: int) -> bytes:
     """Return a file below an end's directory, or as much of it as there is. Raises CommandError."""
-    content, cursor, (directory, _, name) = b"", list[str | int](), name.rpartition("/")
+    content, cursor = b"", list[str | int]()
     while True:
-        page, data = call(end, "read", directory, cursor=cursor, marker=new_marker(), pattern=name, name=name)
+        page, data = call(end, **read_file_request(name, cursor))
         content += data
         if page.cursor is None or not data or len(content) > max_bytes:
             return content
@@ -107,9 +123,11 @@ class Copier:
         self.totals.failures += 1
         self.log(text)
 
-    def copy(self, sender: End, source: Source, receiver: End, path: str, *, is_directory: bool) -> None:
+    def copy(
+        self, sender: End, source: Source, receiver: End, path: str, *, is_directory: bool, marker: str = ""
+    ) -> None:
         """Copy a source to `path`, or into it if it is, or must be, a directory. Raises CommandError."""
-        marker, is_directory = new_marker(), is_directory or source.is_contents
+        marker, is_directory = marker or new_marker(), is_directory or source.is_contents
         prepared = call(receiver, "prepare", path, marker=marker, is_directory=is_directory)[0]
         directory, name = prepared.directory, pages.CONTENTS if source.is_contents else prepared.name
         copy: Fields = {"marker": marker, "pattern": source.pattern, "name": name}
@@ -117,7 +135,7 @@ class Copier:
         unfinished: list[str] = []
         try:
             while cursor is not None:
-                page, data = call(sender, "read", source.directory, cursor=cursor, **copy)
+                page, data = call(sender, **read_request(source, marker, name, cursor))
                 if page.cursor == cursor:
                     raise CommandError("the node sent the same page twice")
                 unfinished = unfinished[-1:] + [entry.path for entry in page.entries[-1:] if _is_unfinished(entry)]

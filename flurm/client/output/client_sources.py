@@ -19,13 +19,16 @@ from pathlib import Path
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import find_holders
+from flurm.client.output import task_outputs
 from flurm.client.output.parts import Part
 from flurm.client.output.sources import NODE_UNREACHABLE, Chunk, SourceError, Sources
+from flurm.client.read_ahead import ReadAhead
 from flurm.client.steps.node_client import NodeClient
 from flurm.portable import output_file
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.job_output import CHUNK_BYTES
+from protocol.messages import ForwardData
 from protocol.schema import Record
 
 ENDED_RUN_TIMEOUT_S = 5.0
@@ -33,7 +36,9 @@ ENDED_RUN_TIMEOUT_S = 5.0
 _KILL_WAIT_S = 0.2
 
 
-def client_sources(controller: ControllerClient, timeout_s: float | None = None) -> Sources:
+def client_sources(
+    controller: ControllerClient, timeout_s: float | None = None, ahead: ReadAhead | None = None
+) -> Sources:
     """Return the sources of this process. With `timeout_s`, one that takes longer for a read is not used again.
 
     Reads raise RpcError if the nodes are reached through a gateway and none is available.
@@ -44,7 +49,8 @@ def client_sources(controller: ControllerClient, timeout_s: float | None = None)
         return NodeClient(controller, [name], timeout_s=timeout_s)
 
     def call_node(name: str, msg_type: MessageType, request: Record) -> Record | int:
-        reply = client_of(name).request(name, msg_type, request)
+        known = task_outputs.answer(ahead, name, request) if ahead and isinstance(request, ForwardData) else None
+        reply = client_of(name).request(name, msg_type, request) if known is None else known
         if not isinstance(reply, RpcError):
             return reply
         if reply.number == NODE_UNREACHABLE and reply.message:  # No gateway has asked the node.
@@ -52,7 +58,8 @@ def client_sources(controller: ControllerClient, timeout_s: float | None = None)
         return reply.number
 
     local = _LocalSource(controller.is_remote_login, lambda name: client_of(name).first_host, timeout_s)
-    return Sources(call_node, local, retries=timeout_s is None, find_holders=partial(find_holders, controller))
+    holders_of = ahead.holders if ahead else partial(find_holders, controller)
+    return Sources(call_node, local, retries=timeout_s is None, find_holders=holders_of)
 
 
 class _LocalSource:

@@ -39,11 +39,15 @@ def describe_age(time_s: float) -> str:
     return f"{age_s // unit_s} {unit}{'s' * (age_s != 1)} ago"
 
 
+def copy_request(origin: str, job_id: int, stream: str, offset: int | None) -> CopiedOutput:
+    """Return the request for the header of a copy, and for the chunk at an offset unless that is None."""
+    return CopiedOutput(origin, encode({"do": "read", "job_id": job_id, "stream": stream, "offset": offset}))
+
+
 def read_copy(ask: AskHolder, holder: str, part: Part, offset: int | None) -> tuple[OutputCopy, bytes]:
     """Return a holder's copy of a run's file, and the chunk at an offset unless that is None. Raises OSError."""
-    request = {"do": "read", "job_id": part.job.job_id, "stream": part.stream, "offset": offset}
     with suppress(ValueError, KeyError, msgspec.ValidationError):
-        fields, data = decode(ask(holder, CopiedOutput(part.host, encode(request))) or b"")
+        fields, data = decode(ask(holder, copy_request(part.host, part.job.job_id, part.stream, offset)) or b"")
         if (header := msgspec.convert(fields["header"], OutputHeader)).run >= part.run:
             return OutputCopy(holder, header), data
     raise OSError(errno.ENOENT, "it has no copy")

@@ -28,6 +28,7 @@ from flurm.client.output.paths import STREAMS, expand_job_path, job_streams, str
 from flurm.client.output.run_marks import Mark, describe_run_start, find_marks, split_at_marks
 from flurm.client.output.sources import SourceError, Sources
 from flurm.client.output.spans import OVERLAP_BYTES, Position, Span, keep_last_lines
+from flurm.client.read_ahead import ReadAhead
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState, OpenMode
 from protocol.fault_tolerance import reported_options
@@ -54,6 +55,7 @@ class OutputReader:
         self, controller: ControllerClient, streams: Sequence[str], *, tail: int | None, follows: bool,
         log: Callable[[str], None], announce: Callable[[str], None],
         fetch_latest: Callable[[JobInfo], JobInfo], fetch_runs: Callable[[JobInfo], JobRuns | None],
+        ahead: ReadAhead | None = None,
     ) -> None:  # fmt: skip
         """Prepare to read `streams`, of whose existing output only the last `tail` lines if that is given.
 
@@ -61,7 +63,7 @@ class OutputReader:
         returns a job's current record, and `fetch_runs` what the cluster has recorded of its runs.
         """
         self._controller, self._streams, self._tail, self._follows = controller, streams, tail, follows
-        self._log, self._announce = log, announce
+        self._log, self._announce, self._ahead = log, announce, ahead
         self._fetch_latest, self._fetch_recorded_runs = fetch_latest, fetch_runs
         self.unreachable_node: str | None = None
         """The node of the latest run, if it did not answer the latest request."""
@@ -154,7 +156,8 @@ class OutputReader:
         if self._run == job.restart_cnt:
             return True
         cluster = self._sibling_of(job) or self._controller
-        ended_sources, latest_sources = client_sources(cluster, ENDED_RUN_TIMEOUT_S), client_sources(cluster)
+        ended_sources = client_sources(cluster, ENDED_RUN_TIMEOUT_S)
+        latest_sources, self._ahead = client_sources(cluster, ahead=self._ahead), None  # It has no later run.
         runs = self._fetch_runs(job)
         if runs.awaits_output_start and _may_still_report(job):
             return False

@@ -16,12 +16,14 @@ from typing import Any, NamedTuple
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.copies import find_directory_copies
+from flurm.client.cp.array_download import Wanted, fetch_from_copies
 from flurm.client.cp.copy_end import CopyEnd
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES, NodeEnd
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
-from flurm.client.cp.transfer import End, call
+from flurm.client.cp.transfer import End, Source, call, read_file_request
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.expiry import directory_of
 from flurm.util.file_copy import pages
 from flurm.util.threads import create_thread_pool
@@ -97,8 +99,7 @@ def _path_in_directory(job: JobInfo) -> str:
 
 def _read_from(end: End, path: str) -> JobFile:
     """Read one file as `flurm cp` does. Raises CommandError."""
-    directory, name = posixpath.split(path)
-    page, data = call(end, "read", directory, cursor=[], marker=pages.TEMP_PREFIX, pattern=name, name=name)
+    page, data = call(end, **read_file_request(path, []))
     if not page.entries or (entry := page.entries[0]).kind != pages.FILE:
         return JobFile(error=errno.ENOENT)
     return JobFile(error=errno.EFBIG) if entry.size > MAX_FILE_BYTES else JobFile(data, entry.mtime_ns)
@@ -118,18 +119,22 @@ class _NodeReader:
         try:
             self._read_from_node()
         except NodeOffError:
-            unread = [job for job in self._tasks if job.job_id not in self._metrics]
-            with create_thread_pool("reads copies of metrics", MAX_CONCURRENT_NODES) as pool:
-                self._metrics |= zip((job.job_id for job in unread), pool.map(self._read_copy, unread), strict=True)
+            self._read_copies([job for job in self._tasks if job.job_id not in self._metrics])
         except CommandError as error:
             return {job.job_id: Metrics({}, str(error)) for job in self._tasks} | self._metrics
         return self._metrics
 
-    def _read_copy(self, job: JobInfo) -> Metrics:
+    def _read_copies(self, tasks: list[JobInfo]) -> None:
+        ahead, sources = ReadAhead(self._controller), [Source(*posixpath.split(self._path))]
+        for window in ahead.windows(tasks):
+            fetch_from_copies(ahead, [Wanted(self._node, directory_of(job) or "", sources) for job in window])
+            self._metrics |= {job.job_id: self._read_copy(job, ahead) for job in window}
+
+    def _read_copy(self, job: JobInfo, ahead: ReadAhead) -> Metrics:
         """Read the second copy of a task's directory. It lacks the files that came with the snapshot."""
         off = f"node {self._node} is off or unreachable"
         try:
-            if not (copies := find_directory_copies(self._controller, self._node, _directory_name(job), 0)):
+            if not (copies := find_directory_copies(self._controller, self._node, _directory_name(job), 0, ahead)):
                 return Metrics({}, off)
             end = CopyEnd(self._node, copies[0], directory_of(job) or "", lambda _: None)
             file = _read_from(end, self._path)

@@ -18,8 +18,8 @@ import msgspec
 from flurm.node import job_directory, output_records
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
-from flurm.node.daemon.user_file_ops import request_file_op
+from flurm.node.daemon.rpc_exchange import DeferredResponse, FileOp, Response, RpcExchange, rc_response
+from flurm.node.daemon.user_file_ops import defer_file_op, request_file_op
 from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
@@ -40,14 +40,7 @@ def serve(request: CopyFiles, exchange: RpcExchange, system: NodeSystem) -> Resp
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
-
-    def copy_as_owner() -> Response:
-        error_number, data = request_file_op(directory | {"do": "copy"}, system, request.data)
-        if error_number:
-            return rc_response(error_number)
-        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
-
-    return DeferredResponse(copy_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
+    return defer_file_op(FileOp(directory | {"do": "copy"}, request.data), system)
 
 
 def serve_many(request: ReadJobFiles, exchange: RpcExchange, system: NodeSystem) -> DeferredResponse:

@@ -11,8 +11,8 @@ from pathlib import Path
 from flurm.node import spool, usage_history
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, rc_response
-from flurm.node.daemon.user_file_ops import request_file_op
+from flurm.node.daemon.rpc_exchange import DeferredResponse, FileOp, Response, rc_response
+from flurm.node.daemon.user_file_ops import defer_file_op
 from flurm.node.output_records import build_read_request, load_paths
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
@@ -41,14 +41,6 @@ def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | Def
     paths = load_paths(spool_dir, request.job_id)
     if paths is None:
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
-
-    def read_as_owner() -> Response:
-        """Read the requested chunk as the job's owner and return the response."""
-        operation = build_read_request(spool_dir, paths, request.stream) | {"do": "read", "offset": request.offset}
-        operation |= {"for_third_party": request.for_third_party, "for_status": request.for_status}
-        error_number, data = request_file_op(operation, system)
-        if error_number:
-            return rc_response(error_number)
-        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(paths[request.stream], len(data), data))
-
-    return DeferredResponse(read_as_owner, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))
+    operation = build_read_request(spool_dir, paths, request.stream) | {"do": "read", "offset": request.offset}
+    operation |= {"for_third_party": request.for_third_party, "for_status": request.for_status}
+    return defer_file_op(FileOp(operation, reply_address=paths[request.stream]), system)

@@ -31,6 +31,7 @@ from flurm.node.daemon import (
     job_output,
     mpi,
     pid_to_job,
+    read_batch,
     registration,
     sattach,
     signal_requests,
@@ -77,6 +78,7 @@ from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
 from protocol.node_health import HealthChecks
+from protocol.read_batch import ReadBatch
 from protocol.run_messages import TimeLeft
 
 log = structlog.get_logger(__name__)
@@ -107,6 +109,10 @@ def serve_request(exchange: RpcExchange, system: NodeSystem) -> Response | Defer
     if route.access is RpcAccess.CONTROLLER:
         system.env.controllers.record_contact()
     return route.serve(exchange, system)
+
+
+def _authorize_and_serve(exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse | None:
+    return authorize_request(exchange, system) or serve_request(exchange, system)
 
 
 def _find_route(exchange: RpcExchange) -> Route | None:
@@ -342,6 +348,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     CopiedOutput: copy_service.serve_output,
     CleanDirectories: directory_cleanup.serve,
     ReadJobFiles: job_files.serve_many,
+    ReadBatch: partial(read_batch.serve, _authorize_and_serve),
 }
 ROUTES: dict[int, Route] = {
     MessageType.REQUEST_PING: Route(_ping, RpcAccess.ANYBODY),

@@ -8,9 +8,24 @@ import socket
 
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
+from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, FileOp, Response, rc_response
 from flurm.node.user_file_ops import TIMEOUT_S
 from flurm.portable.files import open_anonymous_file
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.messages.launch import ForwardData
+
+
+def defer_file_op(op: FileOp, system: NodeSystem) -> DeferredResponse:
+    """Return the response that performs an operation in the background, and has its data or its error."""
+
+    def respond() -> Response:
+        error_number, data = request_file_op(op.request, system, op.block)
+        if error_number:
+            return rc_response(error_number)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(op.reply_address, len(data), data))
+
+    return DeferredResponse(respond, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS), op)
 
 
 def request_file_op(request: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:

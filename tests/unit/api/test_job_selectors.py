@@ -180,6 +180,7 @@ def test_missing_task_output_does_not_hide_later_tasks(controller, monkeypatch, 
         return [b"there"]
 
     monkeypatch.setattr(Span, "read_new", fake_read_output)
+    monkeypatch.setattr("flurm.client.read_ahead.ReadAhead.fetch", lambda *_: None)
     with pytest.raises(CommandError, match=r"30_\[1\]"):
         job_monitor.show_outputs("30_[1-2]", controller, print, follow=False)
     assert "gone\njob 30_2:\nthere" in capsys.readouterr().out

@@ -35,6 +35,7 @@ from protocol.node_health import HealthChecks, HealthReport
 from protocol.notifications import ProbeRequest
 from protocol.personal_credentials import IssueRequest, RedeemRequest, RevokeRequest
 from protocol.quotas import QuotaRequest
+from protocol.read_batch import Item
 from protocol.run_messages import TimeLeft, TimeLeftQuery
 from protocol.versions import NEWEST
 
@@ -84,6 +85,7 @@ ON_THE_WIRE = [
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
     (table.ReadJobFiles(["job-7-ab"], "m"), "gather", b'{"directory_names":["job-7-ab"],"path":"m"}'),
+    (table.ReadBatch([Item("a", b"x")], 9), "batch", b'{"items":[["a","eA=="]],"max_bytes":9}'),
     (table.CleanDirectories(5, Request()), "clean/5",
         b'{"after":"","delete":[],"job_ids":[],"for_copies":false}'),
 ]  # fmt: skip
@@ -133,7 +135,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache"
+    names += " data cache batch"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -216,7 +218,7 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput", "data", "cache")
+CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput", "data", "cache", "batch")
 
 
 @pytest.mark.parametrize(
