@@ -352,6 +352,8 @@ class ShowFlag(IntFlag):
     SIBLING = 32
     FEDERATION = 64
     FUTURE = 128
+    STATES = 0xF00
+    """FLURM extension for a listing of jobs: the bits that hold a number of `protocol.state_filters`."""
     BLOCKED = 0x1000
     """FLURM extension for REQUEST_NODE_INFO: report the BLOCKED state flag in protocol versions before 24.11, too."""
     FAULT_TOLERANCE = 0x2000

@@ -21,6 +21,7 @@ from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
 from flurm.slurm import state_names
 from protocol import messages as wire
+from protocol import state_filters
 from protocol.constants import ShowFlag
 
 __all__ = ["Cluster"]
@@ -206,13 +207,13 @@ class Cluster:
             for info in flurm.jobs(state="pending"):
                 print(info.id, info.reason)
         """
-        matches_state = _state_filter(state)
+        matches_state, state_flags = _state_filter(state)
         uid = None if user is None else _resolve_uid(user, self.config)
         names = None if name is None else {name} if isinstance(name, str) else set(_as_string_list("name", name))
         partitions = None if partition is None else set(_as_string_list("partition", partition))
         controller = connected(self.config)
         with translate_errors(controller):
-            records = job_monitor.fetch_all_jobs(controller, uid)
+            records = job_monitor.fetch_all_jobs(controller, uid, state_flags)
         infos = (
             info
             for job in records
@@ -324,16 +325,18 @@ def _as_string_list(keyword: str, value: str | Iterable[str]) -> list[str]:
     return items
 
 
-def _state_filter(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo], bool]:
-    """Return a predicate for jobs in the given states. None selects the unfinished jobs."""
+def _state_filter(state: str | Iterable[str] | None) -> tuple[Callable[[wire.JobInfo], bool], int]:
+    """Return a predicate for jobs in the given states, and the show flags for them. None selects unfinished jobs."""
     if state is None:
-        return lambda job: not jobs.is_finished(job)
+        return lambda job: not jobs.is_finished(job), state_filters.UNFINISHED
     names = [name.upper() for name in _as_string_list("state", state)]
     if "ALL" in names:
-        return lambda job: True
-    selected = set()
+        return lambda job: True, 0
+    selected = {}
     for name in names:
         if (number := state_names.parse_job_state(name)) is None:
             raise ValueError(f"unknown job state {name!r}; use one of {state_names.JOB_STATE_NAMES.replace(',', ', ')}")
-        selected.add(state_names.format_job_state(number))
-    return lambda job: state_names.format_job_state(job.job_state) in selected
+        selected[state_names.format_job_state(number)] = number
+    return lambda job: state_names.format_job_state(job.job_state) in selected, state_filters.flags_for(
+        selected.values()
+    )

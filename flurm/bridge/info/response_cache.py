@@ -33,7 +33,7 @@ from flurm.bridge.info.job_filter import is_revoked, without_hidden_jobs
 from flurm.bridge.info.job_pages import PAGE_SIZE, JobPage, JobPages
 from flurm.bridge.info.job_records import JobRecords
 from flurm.bridge.info.job_templates import JobEncoder
-from flurm.bridge.info.jobs import UserNameLookup
+from flurm.bridge.info.jobs import UserNameLookup, wire_job_state
 from flurm.bridge.info.last_update import ChangeTracker, job_tables, node_tables, partition_tables
 from flurm.bridge.info.listing import JobListing, build_listing, encode_header
 from flurm.bridge.info.nodes import NodeInfoCache
@@ -47,6 +47,7 @@ from flurm.util.user_names import is_same_user
 from protocol.auth.k12 import body_digest, clear_digest_cache
 from protocol.chunked_body import Body, Chunk, ChunkedBody
 from protocol.constants import MessageType, ShowFlag
+from protocol.state_filters import is_listed
 from protocol.versions import Version
 
 MAX_VARIANTS = 8
@@ -81,6 +82,8 @@ class ListingFilter(NamedTuple):
     """The name that goes with `user_id`, if the jobs of another user with that uid are to be left out."""
     reader: tuple[int, str | None] | None = None
     """The uid and name of the user whose own jobs keep their command lines despite HIDE_COMMANDS."""
+    state_flags: int = 0
+    """The request's `ShowFlag.STATES`."""
 
     def select(self, cluster: Cluster, jobs: Iterable[Job], show_flags: int) -> list[Job]:
         """Return those of `jobs` that the filter and the show flags select."""
@@ -88,6 +91,8 @@ class ListingFilter(NamedTuple):
             jobs = [job for job in jobs if job.spec.user_id == user_id]
             if self.user_name is not None:
                 jobs = [job for job in jobs if is_same_user(job.spec.user_name, self.user_name)]
+        if self.state_flags:
+            jobs = [job for job in jobs if is_listed(self.state_flags, wire_job_state(job))]
         if self.skips_revoked:
             jobs = filterfalse(is_revoked, jobs)
         return list(without_hidden_jobs(cluster, jobs, show_flags, self.denied_partitions))

@@ -49,16 +49,19 @@ def _list_jobs(context: Context, show_flags: int, user_id: int | None = None) ->
     may_skip = context.cluster.federation is not None and context.version > Version.V22_05
     # Up to 22.05, operators see revoked jobs without asking for them.
     skips_revoked = may_skip and not show_flags & ShowFlag.ALL
-    show_flags = authorization.effective_show_flags(context, show_flags)
+    state_flags = show_flags & int(ShowFlag.STATES)
+    show_flags = authorization.effective_show_flags(context, show_flags - state_flags)
     if authorization.is_hidden_from_caller(context, PrivateData.JOBS):
         if not authorization.sees_only_own_jobs(context):
             jobs = context.response_cache.ordered_jobs(context.cluster, user_id)
+            jobs = ListingFilter(state_flags=state_flags).select(context.cluster, jobs, ShowFlag.ALL)
             return _jobs_response(context, [*authorization.filter_visible_jobs(context, jobs, show_flags)], show_flags)
         if user_id not in (None, context.uid):
             return _jobs_response(context, [], show_flags)
         user_id = context.uid
     denied = frozenset() if show_flags & ShowFlag.ALL else authorization.partitions_denied_to_caller(context)
     view = ListingFilter(user_id, denied, skips_revoked, context.caller_name if user_id == context.uid else None)
+    view = view._replace(state_flags=state_flags)
     if context.accepts_job_export:
         jobs = view.select(context.cluster, context.response_cache.ordered_jobs(context.cluster, user_id), show_flags)
         if len(jobs) >= job_export.MIN_JOBS:
