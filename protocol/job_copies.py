@@ -101,6 +101,8 @@ class DirectoryPlace(msgspec.Struct, frozen=True):
     """Whether the job may start without these files."""
     is_shared: bool
     problem: str
+    is_being_copied: bool = False
+    """Whether its node is up and has yet to send the last files."""
 
 
 class JobCopies(msgspec.Struct, frozen=True):

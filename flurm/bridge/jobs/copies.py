@@ -64,6 +64,7 @@ def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:
         wire.DirectoryPlace(
             item.rank, item.run, item.node, item.holder, item.made_s, copies.is_up(cluster, item.holder),
             copies.is_given_up(cluster, job, item), item.is_shared, item.problem,
+            copies.is_up(cluster, item.node) and not (item.is_final or item.problem),
         )
         for item in job.directories
     ]  # fmt: skip

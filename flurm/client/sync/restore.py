@@ -68,7 +68,7 @@ class Restorer:
         """Ask the controller where the job's files are."""
         self._controller, self._place, self._directory = controller, place, directory
         self._has_begun = False
-        self._copies = _retry(lambda: ask(controller.request, GetJobCopies(place.job_id)), CONTROLLER_TIMEOUT_S)
+        self._copies = self._ask_controller()
 
     def is_needed(self, marker: bytes) -> bool:
         """Return whether the directory, which has this marker, is new, not the newest, or possibly torn."""
@@ -115,7 +115,7 @@ class Restorer:
 
     def restore(self) -> str:
         """Bring the freshly unpacked snapshot up to date, and return the notice for the job's output."""
-        newest, node = _find_rank(self._copies, self._place), self._place.node
+        newest, node = self._wait_for_last_copy(), self._place.node
         afresh = f"this run starts from the snapshot on {node}"
         if newest is None and not self._copies.nodes_of_runs:  # The earlier runs found no room.
             return ""
@@ -153,6 +153,19 @@ class Restorer:
                 raise CopyError(errno.EAGAIN, str(error)) from None
             raise
         return head
+
+    def _ask_controller(self) -> JobCopies:
+        return _retry(lambda: ask(self._controller.request, GetJobCopies(self._place.job_id)), CONTROLLER_TIMEOUT_S)
+
+    def _wait_for_last_copy(self) -> DirectoryPlace | None:
+        """Return the newest directory. After a short run, the controller may learn of it only now."""
+        deadline_s = time.monotonic() + HOLDER_TIMEOUT_S
+        while (newest := _find_rank(self._copies, self._place)) and time.monotonic() < deadline_s:
+            if newest.node == self._place.node or not newest.is_being_copied:
+                break
+            time.sleep(RETRY_DELAY_S)
+            self._copies = self._ask_controller()
+        return newest
 
     def _call_holder(self, newest: DirectoryPlace) -> Call:
         name = directory_copy_name(self._directory.name, self._place.rank)

@@ -88,29 +88,30 @@ class DirectorySender:
             return Round(copy, replace(after, problem=copy.problem or peers.NO_HOLDER), delay_s)
         if found["state"] == "current":
             return Round(copy, replace(after, problem=found["unreadable"]), delay_s)
-        # The first run starts with an empty generation, so that losing the node at once does not make the job wait.
-        is_beginning = not (copy.is_filled or copy.run or copy.ending)
+        # The first run starts with an empty generation, so that the next can start elsewhere even if it gets no other.
+        is_beginning = not (copy.is_filled or copy.run or (copy.ending and copy.ending.is_clean))
         if not (is_beginning or (found["state"] == "due" and (copy.is_filled or copy.ending))):
             return Round(copy, after, delay_s if copy.is_filled else 0)
         started_s, reply = time.time(), self._send(copy, record, holder, outputs, is_empty=is_beginning)
         if "generation" not in reply:
             return Round(copy, after, delay_s)
         self._last_holder = "" if is_beginning else holder.name
-        after = replace(after, holder=holder.name, problem=reply["unreadable"], is_done=copy.ending is not None)
+        is_last = copy.ending is not None and not is_beginning
+        after = replace(after, holder=holder.name, problem=reply["unreadable"], is_done=is_last)
         if reply["generation"]:
             after = replace(after, generation=reply["generation"], made_s=started_s)
             self._skipped = reply.get("skipped", "")
         elif copy.ending:
             generation = copy.generation if holder.name == copy.holder else 0
             after = replace(after, generation=generation, ending=replace(copy.ending, is_torn=True))
-        return Round(copy, after, delay_s)
+        return Round(copy, after, 0 if copy.ending else delay_s)
 
     def _send(
         self, copy: DirectoryCopy, record: dict[str, Any], holder: Holder, outputs: list[str], *, is_empty: bool
     ) -> Fields:
         env, name = self._system.env, directory_copy_name(copy.name, copy.rank)
         labels = {"job_id": copy.job_id, "node": env.settings.node_name, "run": copy.run, "outputs": outputs}
-        commit = {"epoch": copy.run, "labels": labels | {"is_final": copy.ending is not None}}
+        commit = {"epoch": copy.run, "labels": labels | {"is_final": copy.ending is not None and not is_empty}}
         with Pipeline(peers.exchange_with((holder.host, holder.port), env.authority.signer, name)) as holder_call:
             holder_call({"do": "open", "owner": record["user"], "epoch": copy.run, "labels": labels}, b"")
             if is_empty:

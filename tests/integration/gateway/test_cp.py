@@ -9,6 +9,7 @@ from tests.support.hosts import laptop_lab
 from tests.support.hosts.laptop import USER, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.project import Project
+from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -127,16 +128,19 @@ def test_directory_outlasts_the_jobs_record(lab, project):
     assert project.check(f"flurm cp {job}:result .; cat result") == "kept\n"
 
 
-def test_purged_job_with_two_runs_names_the_node_that_is_off(lab, project):
-    """This comes last, because a node does not return."""
+def test_purged_job_with_two_runs_is_read_from_the_copy_of_the_latest(lab, project):
+    """This comes last, because a node does not return. Status 125 sends the retry to the other node at once."""
     lab.controllers[0].check("flurm config set min_job_age=2 job_retention=7d")
-    script = 'hostname > name; [ -n "$SLURM_RESTART_COUNT" ] || { touch first; exit 125; }'
+    script = 'hostname > name; [ -n "$SLURM_RESTART_COUNT" ] || exit 125'
     job = finish(project, f"--retries 1 --retry-delay 0 '{script}'")
     wait_until(lambda: project.run(f"flurm scontrol show job {job}").exit, TIMEOUT_S)
-    latest = project.check(f"flurm cp {job}:name {job}:first .; cat name first").strip()
-    assert f"BatchHost={latest}" in project.check(f"flurm show {job}")
+    latest = project.check(f"flurm cp {job}:name .; cat name; rm name").strip()
+    assert re.search(f"(?s)JobState=COMPLETED.*BatchHost={latest}", project.check(f"flurm show {job}"))
     earlier, off = lab.nodes if latest == "node2" else lab.nodes[::-1]
     off.power_off()
+    result = project.run(f"flurm cp {job}:name .; cat name")
+    assert result.stdout == f"{latest}\n" and f"copying from the copy on {earlier.name}" in result.stderr
+    earlier.check(f"rm -r {STORE}/job-{job}-*")
     result = project.run(f"flurm cp {job}:name .")
     assert result.exit == 1 and f"on node {latest}, which is off or unreachable" in result.stderr
     assert f"use --node {earlier.name}" in result.stderr

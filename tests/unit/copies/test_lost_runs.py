@@ -1,4 +1,4 @@
-"""When a job that returns to its node after a node failure gets the copy instead of the node's own files."""
+"""Which files the next run gets when the last one was lost, or has only just ended."""
 
 import errno
 import os
@@ -75,6 +75,22 @@ def test_directory_stays_if_its_copy_cannot_be_reached(tree, holder, is_restored
     CHANGES["half written"](tree)
     holder.before = fail
     assert not is_restored()
+
+
+def test_run_on_another_node_waits_for_the_last_copy(tree, holder, tmp_path, monkeypatch):
+    def reports():
+        yield replace(PLACE, holder="", is_being_copied=True)
+        write(tree, {"model": b"last"})
+        send_tree(str(tree), holder.call)
+        yield PLACE
+
+    places, here = reports(), tmp_path / "here"
+    here.mkdir()
+    monkeypatch.setattr(restore, "ask", lambda *_: JobCopies([next(places)], {0: ["n1"]}))
+    monkeypatch.setattr(restore, "exchange_with", lambda *_: holder.exchange)
+    monkeypatch.setattr(restore, "RETRY_DELAY_S", 0)
+    restore.Restorer(SimpleNamespace(request=None), restore.Place(1, "n3", 0), here).restore()
+    assert (here / "model").read_bytes() == b"last"
 
 
 def test_generation_names_a_file_that_it_has_left_out(tree, holder):
