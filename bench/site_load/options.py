@@ -12,6 +12,8 @@ from typing import Any
 from bench.site_load.queries import QUERIES
 
 SIDES = ("slurmctld", "flurm")
+BASELINE = "baseline"
+"""The additional side that runs another release of FLURM."""
 STAGES = {
     "throughput": ("clients", "empty", "short"),
     "site": ("wide", "node", "fill", "idle", "requests", "rest", "burst", "churn", "busy", "account", "reconfigure",
@@ -52,6 +54,7 @@ class Options:
     conf: Sequence[str] = ()
     toml: Sequence[str] = ()
     flurm: Path = Path(sys.executable).parent / "flurm"
+    against: Path | None = None
     only: str | None = None
     phases: Sequence[str] = PHASES
     runs: int = 1
@@ -61,6 +64,11 @@ class Options:
     py_spy: Path | None = None
     py_spy_rate: int = 10
     then: str | None = None
+
+    @property
+    def sides(self) -> list[str]:
+        """The sides to measure, in order."""
+        return [*([self.only] if self.only else SIDES), *[BASELINE] * bool(self.against)]
 
     @property
     def stages(self) -> list[str]:
@@ -102,8 +110,10 @@ def parse_options(argv: Sequence[str]) -> Options:
             parser.error(f"--{name.replace('_', '-')} must be positive")
     if options.sched_min_interval[1:] and options.phases[-1] != "busy":
         parser.error("with several values of --sched-min-interval, the last phase must be busy: use --phases busy")
-    if options.copies > 1 and (options.only, options.controllers) != ("flurm", 1):
-        parser.error("--copies needs --only flurm and one controller")
+    if options.copies > 1 and (options.sides, options.controllers) != (["flurm"], 1):
+        parser.error("--copies needs --only flurm and one controller, and no --against")
+    if options.against and not options.against.is_file():
+        parser.error(f"--against: {options.against} is not a flurm program")
     if options.py_spy and not options.output:
         parser.error("--py-spy needs --output")
     if options.output and options.output.exists():
@@ -164,6 +174,7 @@ def _build_parser() -> argparse.ArgumentParser:
     add("--conf", action="append", metavar="LINE", help="add a line to slurm.conf")
     add("--toml", action="append", metavar="LINE", help="add a line to flurm.toml")
     add("--flurm", type=_absolute_path, metavar="PATH", help="the flurm program (default: that of this Python)")
+    add("--against", type=_absolute_path, metavar="PATH", help="also measure this flurm program of another release")
 
     add = parser.add_argument_group("runs and results").add_argument
     add("--phases", type=_phase_list, help=f"all (default), headline, or some of {','.join(PHASES)}")

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from bench.site_load.options import LARGE_SITE, SIDES, Options
+from bench.site_load.options import BASELINE, LARGE_SITE, SIDES, Options
 from bench.site_load.results import Measurement, RunResults
 
 
@@ -55,6 +55,14 @@ WITHOUT_TARGET = {
     "CPU of the rest of the host during the load, which should be near 0": ["busy: CPU, rest of the host"],
     "`srun true` in a running job, p50 / p99": ["busy: srun, p50", "busy: srun, p99"],
 }
+MAX_REGRESSION = 0.1
+"""The share by which a figure may be worse than the baseline's."""
+COSTS = (
+    *(f"{row}, CPU per job, controller" for row in ("empty: submissions", "burst: submissions", "burst: cancellations")),
+    "short: jobs, CPU per job, controller",
+    "fill: memory",
+)
+"""The rows that are compared with the baseline besides those with a target. They vary less than the rates."""
 
 
 def median_of(runs: Sequence[RunResults], side: str, row: str) -> Measurement | None:
@@ -137,6 +145,19 @@ def large_site_table(default: Sequence[RunResults], large: Sequence[RunResults])
     return _table(["Measurement", "Default site", "Large site", "Ratio", "Target", "Met"], lines)
 
 
+def baseline_table(runs: Sequence[RunResults]) -> str:
+    """Compare FLURM with the release given by --against, in each row that both have measured."""
+    targets = [target for group in (HEADLINE | OTHER_PHASES).values() for target in group]
+    lines = []
+    for row, is_minimum in ({target.row: target.is_minimum for target in targets} | dict.fromkeys(COSTS, False)).items():
+        if (before := median_of(runs, BASELINE, row)) and (after := median_of(runs, "flurm", row)):
+            loss = before.value - after.value if is_minimum else after.value - before.value
+            met = "failed" if _has_failed(runs, row) else "yes" if loss <= MAX_REGRESSION * before.value else "no"
+            ratio = after.value / before.value if before.value else None
+            lines.append([row, format_cell([before]), format_cell([after]), format_number(ratio), met])
+    return _table(["Measurement", "Baseline", "FLURM", "Ratio", f"At most {MAX_REGRESSION:.0%} worse"], lines)
+
+
 def format_report(runs: Sequence[RunResults]) -> str:
     """Return the tables and errors for each group of runs that have the same settings."""
     sections, large_settings = [], Options(**LARGE_SITE).describe()
@@ -150,6 +171,7 @@ def format_report(runs: Sequence[RunResults]) -> str:
             _table(["Measurement", "slurmctld", "FLURM", "Ratio"], [[row, *_compare(group, [row])] for row in rows]),
             f"Site: {settings}.\nRuns: {counts}. Figures are medians over runs, and n counts the samples of all runs.",
             large_site_table(default, group) if settings == large_settings else headline_table(group),
+            baseline_table(group) if _count_runs(group, BASELINE) else "",
             f"Unplanned elections in all runs: {sum(elections):.0f}" if elections else "",
             "\n".join(f"- Failed: {run.side}, {key}: {error}" for run in group for key, error in run.errors().items()),
         ]

@@ -9,11 +9,12 @@ import os
 import signal
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
 
 from bench.site_load import phases, throughput
 from bench.site_load.driver import Driver
 from bench.site_load.isolation import set_up_namespaces
-from bench.site_load.options import STAGES, Options
+from bench.site_load.options import BASELINE, STAGES, Options
 from bench.site_load.results import load_results
 from bench.site_load.sides import Flurm, Slurm
 from bench.site_load.site import Site
@@ -105,7 +106,9 @@ def main() -> None:
     """Run the side that `run_isolated` asked for."""
     name, directory, options = set_up_namespaces()
     results = load_results([directory])[0]
-    side = (Flurm if name == "flurm" else Slurm)(Site(options, results.stage), directory)
+    if name == BASELINE:
+        options = replace(options, flurm=options.against)
+    side = (Slurm if name == "slurmctld" else Flurm)(Site(options, results.stage), directory)
     asyncio.new_event_loop().run_until_complete(run_side(Driver(side, results)))
     os._exit(0)  # Do not wait for the RPCs and commands that are still in progress.
 
