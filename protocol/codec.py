@@ -9,6 +9,7 @@ extension declines, including all error reporting.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from struct import error as StructError
 from typing import TypeVar
 
@@ -97,6 +98,14 @@ def unpack_at(record: type[_R], data: bytes, offset: int, version: int) -> tuple
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
     return _unpack(None, record, data, offset, version)
+
+
+def iter_records(record: type[_R], data: bytes, offset: int, count: int, version: int) -> Iterator[_R]:
+    """Decode `count` consecutive records one by one, starting at `offset`. Raises DecodeError."""
+    program = get_native_program(record, version) if versions.is_supported(version) else None
+    for _ in range(count):
+        value, offset = (program and program.unpack(data, offset)) or unpack_at(record, data, offset, version)
+        yield value
 
 
 def prepare(record: type[Record], version: int) -> None:

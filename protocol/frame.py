@@ -11,7 +11,8 @@ these in one step.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from io import BytesIO
 from struct import Struct
 from struct import error as StructError
 
@@ -49,6 +50,7 @@ _U32 = Struct(">I")
 _UID_GID = Struct(">II")
 _NO_AUTH = int(HeaderFlag.NO_AUTH_CRED)
 _PACK_ADDRS = int(HeaderFlag.PACK_ADDRS)
+_LARGE_FRAME_BYTES = 1 << 20
 
 
 class Forward(msgspec.Struct):
@@ -131,6 +133,27 @@ class FrameReader:
         self._check_length()
         return frame
 
+    def read_frame(self, receive: Callable[[int], bytes]) -> bytes | None:
+        """Return the next frame, or None if the stream ends first. `receive(size)` returns up to `size` more bytes."""
+        while (frame := self.next_frame()) is None:
+            if self.missing_bytes > _LARGE_FRAME_BYTES:
+                return self._read_large_frame(receive)
+            if not (data := receive(max(self.missing_bytes, 65_536))):
+                return None
+            self.feed(data)
+        return frame
+
+    def _read_large_frame(self, receive: Callable[[int], bytes]) -> bytes | None:
+        """Complete the current frame in a BytesIO, which unlike a bytearray becomes bytes without a copy."""
+        frame, missing = BytesIO(), self.missing_bytes
+        frame.write(self._buffer[4:])
+        self._buffer.clear()
+        while missing:
+            if not (data := receive(min(missing, _LARGE_FRAME_BYTES))):
+                return None
+            missing -= frame.write(data)
+        return frame.getvalue()
+
     @property
     def missing_bytes(self) -> int:
         """The number of bytes needed to complete the current frame, or its length prefix if that is partial."""
@@ -188,6 +211,13 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
     data = bytes(data)
     if (frame := _decode_frame_fast(data)) is not None:
         return frame
+    frame, offset = locate_body(data, is_request=is_request)
+    frame.body = data[offset:]
+    return frame
+
+
+def locate_body(data: bytes, *, is_request: bool = False) -> tuple[Frame, int]:
+    """Decode a frame as `decode_frame` does, but return the offset of its body instead of a copy."""
     try:
         frame, offset, body_length = _read_header(data, 0 if is_request else 0xFFFF)
         if not frame.flags & _NO_AUTH:
@@ -197,8 +227,7 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
     if body_length != len(data) - offset:
         reason = f"declared length is {body_length} bytes, but only {len(data) - offset} remain"
         raise DecodeError("frame", "body_length", offset, reason)
-    frame.body = data[offset:]
-    return frame
+    return frame, offset
 
 
 def decode_frame_head(head: bytes) -> Frame:

@@ -58,7 +58,10 @@ WITHOUT_TARGET = {
 MAX_REGRESSION = 0.1
 """The share by which a figure may be worse than the baseline's."""
 COSTS = (
-    *(f"{row}, CPU per job, controller" for row in ("empty: submissions", "burst: submissions", "burst: cancellations")),
+    *(
+        f"{row}, CPU per job, controller"
+        for row in ("empty: submissions", "burst: submissions", "burst: cancellations")
+    ),
     "short: jobs, CPU per job, controller",
     "fill: memory",
 )
@@ -149,7 +152,9 @@ def baseline_table(runs: Sequence[RunResults]) -> str:
     """Compare FLURM with the release given by --against, in each row that both have measured."""
     targets = [target for group in (HEADLINE | OTHER_PHASES).values() for target in group]
     lines = []
-    for row, is_minimum in ({target.row: target.is_minimum for target in targets} | dict.fromkeys(COSTS, False)).items():
+    for row, is_minimum in (
+        {target.row: target.is_minimum for target in targets} | dict.fromkeys(COSTS, False)
+    ).items():
         if (before := median_of(runs, BASELINE, row)) and (after := median_of(runs, "flurm", row)):
             loss = before.value - after.value if is_minimum else after.value - before.value
             met = "failed" if _has_failed(runs, row) else "yes" if loss <= MAX_REGRESSION * before.value else "no"

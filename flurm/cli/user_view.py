@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -22,6 +22,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.client.formatting import user_name
+from flurm.client.job_stream import stream_jobs
 from flurm.client.job_targets import array_task_ids
 from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
@@ -143,13 +144,14 @@ def _count_gpus(gres: str | None) -> int:
 def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:
     """Return the visible running jobs, reservations, and pending jobs for which the scheduler has a start time."""
     now_s = int(time.time())
-    until_s, waiting, rows = now_s + days * 86400, Counter[str](), []
-    open_runs = forecasts.list_open_runs(records := _visible_jobs(controller))
-    for job in records:
+    until_s, waiting, planned = now_s + days * 86400, Counter[str](), []
+    for job in _visible_jobs(controller):
         if jobs.is_pending(job) and not 0 < job.start_time < until_s:
             waiting[jobs.reason_name(job.state_reason)] += 1
         elif jobs.base_state(job) <= JobState.SUSPENDED:
-            rows.append(_job_row(job, forecasts.has_unknown_start(job, open_runs)))
+            planned.append(job)
+    open_runs = forecasts.list_open_runs(planned)  # A job that starts later cannot delay one of these.
+    rows = [_job_row(job, forecasts.has_unknown_start(job, open_runs)) for job in planned]
     request = MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()
     for item in controller.fetch(wire.ReservationInfoResponse, *request).reservation_array:
         if item.start_time < until_s and item.end_time > now_s:
@@ -169,9 +171,9 @@ def _job_row(job: wire.JobInfo, is_start_unknown: bool) -> PlanRow:
     return PlanRow(job.start_time, end, jobs.format_job_id(job), job.name, user_name(job.user_id), nodes or "", unknown)
 
 
-def _visible_jobs(controller: ControllerClient) -> list[wire.JobInfo]:
+def _visible_jobs(controller: ControllerClient) -> Iterator[wire.JobInfo]:
     """Fetch the jobs that the controller lets this user see."""
-    return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest()).jobs
+    return stream_jobs(controller, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest())
 
 
 def _visible_nodes(controller: ControllerClient) -> list[wire.NodeInfo] | None:

@@ -295,10 +295,9 @@ class ControllerClient:
         if not isinstance(body, expected):
             raise RpcError(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         if self._escapes_responses() and not _is_verbatim(expected):
-            from flurm.slurm.sanitize import transform_strings
-            from flurm.util.terminal_text import sanitize_text
+            from flurm.client.terminal_records import escape_response
 
-            transform_strings(body, sanitize_text)
+            escape_response(body)
         return body
 
     def _escapes_responses(self) -> bool:

@@ -9,7 +9,10 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import repeat
 from typing import Any, Literal, NamedTuple
+
+from flurm.util.batches import batched, map_distinct
 
 Truncation = Literal["all", "heading", "text", "reason", "nothing"]
 
@@ -19,7 +22,8 @@ class FormatField(NamedTuple):
 
     `text` takes the item, such as a job, and the command's formatting context. `truncation` selects what is truncated
     in a right-aligned column; "reason" means only text in parentheses. `trailing_mark` survives truncation.
-    `min_version` is the first protocol version with the field, if 22.05 lacks it.
+    `min_version` is the first protocol version with the field, if 22.05 lacks it. If `reads` names all the item's
+    attributes that `text` uses, items that are equal in those are formatted once.
     """
 
     header: str
@@ -27,6 +31,11 @@ class FormatField(NamedTuple):
     truncation: Truncation = "all"
     trailing_mark: str = ""
     min_version: int = 0
+    reads: tuple[str, ...] = ()
+
+    def texts(self, items: Sequence[Any], view: Any) -> list[str | None]:
+        """Return the value of each item. `view` is the command's formatting context."""
+        return map_distinct(self.text, items, self.reads, view)
 
 
 class Column(NamedTuple):
@@ -41,36 +50,42 @@ class Column(NamedTuple):
     suffix: str = ""
 
     def heading(self) -> str:
-        """Return the header, padded or truncated to the column width."""
-        return self._fit(self.field.header, self.field.truncation in ("all", "heading")) if self.field else self.suffix
-
-    def text(self, item: Any, view: Any) -> str:
-        """Return the item's value, padded or truncated to the column width.
-
-        `view` is the command's formatting context, which is passed to the field's function.
-        """
+        """Return the header, padded or truncated to the column width, with the suffix."""
         if not self.field:
             return self.suffix
-        text, truncation = self.field.text(item, view), self.field.truncation
-        return self._fit(
-            text, truncation in ("all", "text") or (truncation == "reason" and (text or "").startswith("("))
-        )
+        is_cut = self.field.truncation in ("all", "heading") or not self.right
+        return self._pattern(is_cut=False) % (self._cut(self.field.header) if is_cut else self.field.header)
 
-    def _fit(self, text: str | None, truncate: bool) -> str:
-        """Pad or cut `text` to the column width and append the suffix.
+    def cells(self, items: Sequence[Any], view: Any) -> tuple[str, Iterable[str]]:
+        """Return the column's part of the lines of `items`: a pattern for the % operator, and the values to insert."""
+        if not self.field:
+            return "%s", repeat(self.suffix, len(items))
+        texts: list[Any] = self.field.texts(items, view)
+        if None in texts:  # Match how glibc prints a NULL string.
+            null = "" if 0 < self.width < len(_NULL) and not self.right else _NULL
+            texts = [null if text is None else text for text in texts]
+        is_cut = self.field.truncation in ("all", "text") or not self.right
+        if is_cut and self.field.trailing_mark:
+            texts = list(map(self._cut, texts))
+        elif self.right and self.field.truncation == "reason":
+            texts = [self._cut(text) if text.startswith("(") else text for text in texts]
+        return self._pattern(is_cut=is_cut), texts
 
-        A right-aligned column is cut only if `truncate` is set.
-        """
-        if text is None:  # Match how glibc prints a NULL string.
-            text = "" if 0 < self.width < len(_NULL) and not self.right else _NULL
-        if not self.width:
-            return text + self.suffix
-        if len(text) > self.width and (truncate or not self.right):
-            mark = self.field.trailing_mark if self.field and text.endswith(self.field.trailing_mark) else ""
-            text = text[: self.width - len(mark)] + mark
-        return (text.rjust(self.width) if self.right else text.ljust(self.width)) + self.suffix
+    def _pattern(self, *, is_cut: bool) -> str:
+        """Return the pattern that pads a value, and with `is_cut` truncates it, and appends the suffix."""
+        width = f"{'' if self.right else '-'}{self.width}{f'.{self.width}' * is_cut}" if self.width else ""
+        return f"%{width}s{self.suffix.replace('%', '%%')}"
+
+    def _cut(self, text: str) -> str:
+        """Truncate `text` to the column width, keeping the field's trailing mark."""
+        if not 0 < self.width < len(text):
+            return text
+        mark = self.field.trailing_mark if self.field and text.endswith(self.field.trailing_mark) else ""
+        return text[: self.width - len(mark)] + mark
 
 
+BATCH_SIZE = 1000
+"""The number of lines that are formatted together, column by column."""
 _NULL = "(null)"
 _SHORT_SPEC = re.compile(r"(\.?)(\d*)(.?)(.*)", re.S)
 _LONG_SPEC = re.compile(r"(\.?)(\d*)(.*)", re.S)
@@ -149,5 +164,6 @@ def render(columns: Sequence[Column], items: Iterable[Any], view: Any, *, header
     """
     if header:
         yield "".join(column.heading() for column in columns)
-    for item in items:
-        yield "".join(column.text(item, view) for column in columns)
+    for batch in batched(items, BATCH_SIZE):
+        patterns, values = zip(*(column.cells(batch, view) for column in columns or [Column(None)]), strict=True)
+        yield from map("".join(patterns).__mod__, zip(*values, strict=True))

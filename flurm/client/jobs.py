@@ -48,6 +48,10 @@ _OVERSUBSCRIBE_NAMES = {
     int(JobShared.MCS): "MCS",
 }
 _TASK_TEXT_LIMIT = 64
+ID_READS = "job_id array_job_id array_task_id array_task_str array_max_tasks het_job_id het_job_offset"
+REASON_READS = "state_desc state_reason"
+RUN_TIME_READS = "job_state start_time end_time suspend_time pre_sus_time"
+"""The attributes that `format_job_id`, `format_reason` and `seconds_used` read."""
 
 
 def base_state(job: JobInfo) -> int:

@@ -10,17 +10,19 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-import msgspec
-
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.job_stream import checked
 from flurm.net.persistent import PersistentRpcError
+from flurm.net.rpc import lazy_job_listings
 from flurm.rest import operations, responses, versions
 from flurm.rest.calls import ApiCall, Operation, Result
 from flurm.rest.operations.accounting_queries import ENTITY_TYPES
 from flurm.rest.record_codec import Row
+from flurm.slurm.sanitize import sanitize_record
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.messages.job_info import JobInfo
 from protocol.schema import Record
 
 VERSIONS = tuple(versions.BY_NAME)
@@ -68,13 +70,13 @@ class StructuredPrinter:
         errors[:] = [error for error in errors if error.number not in _NOT_FOUND_ERRORS]
         return self.print_document(operation.response, result)
 
-    def print_jobs(self, query: Mapping[str, Any], select: Callable[[list[Any]], list[Any]]) -> int:
+    def print_jobs(self, query: Mapping[str, Any], select: Callable[[Iterable[JobInfo]], Iterable[JobInfo]]) -> int:
         """Print the controller's jobs, filtered by `select`, and return the exit status."""
         operation = self._find_operation("jobs/")
-        if (result := operations.execute(operation, self._call, dict(query))) is not None:
-            for job in result["jobs"]:
-                job.job_id = job.job_id or job.step_id.job_id
-            result["jobs"] = select(result["jobs"])
+        with lazy_job_listings():
+            result = operations.execute(operation, self._call, dict(query))
+        if result is not None:
+            result["jobs"] = select(map(_prepare_job, checked(result["jobs"])))
         return self.print_document(operation.response, result)
 
     def print_accounting_records(self, query_type: int, records: list[Any]) -> int:
@@ -90,13 +92,9 @@ class StructuredPrinter:
         """Print `result` with the schema in `rows` and return the exit status."""
         meta = responses.ResponseMeta(self._call, "", "", os.getuid(), os.getgid(), sys.argv)
         document = responses.response_entries(rows, result, meta)
+        stream = responses.stream_json if os.environ.get("SLURM_JSON") == "compact" else responses.stream_indented_json
         try:
-            if self._is_yaml:
-                sys.stdout.write(b"".join(responses.stream_yaml(document)).decode())
-            else:
-                line = b"".join(responses.stream_json(document))
-                is_compact = os.environ.get("SLURM_JSON") == "compact"
-                print((line.rstrip() if is_compact else msgspec.json.format(line)).decode())
+            sys.stdout.writelines(map(bytes.decode, (responses.stream_yaml if self._is_yaml else stream)(document)))
         finally:
             self._call.close()
         return int(bool(self._call.context.errors))
@@ -123,3 +121,10 @@ class StructuredPrinter:
             return self._controller.request(MessageType(msg_type), record, version=release)
         except RpcError as error:
             raise PersistentRpcError(error.number, error.message) from error
+
+
+def _prepare_job(job: JobInfo) -> JobInfo:
+    """Give a job of any release the `job_id` that filters read, and strings that are valid Unicode."""
+    job.job_id = job.job_id or job.step_id.job_id
+    sanitize_record(job)
+    return job

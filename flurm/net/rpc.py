@@ -10,7 +10,8 @@ import contextlib
 import selectors
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
 from typing import NamedTuple
 
 from flurm.net import transport as transports
@@ -20,14 +21,17 @@ from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth.identity import FrameSigner
 from protocol.auth.munge import ANY
 from protocol.codec import decode_body
+from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 from protocol.exchange import make_request
-from protocol.frame import Frame, FrameReader, decode_frame
+from protocol.frame import Frame, FrameReader, decode_frame, locate_body
 from protocol.schema import Record
 
 DEFAULT_TIMEOUT_S = 10.0
 REUSE_TIMEOUT_S = 0.25
 """How long a peer has to confirm an idle connection before a new one is opened."""
+
+_are_listings_lazy = ContextVar("are_listings_lazy", default=False)
 
 
 class UnreachableError(Exception):
@@ -207,6 +211,16 @@ def _reuse(address: tuple[str, int], transport: Transport, timeout_s: float) -> 
         return None
 
 
+@contextlib.contextmanager
+def lazy_job_listings() -> Iterator[None]:
+    """Within this block and thread, return each job listing as `protocol.job_listing.decode_lazily` does."""
+    token = _are_listings_lazy.set(True)
+    try:
+        yield
+    finally:
+        _are_listings_lazy.reset(token)
+
+
 def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse:
     """Decode a Slurm RPC response from `address`. A body that cannot be decoded becomes None.
 
@@ -214,6 +228,12 @@ def decode_response(data: bytes | None, address: tuple[str, int]) -> RpcResponse
     """
     if data is None:
         raise NoResponseError(f"{address[0]}:{address[1]}: closed without an answer")
+    if _are_listings_lazy.get():
+        from protocol.job_listing import decode_lazily  # Most commands list no jobs.
+
+        frame, offset = locate_body(data)
+        if frame.msg_type == MessageType.RESPONSE_JOB_INFO:
+            return RpcResponse(frame, frame.msg_type, decode_lazily(data, offset, frame.version))
     frame = decode_frame(data)
     try:
         body = decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
@@ -231,13 +251,11 @@ def receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes |
 
 
 def _receive(connection: socket.socket, deadline_s: float, reader: FrameReader) -> bytes | None:
-    while (frame := reader.next_frame()) is None:
+    def receive_some(size: int) -> bytes:
         remaining_s = deadline_s - time.monotonic()
         if remaining_s <= 0:
             raise TimeoutError("timed out waiting for a reply")
         connection.settimeout(remaining_s)
-        data = connection.recv(min(max(reader.missing_bytes, 65_536), 1 << 20))
-        if not data:
-            return None
-        reader.feed(data)
-    return frame
+        return connection.recv(size)
+
+    return reader.read_frame(receive_some)

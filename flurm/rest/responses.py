@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
 from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -17,11 +16,12 @@ from flurm.rest.calls import OMITTED, ApiCall, Result
 from flurm.rest.codecs import GROUP, TEXT, TEXTS, TIMESTAMP, U32, USER
 from flurm.rest.record_codec import ListOf, RecordCodec, Row
 from flurm.rest.request_context import RequestContext
+from flurm.util.batches import batched
 from protocol.errno import errno_text
 from protocol.versions import name as release_name
 
-CHUNK_RECORDS = 200
-"""The number of list items that are encoded in one chunk."""
+CHUNK_RECORDS = 16
+"""The number of list items that are encoded in one chunk. Larger chunks would not stay in the CPU's cache."""
 _MIN_LISTING_RECORDS = 8
 """For fewer records, setting up a listing writer takes longer than it saves."""
 _MICRO_VERSION = "5"
@@ -120,18 +120,11 @@ def response_entries(rows: Iterable[Row], result: Result | None, meta: ResponseM
 
 def _write_list(codec: ListOf, records: Iterable[Any] | None, context: RequestContext) -> Iterator[list[Any]]:
     """Yield the JSON data of a list in chunks."""
-    for chunk in _chunk_records(records):
-        if isinstance(codec.item, RecordCodec) and len(chunk) >= _MIN_LISTING_RECORDS:
-            yield list(map(codec.item.listing_writer(context), chunk))
-        else:
-            yield codec.write(chunk, context)
-
-
-def _chunk_records(records: Iterable[Any] | None) -> Iterator[list[Any]]:
-    """Yield the records in lists of at most `CHUNK_RECORDS`, so that a response can be streamed."""
-    remaining = iter(records or ())
-    while chunk := list(islice(remaining, CHUNK_RECORDS)):
-        yield chunk
+    write = None
+    for chunk in batched(records or (), CHUNK_RECORDS):
+        if write is None and isinstance(codec.item, RecordCodec) and len(chunk) >= _MIN_LISTING_RECORDS:
+            write = codec.item.listing_writer(context)
+        yield list(map(write, chunk)) if write else codec.write(chunk, context)
 
 
 def stream_json(document: Iterable[Entry]) -> Iterator[bytes]:
@@ -145,6 +138,26 @@ def stream_json(document: Iterable[Entry]) -> Iterator[bytes]:
         else:
             yield _encode_json(value)
     yield b"}\n"
+
+
+def stream_indented_json(document: Iterable[Entry]) -> Iterator[bytes]:
+    """Yield a response as chunks of JSON that is indented by two spaces."""
+    for index, (key, value) in enumerate(document):
+        yield (b",\n  " if index else b"{\n  ") + _encode_json(key) + b": "
+        if not isinstance(value, Iterator):
+            yield _indent_entry(value)
+            continue
+        separator = b"["
+        for chunk in value:
+            yield separator + _indent_entry(chunk)[1 : -len(b"\n  ]")]
+            separator = b","
+        yield b"[]" if separator == b"[" else b"\n  ]"
+    yield b"\n}\n"
+
+
+def _indent_entry(value: Any) -> bytes:
+    """Encode a value of the top-level object. A list around it gives it the right depth."""
+    return msgspec.json.format(_encode_json([value]))[len(b"[\n  ") : -len(b"\n]")]
 
 
 def _encode_json(value: Any) -> bytes:

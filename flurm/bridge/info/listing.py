@@ -6,16 +6,15 @@ A listing only refers to the records in `job_records`, so it takes 8 bytes per j
 from __future__ import annotations
 
 from collections.abc import Callable
-from struct import Struct
 from typing import NamedTuple
 
 from flurm.bridge.info.job_pages import JobPage
 from flurm.core.records.jobs import Job
 from flurm.util.throttle import LargeDict, backing_off
 from protocol.chunked_body import Body, Chunk, make_body
+from protocol.job_listing import HEADER
 
-encode_header = Struct(">Iqq").pack
-"""Encodes the record count, the update time and the time of the last backfill cycle."""
+encode_header = HEADER.pack
 
 
 class JobListing(NamedTuple):

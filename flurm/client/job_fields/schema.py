@@ -44,7 +44,8 @@ class Column(NamedTuple):
     `fmt` formats the job attribute's value, whereas `text` gets the whole job. `names` defaults to the header without
     underscores. `sort_key=True` sorts by the unformatted value and False makes the column unsortable. Jobs whose key is
     None sort last. `truncation` selects what is cut in a right-aligned column. `min_version` is the first protocol
-    version with the field, if 22.05 lacks it.
+    version with the field, if 22.05 lacks it. `reads` names the job's attributes that the text and the sort key use,
+    unless that is just the row's own.
     """
 
     header: str
@@ -55,6 +56,7 @@ class Column(NamedTuple):
     sort_key: Callable[[JobInfo, FormatContext], Any] | bool = False
     truncation: Truncation = "all"
     min_version: int = 0
+    reads: str = ""
 
     def long_names(self) -> list[str]:
         """Return the column's lowercase `-O` names."""

@@ -149,10 +149,10 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
     except RpcError as error:
         raise CommandError(f"slurm_load_partitions: {error}") from error
     if request.has("json") or request.has("yaml"):
-        from flurm.client.legacy_json import nodes_document, print_document
+        from flurm.client.legacy_json import print_nodes
 
         partitions, nodes = results[0][1]
-        print_document(nodes_document(nodes, partitions), as_yaml=request.has("yaml"))
+        print_nodes(nodes, partitions, as_yaml=request.has("yaml"))
         return
     if request.has("long") and not request.has("noheader"):
         print(format_ctime(time.time()))

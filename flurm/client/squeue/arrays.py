@@ -15,6 +15,9 @@ from flurm.client.jobs import format_id_ranges, parse_task_ids
 from protocol.constants import NO_VAL
 from protocol.messages.job_info import JobInfo
 
+ARRAY_READS = f"{jobs.ID_READS} {jobs.REASON_READS} partition name".split()
+"""The job attributes that this module uses, besides the state."""
+
 
 def expand_arrays(records: Sequence[JobInfo]) -> list[JobInfo]:
     """Return the jobs with one record per pending array task."""
@@ -36,8 +39,11 @@ def narrow_to_tasks(job: JobInfo, tasks: Collection[int]) -> JobInfo:
 
 def merge_pending_tasks(records: Sequence[JobInfo]) -> list[JobInfo]:
     """Return the jobs with each array's pending tasks merged into one record."""
-    array_keys = {_merge_key(job) for job in records if job.array_task_str and jobs.is_pending(job)}
-    singles = [job for job in records if _is_pending_task(job) and _merge_key(job) in array_keys]
+    in_arrays = [job for job in records if job.array_job_id or job.array_task_str]
+    array_keys = {_merge_key(job) for job in in_arrays if job.array_task_str and jobs.is_pending(job)}
+    singles = [job for job in in_arrays if _is_pending_task(job) and _merge_key(job) in array_keys]
+    if not singles:
+        return list(records)
     singles_by_key: dict[tuple[object, ...], list[JobInfo]] = {}
     for job in singles:
         singles_by_key.setdefault(_merge_key(job), []).append(job)

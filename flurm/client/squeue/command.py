@@ -6,7 +6,7 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 
 import msgspec
@@ -16,19 +16,23 @@ from flurm.client import cluster_selection, federation, help_lists
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.format_strings import (
+    BATCH_SIZE,
     Column,
     FormatField,
     parse_long_format,
     parse_short_format,
+    print_to_stderr,
     render,
     required_version,
 )
 from flurm.client.formatting import format_ctime
 from flurm.client.help_lists import HelpList
+from flurm.client.job_stream import keep_attributes, stream_jobs
 from flurm.client.jobs import is_pending
 from flurm.client.nodes import load_nodes
 from flurm.client.options import ParsedOptions, flag, optional_arg, parse, shows_all, with_arg
-from flurm.client.squeue.arrays import expand_arrays, merge_pending_tasks
+from flurm.client.squeue import plain_words
+from flurm.client.squeue.arrays import ARRAY_READS, expand_arrays, merge_pending_tasks
 from flurm.client.squeue.fields import (
     JOB_FIELDS_BY_LETTER,
     JOB_FIELDS_BY_NAME,
@@ -45,16 +49,17 @@ from flurm.client.squeue.filters import (
     parse_states,
     parse_users,
 )
-from flurm.client.squeue.sorting import sort_jobs, sort_latest_first, sort_steps
+from flurm.client.squeue.sorting import attributes_sorted_by, sort_jobs, sort_latest_first, sort_steps
 from flurm.client.users import current_uid
 from flurm.core.records.name_case import ascii_lower
 from flurm.slurm.state_names import JOB_STATE_NAMES
 from flurm.slurm.times import parse_seconds
+from flurm.util.batches import batched
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, sort_hostnames
 from protocol.messages.common import StepId
-from protocol.messages.job_info import JobInfo, JobInfoRequest, JobInfoResponse, UserJobsRequest
+from protocol.messages.job_info import JobInfo, JobInfoRequest, UserJobsRequest
 from protocol.messages.steps import StepInfo, StepInfoRequest, StepInfoResponse
 
 _HELP_LISTS = (
@@ -256,18 +261,25 @@ def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: boo
 
     `is_named` means that -M selected the cluster.
     """
-    view = FormatContext(time.time(), keeps_units=request.has("noconvert"))
     is_federated = cluster_selection.wants_federation("squeue", request.options, controller)
     members = (cluster_selection.federation_members(controller) if is_federated else None) or [controller]
     if request.filter.nodes is not None and not members[1:]:
         nodes = _resolve_node_names(request.filter.nodes, controller, must_exist=not is_named)
         request = replace(request, filter=replace(request.filter, nodes=nodes))
-    if request.value("json") or request.value("yaml"):
-        _print_structured(request, controller, members, is_named=is_named)
-        return
-    if request.has("json") or request.has("yaml"):
-        _print_legacy_document(request, members)
-        return
+    try:
+        if request.value("json") or request.value("yaml"):
+            _print_structured(request, controller, members, is_named=is_named)
+        elif request.has("json") or request.has("yaml"):
+            _print_legacy_document(request, members)
+        else:
+            _print_table(request, members, is_named=is_named)
+    except RpcError as error:
+        raise CommandError(f"slurm_load_jobs error: {error}") from error
+
+
+def _print_table(request: SqueueRequest, members: list[ControllerClient], *, is_named: bool) -> None:
+    """Print the jobs or steps as lines of text."""
+    view = FormatContext(time.time(), keeps_units=request.has("noconvert"))
     fields_by_name = STEP_FIELDS_BY_NAME if request.has("steps") else JOB_FIELDS_BY_NAME
     for client in members:
         client.prefer_version(
@@ -276,13 +288,14 @@ def _show(request: SqueueRequest, controller: ControllerClient, *, is_named: boo
     if request.has("steps"):
         lines = render(*build_step_table(request, _load_steps(request, members), view), header=request.header)
     else:
-        lines = render(
-            *build_job_table(request, _load_jobs(request, members, is_named=is_named), view), header=request.header
-        )
+        jobs = _load_jobs(request, members, is_named=is_named)
+        # Expanding a pattern can take any attribute.
+        records = list(jobs) if request.has("expand_patterns") else keep_attributes(jobs, _job_reads(request))
+        lines = render(*build_job_table(request, records, view), header=request.header)
     if request.has("long") and request.header:
         print(format_ctime(view.now_s))
-    for line in lines:
-        print(line)
+    for batch in batched(lines, BATCH_SIZE):
+        print("\n".join(batch))
 
 
 def _print_structured(
@@ -295,39 +308,56 @@ def _print_structured(
     is_all = request.has("all") or request.filter.selectors is not None
     if len(request.filter.selectors or ()) == 1:  # A single unknown job is an error, as in text output.
         _load_jobs(request, members, is_named=is_named)
-    if status := printer.print_jobs({"flags": "ALL"} if is_all else {}, request.filter.select):
+    if status := printer.print_jobs({"flags": "ALL"} if is_all else {}, request.filter.iter_matching):
         raise CommandError("", status)
 
 
 def _print_legacy_document(request: SqueueRequest, members: list[ControllerClient]) -> None:
     """Print the jobs, including finished ones, for --json or --yaml without a value."""
-    from flurm.client.legacy_json import jobs_document, print_document
+    from flurm.client.legacy_json import print_jobs
 
     unfiltered = SqueueRequest({"all": None, "details": None}, JobFilter())
     with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
-    print_document(jobs_document(with_ended.select(_load_jobs(unfiltered, members))), as_yaml=request.has("yaml"))
+    print_jobs(with_ended.iter_matching(_load_jobs(unfiltered, members)), as_yaml=request.has("yaml"))
+
+
+def _default_format(request: SqueueRequest) -> str:
+    formats = ("start", _START_FORMAT), ("long", _LONG_FORMAT), ("only_job_state", _STATE_FORMAT)
+    return next((text for option, text in formats if request.has(option)), _FORMAT)
+
+
+def _job_order(request: SqueueRequest) -> str:
+    return _option_or_default(request, "sort", "S" if request.has("start") else "P,t,-p")
+
+
+def _job_reads(request: SqueueRequest) -> set[str]:
+    """Return the attributes of a job that `build_job_table` and its columns read."""
+    columns = _parse_columns(
+        request, _default_format(request), JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, "", lambda _: None
+    )
+    names = {name for column in columns if column.field for name in column.field.reads}
+    names.update(ARRAY_READS, request.filter.job_reads(), attributes_sorted_by(_job_order(request)))
+    if request.has("priority"):
+        names.update(("priority", "priority_array", "priority_array_names", "priority_array_parts"))
+    if request.in_plain_words:
+        names.update(plain_words.PLAIN_READS)
+    if request.is_for_terminal:
+        from flurm.client.squeue.gpu_column import GPU_READS
+
+        names.update(GPU_READS)
+    return names
 
 
 def build_job_table(
     request: SqueueRequest, records: list[JobInfo], view: FormatContext
 ) -> tuple[list[Column], list[JobInfo], FormatContext]:
     """Return the columns, the filtered and sorted jobs, and the context for rendering."""
-    default, order = _FORMAT, "P,t,-p"
-    if request.has("start"):
-        default, order = _START_FORMAT, "S"
-    elif request.has("long"):
-        default = _LONG_FORMAT
-    elif request.has("only_job_state"):
-        default = _STATE_FORMAT
-    columns = _parse_columns(
-        request, default, JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, "squeue: error: Invalid job format specification"
-    )
+    error_prefix = "squeue: error: Invalid job format specification"
+    columns = _parse_columns(request, _default_format(request), JOB_FIELDS_BY_NAME, JOB_FIELDS_BY_LETTER, error_prefix)
     rows = request.filter.select(records)
     has_default_format = not any(map(request.has, ("format", "Format", "only_job_state")))
     if request.in_plain_words and has_default_format and rows:
-        from flurm.client.squeue.plain_words import with_plain_words
-
-        columns = with_plain_words(columns, records)
+        columns = plain_words.with_plain_words(columns, records)
     if request.is_for_terminal and has_default_format:
         from flurm.client.squeue.gpu_column import with_gpu_column
         from flurm.client.squeue.whole_names import with_whole_names
@@ -337,7 +367,7 @@ def build_job_table(
         rows = merge_pending_tasks(rows)
     if request.has("priority"):
         rows = [row for job in rows for row in _split_by_partition(job)]
-    rows = sort_jobs(sort_latest_first(rows, view), _option_or_default(request, "sort", order), view)
+    rows = sort_jobs(sort_latest_first(rows, view), _job_order(request), view)
     rows = expand_arrays(rows) if request.has("array") else rows
     return columns, [*map(_with_expanded_paths, rows)] if request.has("expand_patterns") else rows, view
 
@@ -380,11 +410,12 @@ def _parse_columns(
     fields_by_name: Mapping[str, FormatField],
     fields_by_letter: Mapping[str, FormatField],
     error_prefix: str,
+    on_error: Callable[[str], None] = print_to_stderr,
 ) -> list[Column]:
     """Return squeue's columns from `-O`, or else from `-o`, or else from the `default` format."""
     if (text := request.value("Format")) is not None:
-        return parse_long_format(text, fields_by_name, error_prefix)
-    return parse_short_format(_option_or_default(request, "format", default), fields_by_letter, error_prefix)
+        return parse_long_format(text, fields_by_name, error_prefix, on_error)
+    return parse_short_format(_option_or_default(request, "format", default), fields_by_letter, error_prefix, on_error)
 
 
 def _option_or_default(request: SqueueRequest, name: str, default: str) -> str:
@@ -400,32 +431,33 @@ def _show_flags(request: SqueueRequest) -> int:
     return int(ShowFlag.LOCAL | extra_flags)
 
 
-def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_named: bool = False) -> list[JobInfo]:
-    """Fetch the jobs for squeue from the clusters in `members`. Raises CommandError.
+def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_named: bool = False) -> Iterable[JobInfo]:
+    """Fetch the jobs for squeue from the clusters in `members`. This and reading the result can raise RpcError.
 
     A single requested job is looked up across the federation, unless --local is set or -M selected the cluster
     (`is_named`).
     """
     selectors, all_copies = request.filter.selectors, request.has("sibling")
-    try:
-        if selectors is not None and len(selectors) == 1:
-            is_local, flags = is_named or request.has("local"), _show_flags(request)
-            return federation.fetch_federated_job(
-                selectors[0].job_id, members[0], flags, is_local=is_local, all_copies=all_copies
-            )
-        return federation.load_federated_jobs(members, partial(_fetch_cluster_jobs, request), all_copies=all_copies)
-    except RpcError as error:
-        raise CommandError(f"slurm_load_jobs error: {error}") from error
+    if selectors is not None and len(selectors) == 1:
+        is_local, flags = is_named or request.has("local"), _show_flags(request)
+        return federation.fetch_federated_job(
+            selectors[0].job_id, members[0], flags, is_local=is_local, all_copies=all_copies
+        )
+    if len(members) == 1:
+        return _fetch_cluster_jobs(request, members[0])
+    return federation.load_federated_jobs(
+        members, lambda member: list(_fetch_cluster_jobs(request, member)), all_copies=all_copies
+    )
 
 
-def _fetch_cluster_jobs(request: SqueueRequest, controller: ControllerClient) -> list[JobInfo]:
+def _fetch_cluster_jobs(request: SqueueRequest, controller: ControllerClient) -> Iterator[JobInfo]:
     """Fetch one cluster's jobs, only those of one user if squeue's filter names exactly one."""
     flags, users = _show_flags(request), request.filter.users
     if users is not None and len(users - {NO_VAL}) == 1:
         (uid,) = users - {NO_VAL}
         query = UserJobsRequest(user_id=uid, show_flags=flags)
-        return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, query).jobs
-    return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, JobInfoRequest(show_flags=flags)).jobs
+        return stream_jobs(controller, MessageType.REQUEST_JOB_USER_INFO, query)
+    return stream_jobs(controller, MessageType.REQUEST_JOB_INFO, JobInfoRequest(show_flags=flags))
 
 
 def _load_steps(request: SqueueRequest, members: list[ControllerClient]) -> list[StepInfo]:

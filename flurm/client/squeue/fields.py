@@ -42,7 +42,8 @@ def _make_job_field(row: JobField, column: Column) -> FormatField:
         raw = get_value(job)
         return None if raw is None and fmt is str_or_null else fmt(raw)
 
-    return FormatField(column.header, column.text or format_value, column.truncation, min_version=column.min_version)
+    text, reads = column.text or format_value, tuple((column.reads or row.info_field).split())
+    return FormatField(column.header, text, column.truncation, min_version=column.min_version, reads=reads)
 
 
 def _make_sort_key(row: JobField, column: Column) -> Callable[[JobInfo, FormatContext], Any]:

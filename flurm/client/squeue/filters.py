@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import compress
 from typing import Any, NamedTuple
 
 import msgspec
@@ -16,6 +17,7 @@ from flurm.client.squeue.fields import format_step_info_id
 from flurm.client.users import find_uid
 from flurm.core.records.name_case import ascii_lower
 from flurm.slurm.state_names import JOB_STATE_NAMES, parse_job_state
+from flurm.util.batches import batched, map_distinct
 from flurm.util.lazy_pattern import lazy_pattern
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages.job_info import JobInfo
@@ -24,6 +26,13 @@ from protocol.messages.steps import StepInfo
 _DEFAULT_STATES = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
 _ENDING_FLAGS = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT
 ALL_STATES = -1
+_BATCH_SIZE = 200
+_READS = {
+    "users": "user_id", "excluded_uid": "user_id", "partitions": "partition", "names": "name", "accounts": "account",
+    "qos": "qos", "reservations": "resv_name", "licenses": "licenses", "nodes": "nodes",
+    "running_over_s": jobs.RUN_TIME_READS, "running_under_s": jobs.RUN_TIME_READS,
+}  # fmt: skip
+"""The job attributes that each criterion of a `JobFilter` reads."""
 
 
 class JobSelector(NamedTuple):
@@ -77,20 +86,30 @@ class JobFilter(msgspec.Struct):
 
     def select(self, records: Iterable[JobInfo]) -> list[JobInfo]:
         """Return the matching jobs, narrowing pending array records to the named tasks."""
-        return list(
-            filter(self._matches_job, records if self.selectors is None else select_jobs(records, self.selectors))
-        )
+        return list(self.iter_matching(records))
+
+    def iter_matching(self, records: Iterable[JobInfo]) -> Iterator[JobInfo]:
+        """Yield the jobs that `select` returns, reading only a few records ahead."""
+        reads = self.job_reads()
+        for batch in batched(records if self.selectors is None else select_jobs(records, self.selectors), _BATCH_SIZE):
+            yield from compress(batch, map_distinct(self._matches_job, batch, reads))
+
+    def job_reads(self) -> list[str]:
+        """Return the job attributes that the criteria read, apart from the IDs."""
+        used = (names for criterion, names in _READS.items() if getattr(self, criterion) is not None)
+        return " ".join(("job_state", *used)).split()
 
     def _matches_job(self, job: JobInfo) -> bool:
         """Return whether a job passes every squeue filter except the list of job IDs."""
         return (
             self._matches_state(job.job_state)
-            and self._matches_user(job.user_id)
+            and (self.users is None or job.user_id in self.users)
+            and (self.excluded_uid is None or job.user_id != self.excluded_uid)
             and (self.partitions is None or not self.partitions.isdisjoint((job.partition or "").split(",")))
-            and _is_allowed(self.names, _lower_or_none(job.name))
-            and _is_allowed(self.accounts, _lower_or_none(job.account))
-            and _is_allowed(self.qos, _lower_or_none(job.qos))
-            and _is_allowed(self.reservations, job.resv_name)
+            and (self.names is None or _lower_or_none(job.name) in self.names)
+            and (self.accounts is None or _lower_or_none(job.account) in self.accounts)
+            and (self.qos is None or _lower_or_none(job.qos) in self.qos)
+            and (self.reservations is None or job.resv_name in self.reservations)
             and (self.licenses is None or not self.licenses.isdisjoint(_license_names(job.licenses)))
             and (self.nodes is None or jobs.includes_any_node(job.nodes, self.nodes))
             and self._matches_run_time(job)

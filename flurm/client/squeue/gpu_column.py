@@ -6,15 +6,27 @@ import re
 
 from flurm.client.format_strings import Column, FormatField
 from flurm.client.job_fields.gpus import count_gpus
+from flurm.util.batches import map_distinct
 from protocol.constants import NO_VAL
 from protocol.messages.job_info import JobInfo
+
+GPU_READS = (
+    "tres_alloc_str",
+    "tres_req_str",
+    "tres_per_job",
+    "tres_per_node",
+    "tres_per_task",
+    "num_tasks",
+    "num_nodes",
+)
+"""The attributes that `count_job_gpus` reads."""
 
 
 def with_gpu_column(columns: list[Column], jobs: list[JobInfo]) -> list[Column]:
     """Insert the column before the last one, unless no job has GPUs."""
-    if not any(map(count_job_gpus, jobs)):
+    if not any(map_distinct(count_job_gpus, jobs, GPU_READS)):
         return columns
-    field = FormatField("GPUS", lambda job, _: str(count_job_gpus(job) or "-"), "heading")
+    field = FormatField("GPUS", lambda job, _: str(count_job_gpus(job) or "-"), "heading", reads=GPU_READS)
     return [*columns[:-1], Column(field, 4, right=True, suffix=" "), columns[-1]]
 
 

@@ -7,6 +7,11 @@ from flurm.client.format_strings import Column, FormatField
 from flurm.client.job_fields.schema import FormatContext
 from protocol.messages.job_info import JobInfo
 
+_REASON_READS = ("job_state", "nodes", "exit_code", *jobs.REASON_READS.split())
+_START_READS = ("job_state", "start_time", "eligible_time", "sched_nodes")
+PLAIN_READS = (*_REASON_READS, *_START_READS, "time_limit")
+"""The job attributes that this module reads."""
+
 
 def with_plain_words(columns: list[Column], records: list[JobInfo]) -> list[Column]:
     """Replace the columns that have codes or estimates. `records` includes the jobs that are not listed."""
@@ -14,7 +19,9 @@ def with_plain_words(columns: list[Column], records: list[JobInfo]) -> list[Colu
     def replace(field: FormatField) -> FormatField:
         if field.header == "START_TIME":
             return _with_unknown_starts(field, records)
-        return field._replace(text=_reason_or_nodes) if field.header == "NODELIST(REASON)" else field
+        return (
+            field._replace(text=_reason_or_nodes, reads=_REASON_READS) if field.header == "NODELIST(REASON)" else field
+        )
 
     return [column._replace(field=replace(column.field)) if column.field else column for column in columns]
 
@@ -36,5 +43,6 @@ def _with_unknown_starts(field: FormatField, records: list[JobInfo]) -> FormatFi
 
     open_runs = list_open_runs(records)
     return field._replace(
-        text=lambda job, view: "unknown" if has_unknown_start(job, open_runs) else field.text(job, view)
+        text=lambda job, view: "unknown" if has_unknown_start(job, open_runs) else field.text(job, view),
+        reads=_START_READS,
     )

@@ -15,7 +15,7 @@ def with_whole_names(columns: list[Column], jobs: list[JobInfo], view: FormatCon
     """Widen the columns of partition, job and user names to fit the jobs, and stop truncating them."""
 
     def widen(column: Column, field: FormatField) -> Column:
-        lengths = (min(MAX_WIDTH, len(field.text(job, view) or "")) for job in jobs)
+        lengths = (min(MAX_WIDTH, len(text or "")) for text in set(field.texts(jobs, view)))
         return column._replace(field=field._replace(truncation="nothing"), width=max([column.width, *lengths]))
 
     return [widen(item, item.field) if item.field and item.field.header in _HEADERS else item for item in columns]

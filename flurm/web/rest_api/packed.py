@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import msgspec
@@ -11,14 +10,15 @@ from flurm.bridge.info.job_export import is_export, read_export
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import UnreachableError
 from protocol.chunked_body import Body
-from protocol.codec import decode_body, decode_body_at, unpack_at
+from protocol.codec import decode_body, iter_records
 from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError
-from protocol.messages import DbdJobs, DbJob, JobInfo, PersistReply, Reroute, ReturnCode, ReturnCodeText
+from protocol.job_listing import decode_lazily
+from protocol.messages import DbdJobs, DbJob, PersistReply, Reroute, ReturnCode, ReturnCodeText
 from protocol.schema import Record
 
-_COUNT_BYTES, _HEAD_BYTES = 4, 64
+_COUNT_BYTES = 4
 _RETURN_CODE_TYPES = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 
@@ -48,10 +48,7 @@ def decode_controller_reply(reply: PackedReply, *, lazily: bool = False) -> Reco
         response = read_export(data, version)
         return response if lazily else msgspec.structs.replace(response, jobs=list(response.jobs))
     if lazily and msg_type == MessageType.RESPONSE_JOB_INFO:
-        # The body starts with the job count and ends with the jobs. A zero count decodes only the header.
-        head, first = decode_body_at(msg_type, bytes(_COUNT_BYTES) + data[_COUNT_BYTES:_HEAD_BYTES], 0, version)
-        assert head is not None
-        return msgspec.structs.replace(head, jobs=_iter_records(JobInfo, data, first, version))
+        return decode_lazily(data, 0, version)
     body = decode_body(msg_type, data, version, trailing=True)
     if msg_type in _RETURN_CODE_TYPES and isinstance(body, ReturnCode | ReturnCodeText) and body.return_code:
         code = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
@@ -71,7 +68,8 @@ def decode_accounting_reply(reply: PackedReply) -> Any:
     """
     data = bytes(reply.body)
     if reply.msg_type == DbdMessageType.DBD_GOT_JOBS and 0 < _record_count(data) < NO_VAL:
-        return msgspec.structs.replace(DbdJobs(), items=_iter_records(DbJob, data, _COUNT_BYTES, reply.version))
+        jobs = iter_records(DbJob, data, _COUNT_BYTES, _record_count(data), reply.version)
+        return msgspec.structs.replace(DbdJobs(), items=jobs)
     try:
         body = decode_body(reply.msg_type, data, reply.version)
     except DecodeError as error:
@@ -84,10 +82,3 @@ def decode_accounting_reply(reply: PackedReply) -> Any:
 def _record_count(data: bytes) -> int:
     """Return the number of records in a listing, with which its body starts."""
     return int.from_bytes(data[:_COUNT_BYTES])
-
-
-def _iter_records(record_type: type[Record], data: bytes, offset: int, version: int) -> Iterator[Record]:
-    """Decode the records of a listing one by one, starting at byte `offset`."""
-    for _ in range(_record_count(data)):
-        record, offset = unpack_at(record_type, data, offset, version)
-        yield record

@@ -4,7 +4,7 @@ import pytest
 
 from flurm.client import job_monitor, jobs
 from flurm.client.errors import CommandError
-from flurm.client.format_strings import parse_short_format
+from flurm.client.format_strings import parse_short_format, render
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue.arrays import merge_pending_tasks
@@ -84,9 +84,5 @@ def test_hetjob_output_is_that_of_first_component():
 )
 def test_narrow_right_aligned_column_truncates_text_but_not_node_lists(format_spec, state, expected):
     job = JobInfo(job_state=state, state_desc="JobHeldUser", nodes="n[1,3]", req_nodes="n[1,3]", exc_nodes="n[2,4]")
-    assert (
-        "".join(
-            column.text(job, FormatContext(0)) for column in parse_short_format(format_spec, JOB_FIELDS_BY_LETTER, "")
-        )
-        == expected
-    )
+    columns = parse_short_format(format_spec, JOB_FIELDS_BY_LETTER, "")
+    assert list(render(columns, [job], FormatContext(0), header=False)) == [expected]

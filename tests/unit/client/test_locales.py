@@ -11,7 +11,7 @@ import pytest
 from flurm.api import options
 from flurm.cli.daemons import configless
 from flurm.client.job_fields import execution
-from flurm.client.legacy_json import jobs_document, print_document
+from flurm.client.legacy_json import print_jobs
 from flurm.client.scontrol import show
 from flurm.util import utf8
 from protocol.messages import ConfigFile, ConfigResponse, JobInfo
@@ -55,7 +55,7 @@ def test_output_ignores_pythonioencoding(monkeypatch, encoding):
 def test_non_utf8_job_name_keeps_json_valid(monkeypatch):
     written = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written, "utf-8", "surrogateescape", write_through=True))
-    print_document(jobs_document([JobInfo(name="gr\udcfcn")]))
+    print_jobs([JobInfo(name="gr\udcfcn")])
     assert json.loads(written.getvalue().decode())["jobs"][0]["name"] == "gr?n"
 
 
