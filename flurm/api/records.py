@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 
 from flurm.client import job_monitor, jobs
 from flurm.client.formatting import user_name
@@ -123,7 +124,7 @@ def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
     `only` restricts the result to that task.
     """
     record_task_id = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
-    tres = dict(item.partition("=")[::2] for item in (job.tres_alloc_str or job.tres_req_str or "").split(","))
+    cpus, mem_mib = _cpus_and_memory(job.tres_alloc_str or job.tres_req_str or "")
     has_started, has_ended = bool(job.nodes) and not jobs.is_pending(job), jobs.is_finished(job)
     reason = _state_reason(job)
     for task_id in jobs.parse_task_ids(job.array_task_str) if job.array_task_str else [record_task_id]:
@@ -140,8 +141,8 @@ def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
             reason=None if reason == "None" else reason,
             exit_code=job_monitor.job_exit_status(job) if has_ended else None,
             nodes=tuple(expand(job.nodes)) if job.nodes and has_started else (),
-            cpus=int(tres.get("cpu") or job.num_cpus),
-            mem_mib=_parse_mib(tres.get("mem", "0")),
+            cpus=job.num_cpus if cpus is None else cpus,
+            mem_mib=mem_mib,
             gpus=count_job_gpus(job),
             time_limit=None if job.time_limit in (INFINITE, NO_VAL) else timedelta(minutes=job.time_limit),
             submitted=_to_datetime(job.submit_time),
@@ -184,6 +185,13 @@ def _state_reason(job: wire.JobInfo) -> str:
 def _to_datetime(since_epoch_s: int) -> datetime | None:
     """Convert a Unix timestamp to a UTC datetime, or to None if it is 0."""
     return datetime.fromtimestamp(since_epoch_s, UTC) if since_epoch_s else None
+
+
+@lru_cache(maxsize=1024)
+def _cpus_and_memory(text: str) -> tuple[int | None, int]:
+    """Return the CPUs, if any, and the MiB in a TRES string."""
+    tres = dict(item.partition("=")[::2] for item in text.split(","))
+    return int(tres["cpu"]) if tres.get("cpu") else None, _parse_mib(tres.get("mem", "0"))
 
 
 def _parse_mib(amount: str) -> int:

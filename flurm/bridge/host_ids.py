@@ -7,22 +7,26 @@ the client, so the node translates those (`flurm.node.daemon.job_user`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from flurm.core.users.index import SAME_IDS, HostView
 from flurm.slurm import name_service
+from flurm.util.batches import batched
+from flurm.util.throttle import backing_off
 from protocol import messages as wire
 from protocol.auth import Identity
-from protocol.chunked_body import Body
-from protocol.codec import decode_body
+from protocol.chunked_body import Body, iter_blocks, make_body
+from protocol.codec import decode_body, pack, unpack_at
 from protocol.constants import MessageType
+from protocol.job_listing import HEADER
 from protocol.schema import Record
 
 _R = TypeVar("_R")
 _Convert = Callable[[int], int]
+_CHUNK_RECORDS = 128
 
 
 class IdFields(NamedTuple):
@@ -104,8 +108,28 @@ def to_host(record: _R, view: HostView) -> _R:
 def reply_to_host(msg_type: int, body: Record | Body | None, version: int, view: HostView) -> Record | Body | None:
     """Like `to_host`, for a reply of the controller that may be encoded."""
     if view.differs and isinstance(body, Body) and msg_type in ENCODED_REPLIES:
+        if msg_type == MessageType.RESPONSE_JOB_INFO:
+            chunks = [tuple(batch) for batch in batched(_jobs_to_host(body, version, view), _CHUNK_RECORDS)]
+            return make_body(b"", chunks, [sum(map(len, chunk)) for chunk in chunks])
         body = decode_body(msg_type, bytes(body), version)
     return to_host(body, view)
+
+
+def _jobs_to_host(body: Body, version: int, view: HostView) -> Iterator[bytes]:
+    """Yield the header and the records of an encoded job listing with the host's ids, holding one job at a time."""
+    uids, gids, start = view.uids.changed, view.gids.changed, HEADER.size
+    for block in backing_off(iter_blocks(body)):  # A block ends with the header or with a record.
+        if start:
+            yield block[:start]
+        while start < len(block):
+            job, end = unpack_at(wire.JobInfo, block, start, version)
+            if job.user_id in uids or job.group_id in gids:
+                job.user_id, job.group_id = uids.get(job.user_id, job.user_id), gids.get(job.group_id, job.group_id)
+                yield pack(job, version)
+            else:
+                yield block[start:end]
+            start = end
+        start = 0
 
 
 def _translate(value: Any, uid: _Convert, gid: _Convert) -> Any:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from protocol.constants import JOB_STATE_BASE, NODE_STATE_BASE, JobState, JobStateFlag, NodeState, NodeStateFlag
 
 _J, _JF, _N, _NF = JobState, JobStateFlag, NodeState, NodeStateFlag
@@ -62,6 +64,7 @@ def format_job_state_compact(state: int) -> str:
     return _job_state_names(state)[1]
 
 
+@lru_cache(maxsize=256)
 def _job_state_names(state: int) -> tuple[str, str]:
     """Return the (long, short) names of a job state."""
     for flag, names in _JOB_FLAGS.items():

@@ -32,10 +32,13 @@ def with_gpu_column(columns: list[Column], jobs: list[JobInfo]) -> list[Column]:
 
 def count_job_gpus(job: JobInfo) -> float:
     """Return the GPUs that a job holds or requests. Its TRES have them only if accounting tracks gres/gpu."""
-    if match := re.search(r"(?:^|,)gres/gpu=(\d+)", job.tres_alloc_str or job.tres_req_str or ""):
+    tres = job.tres_alloc_str or job.tres_req_str or ""
+    if "gpu" in tres and (match := re.search(r"(?:^|,)gres/gpu=(\d+)", tres)):
         return int(match[1])
-    if match := re.search(r"(?:^|,)gres/milligpu=(\d+)", job.tres_alloc_str or job.tres_req_str or ""):
+    if "gpu" in tres and (match := re.search(r"(?:^|,)gres/milligpu=(\d+)", tres)):
         return int(match[1]) / 1000
+    if not (job.tres_per_job or job.tres_per_node or job.tres_per_task):
+        return 0
     tasks = 1 if job.num_tasks == NO_VAL else job.num_tasks
     per_unit = (job.tres_per_job, 1), (job.tres_per_node, job.num_nodes), (job.tres_per_task, tasks)
     return max(_count_in(text) * max(1, units) for text, units in per_unit)

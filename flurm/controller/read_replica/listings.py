@@ -3,6 +3,7 @@
 The controller authenticates the request and signs the reply, so the replica needs no key. A short body comes back as
 bytes. The replica keeps a long one and returns only its size and digest. It then gets the signed header and the
 client's socket, so the body never passes through the controller. Until then, the controller can still answer instead.
+A TLS session cannot leave its process, so the controller encrypts such a reply as the replica writes it.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import contextlib
 import secrets
 import socket
 import time
+from functools import partial
 from itertools import chain
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
@@ -29,7 +31,7 @@ from flurm.controller.rpc.manager_calls import ManagerCall, ManagerCoroutine
 from flurm.controller.rpc.routing import queried_job_ids
 from flurm.net.server.sockets import send_blocks
 from flurm.otp import OtpError
-from flurm.util.threads import hand_off_dispatcher
+from flurm.util.threads import background_thread, blocking_section, hand_off_dispatcher
 from protocol.auth.identity import Identity, Origin, TokenIdentity
 from protocol.auth.k12 import body_digest
 from protocol.chunked_body import BLOCK_BYTES, Body, ChunkedBody, iter_blocks
@@ -96,7 +98,7 @@ def serve_from_replica(
             return framer.reply(frame, *NO_CHANGE)
     query = _Query(
         frame.msg_type, request.record, context.version, context.uid, context.gid, context.caller_name, context.now_s,
-        context.client_identity, context.accepts_job_export, type(connection) is socket.socket, context.origin,
+        context.client_identity, context.accepts_job_export, isinstance(connection, socket.socket), context.origin,
     )  # fmt: skip
     try:
         answer: Answer | None = yield ManagerCall(FEEDER, Read(build_reply, (query,)))
@@ -112,7 +114,25 @@ def serve_from_replica(
     stand_in = ChunkedBody((), (body.size,))
     stand_in.digests[msg_type] = body.digest
     head, _ = framer.reply(frame, msg_type, stand_in)
-    return SENT if _lend_socket(replica, connection, body.token, head, context.config.message_timeout) else None
+    send = _lend_socket if type(connection) is socket.socket else _relay
+    return SENT if send(replica, connection, body.token, head, context.config.message_timeout) else None
+
+
+def _relay(replica: ReplicaClient, connection: socket.socket, token: str, head: bytes, timeout_s: float) -> bool:
+    """Pass a kept body from the replica to an encrypted connection. Return False if nothing was sent."""
+
+    def lend() -> None:
+        with writer:
+            _lend_socket(replica, writer, token, head, timeout_s)
+
+    hand_off_dispatcher()
+    reader, writer = socket.socketpair()
+    with reader, blocking_section():
+        background_thread("waits for the read replica's listing", lend).start()
+        blocks = iter(partial(reader.recv, BLOCK_BYTES), b"")
+        if first := next(blocks, b""):
+            send_blocks(connection, chain((first,), blocks), timeout_s)
+    return bool(first)
 
 
 def _lend_socket(replica: ReplicaClient, connection: socket.socket, token: str, head: bytes, timeout_s: float) -> bool:

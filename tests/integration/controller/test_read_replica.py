@@ -4,19 +4,25 @@ import itertools
 import os
 import re
 import signal
+import time
 from contextlib import contextmanager
 
+import msgspec
 import psutil
 import pytest
 
 from actors.read_replica.feeder import ReplicaFeeder
+from flurm import tls
+from flurm.config.managed.cache import CACHE_FILE, ClusterConfig
+from flurm.net.server.tls_connections import ServerIdentity
+from flurm.tls.issuing import issue_for_host
 from flurm.cli.debug import tree
 from flurm.client.connection import client_from_config
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr import command as sacctmgr
 from flurm.controller.read_replica import demand, listings
 from flurm.controller.read_replica.messages import FEEDER, REPLICA, Read
-from flurm.net import rpc
+from flurm.net import rpc, transport
 from flurm.otp import debug
 from flurm.otp.isolation import os_process
 from protocol import messages as wire
@@ -151,6 +157,38 @@ def test_controller_answers_if_the_replica_has_lost_a_kept_body(server, monkeypa
         server.env.read_replica, "ask", lambda f, first, *rest: ask(f, "other" if rest else first, *rest)
     )
     assert len(client(server, os.getuid()).jobs()) > JOBS
+
+
+@pytest.fixture
+def encrypted(server, tmp_path, monkeypatch):
+    """A transport that reaches the controller through TLS, as that of another host of a joined cluster does."""
+    authority = tls.CertificateAuthority.from_issued(tls.new_authority("lab", now_s=time.time(), days=1))
+    (tmp_path / "tls").mkdir()
+    (tmp_path / transport.AUTHORITIES_FILE).write_bytes(authority.pem)
+    (tmp_path / CACHE_FILE).write_bytes(msgspec.json.encode(ClusterConfig(uses_tls=True)))
+    (identity := tmp_path / "host.pem").write_bytes(issue_for_host(authority, "node", "h", now_s=time.time(), days=1))
+    monkeypatch.setattr(server.env.listener, "identity", ServerIdentity(identity, identity))
+    monkeypatch.setattr(transport, "stays_on_host", lambda connection: False)
+    yield (secure := transport.ClusterTransport(tmp_path))
+    while connection := secure.take_idle(("127.0.0.1", server.config.slurmctld_port)):
+        connection.close()
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_long_listing_reaches_a_tls_client_whose_connection_stays_open(server, encrypted, monkeypatch, is_lost):
+    ask, sent = server.env.read_replica.ask, []
+
+    def ask_and_record(function, token, *rest):
+        answer = ask(function, "other" if is_lost else token, *rest)
+        sent.append(answer.value)
+        return answer
+
+    monkeypatch.setattr(server.env.read_replica, "ask", ask_and_record)
+    user = client(server, os.getuid(), Version.V22_05)
+    response = rpc.call(user.address, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(), version=user.version,
+                        signer=user.signer, transport=encrypted)  # fmt: skip
+    assert len(response.body.jobs) > JOBS
+    assert (sent, encrypted.idle_count) == ([not is_lost], 1)
 
 
 @pytest.mark.parametrize("path", ["/", "/?user=nobody&sort=name", "/nodes", "/partitions", "/reservations", "/usage"])

@@ -103,3 +103,12 @@ def test_failure_is_listed_and_sets_the_exit_status(tmp_path, capsys):
 def test_directory_without_results_is_an_error(tmp_path):
     with pytest.raises(SystemExit, match=r"no results\.json"):
         main(["--report", str(tmp_path)])
+
+
+@pytest.mark.parametrize(("time_ms", "rate", "met"), [(110, 90, "yes"), (111, 89, "no")])
+def test_baseline_allows_a_tenth_in_the_worse_direction(time_ms, rate, met):
+    runs = [run_of("baseline", 100), run_of("flurm", time_ms)]
+    for run, value in zip(runs, (100, rate), strict=True):
+        run.rows["short: jobs, rate"] = Measurement(value, "/s")
+    table = format_report(runs).partition("At most 10% worse")[2]
+    assert table.count(f"| {met} |") == 2

@@ -3,6 +3,8 @@
 import re
 from types import SimpleNamespace
 
+import itertools
+
 import pytest
 
 from flurm.bridge import host_ids
@@ -14,6 +16,11 @@ from flurm.slurm import name_service
 from flurm.slurm.cluster_accounts import latest_accounts
 from flurm.util.user_names import NO_ACCOUNT_ID
 from protocol import messages as wire
+from protocol.chunked_body import make_body
+from protocol.codec import pack
+from protocol.constants import MessageType
+from protocol.job_listing import HEADER
+from protocol.versions import NEWEST, Version
 from protocol.auth.authenticator import UserNameConflict
 from protocol.auth.identity import Identity, Origin
 from protocol.schema import Record
@@ -99,6 +106,18 @@ def test_request_and_reply_have_the_ids_of_the_senders_host(users):
     cached = wire.JobInfoResponse(jobs=[wire.JobInfo(user_id=ALICE, group_id=1100)])
     assert host_ids.to_host(cached, view).jobs == [wire.JobInfo(user_id=BOB, group_id=1200)]
     assert cached.jobs[0].user_id == ALICE
+
+
+@pytest.mark.parametrize("version", [Version.V22_05, NEWEST])
+@pytest.mark.parametrize("count", [0, 3, 2400])
+def test_encoded_job_listing_gets_the_ids_of_the_senders_host(users, version, count):
+    view = host_ids.view_of(users.translate(sender("alice", BOB)))
+    owners = itertools.cycle([(ALICE, 1100), (0, 0), (0, 1100)])
+    jobs = [wire.JobInfo(name="x" * 200, user_id=uid, group_id=gid) for uid, gid in itertools.islice(owners, count)]
+    chunks = [(pack(job, version),) for job in jobs]
+    body = make_body(HEADER.pack(count, 5, 6), chunks, [len(record) for (record,) in chunks])
+    expected = host_ids.to_host(wire.JobInfoResponse(count, 5, 6, jobs), view)
+    assert bytes(host_ids.reply_to_host(MessageType.RESPONSE_JOB_INFO, body, version, view)) == pack(expected, version)
 
 
 def test_user_whom_a_host_lacks_is_not_shown_as_its_account_with_that_uid(users):
