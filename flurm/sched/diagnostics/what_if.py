@@ -32,7 +32,7 @@ from flurm.sched.partition_access import GroupLookup, admit_queue
 from flurm.sched.plan import RECHECK_INTERVAL_S, Plan
 from flurm.sched.policies import Backfill, Policy
 from flurm.sched.priority import decay
-from flurm.sched.queue import queue_order, unpacked
+from flurm.sched.queue import PendingQueue, unpacked
 
 _BLOCKING_PROGRAMS = {RESUME, SUSPEND, RESUME_FAIL, *(each.value for each in BufferFunction)}
 """The program kinds started during a simulation that jobs or nodes wait for."""
@@ -84,6 +84,7 @@ class WhatIfSimulation:
             if isinstance(policy, Policy):
                 policy.use_controller_defaults()
         self._run_times_s: dict[int, int] = {}
+        self._last_queue: PendingQueue | None = None
         self._simulate_effects(outstanding_effects(cluster))
         self._finish_programs({run.kind for run in cluster.programs.values()})
 
@@ -228,7 +229,9 @@ class WhatIfSimulation:
 
     def _schedule(self) -> bool:
         """Run and apply one scheduling cycle. Return whether its preemptions call for another."""
-        cluster, order, _ = admit_queue(self.cluster, queue_order(self.cluster, self.now_s), self._groups_of)
+        known, now_s = self._last_queue, self.now_s
+        self._last_queue = known.advance(self.cluster, now_s) if known else PendingQueue(self.cluster, now_s)
+        cluster, order, _ = admit_queue(self.cluster, self._last_queue.order, self._groups_of)
         self.plan = next(filter(None, (policy.plan(cluster, unpacked(order), self.now_s) for policy in self._policies)))
         before = self.cluster.jobs
         command = self.plan.command(cluster, self.now_s)
