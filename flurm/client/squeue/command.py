@@ -31,7 +31,6 @@ from flurm.client.job_stream import keep_attributes, stream_jobs
 from flurm.client.jobs import is_pending
 from flurm.client.nodes import load_nodes
 from flurm.client.options import ParsedOptions, flag, optional_arg, parse, shows_all, with_arg
-from flurm.client.squeue import plain_words
 from flurm.client.squeue.arrays import ARRAY_READS, expand_arrays, merge_pending_tasks
 from flurm.client.squeue.fields import (
     JOB_FIELDS_BY_LETTER,
@@ -340,7 +339,9 @@ def _job_reads(request: SqueueRequest) -> set[str]:
     if request.has("priority"):
         names.update(("priority", "priority_array", "priority_array_names", "priority_array_parts"))
     if request.in_plain_words:
-        names.update(plain_words.PLAIN_READS)
+        from flurm.client.squeue.plain_words import PLAIN_READS
+
+        names.update(PLAIN_READS)
     if request.is_for_terminal:
         from flurm.client.squeue.gpu_column import GPU_READS
 
@@ -357,7 +358,9 @@ def build_job_table(
     rows = request.filter.select(records)
     has_default_format = not any(map(request.has, ("format", "Format", "only_job_state")))
     if request.in_plain_words and has_default_format and rows:
-        columns = plain_words.with_plain_words(columns, records)
+        from flurm.client.squeue.plain_words import with_plain_words
+
+        columns = with_plain_words(columns, records)
     if request.is_for_terminal and has_default_format:
         from flurm.client.squeue.gpu_column import with_gpu_column
         from flurm.client.squeue.whole_names import with_whole_names

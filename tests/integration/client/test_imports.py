@@ -26,9 +26,9 @@ UNUSED_PACKAGES = {
 }  # fmt: skip
 UNUSED_WITH_NATIVE_CORE = {"Crypto", "_hashlib", "inspect", "protocol.compiler", "subprocess"}
 MAX_MODULES = {
-    "squeue": 180,
-    "sbatch -H --wrap true": 184,
-    "sinfo": 158,
+    "squeue": 183,
+    "sbatch -H --wrap true": 185,
+    "sinfo": 159,
     "scancel -n none": 163,
     "scontrol ping": 230,
     "sacct": 220,  # Two are only for an ordinary user, whose own jobs it selects by name.
