@@ -122,6 +122,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         if isinstance(previous, CycleStatistics):  # Counters must not decrease across a restart.
             state.statistics = msgspec.structs.replace(previous, trouble=None)
         self.system.env.published.cycles = state.statistics
+        self.system.env.published.batched_nodes = None
         state.timer = self.send_after(state.interval_s, "timer")
         self.cast(self.pid, m.StateChanged())
         return Ok(state)
@@ -160,6 +161,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         """
         match message:
             case "cycle":
+                self.system.env.published.batched_nodes = None
                 state.cycle_scheduled, state.batch_timer, state.rerun = False, None, state.proposing
                 if not state.proposing:
                     self._run_cycle(state)
@@ -214,12 +216,18 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def _request_cycle(self, state: State) -> None:
         """Schedule a cycle for now, or for the end of the cooldown or batching delay."""
-        is_full = state.planned is not None and state.planned.nodes is self.system.env.published.cluster.nodes
+        published = self.system.env.published
+        nodes, published.batched_nodes = published.cluster.nodes, None
+        is_full = state.planned is not None and state.planned.nodes is nodes
         should_batch = is_full and state.pacing.batch_until_s > state.pacing.resume_s
         if state.batch_timer is not None and not should_batch and self.cancel_timer(state.batch_timer) is not None:
             state.cycle_scheduled, state.batch_timer = False, None
-        if state.cycle_scheduled:
-            return
+        if not state.cycle_scheduled:
+            self._schedule_cycle(state, should_batch=should_batch)
+        if should_batch and state.batch_timer is not None:
+            published.batched_nodes = nodes
+
+    def _schedule_cycle(self, state: State, *, should_batch: bool) -> None:
         state.cycle_scheduled = True
         delay_s = (state.pacing.batch_until_s if should_batch else state.pacing.resume_s) - self.monotonic_s()
         if self.system.whereis(PLUGIN_SUP) is None:
@@ -235,6 +243,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
         An exception that keeps recurring is suppressed and gives an empty report.
         """
+        self.system.env.published.batched_nodes = None  # The cycle changes the pacing.
         with self.system.env.failures.guard("scheduling cycles"):
             return self._plan(state, force)
         self._record_failed_cycle(state)

@@ -242,13 +242,13 @@ class StateManager(GenServer[ControllerEnvironment]):
         """Decode the command in a Raft entry. Stop the controller and raise if it needs a newer release."""
         return self._read_or_stop(lambda: commands.decode(entry.payload))
 
-    def _store_blobs(self, command: commands.AnyCommand) -> None:
-        """Store the job scripts and environments that a command carries. Raises StorageError.
+    def _store_blobs(self, *batch: commands.AnyCommand) -> None:
+        """Store the job scripts and environments that commands carry, with one write. Raises StorageError.
 
         Each comes with the first command that needs it, so it is durable in the log. The store syncs it before a
         snapshot allows that part of the log to be deleted.
         """
-        if blobs := commands.get_blobs(command):
+        if blobs := {digest: blob for command in batch for digest, blob in commands.get_blobs(command).items()}:
             self.system.env.store.blobs.stage(blobs)
 
     def _sync_configuration(self, state: State, force: bool = False) -> None:
@@ -363,6 +363,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         replies: list[tuple[Sender, Reply]] = []
         configured, started_s = False, self.monotonic_s()
         defers, previous_index = self.system.env.deferred_history.should_defer, state.index
+        self._store_blobs(*[token.command for token in tokens if isinstance(token, m.Proposal)])
         for entry, token in zip(entries, tokens, strict=True):
             # If the recovered snapshot was written after a restarted consensus read its storage, the snapshot's entries
             # are committed again.
@@ -387,8 +388,10 @@ class StateManager(GenServer[ControllerEnvironment]):
                     )
             if entry.kind is not EntryKind.COMMAND:
                 continue
-            command = token.command if isinstance(token, m.Proposal) else self._decode_command(entry)
-            self._store_blobs(command)
+            if isinstance(token, m.Proposal):
+                command = token.command
+            else:
+                self._store_blobs(command := self._decode_command(entry))
             outcome = self._apply_command(
                 cluster, command, entry.index, is_new=entry.index > published_index, defers=defers
             )
@@ -473,7 +476,8 @@ class StateManager(GenServer[ControllerEnvironment]):
                     for_nodes.append(effect)
         if for_nodes:
             self.cast(NODE_AGENT, m.ExecuteEffects(tuple(for_nodes)))
-        if schedule:
+        # Waking the engine's thread for each commit of a burst would cost the dispatcher the GIL each time.
+        if schedule and (published := self.system.env.published).batched_nodes is not published.cluster.nodes:
             self.cast(SCHEDULER, m.StateChanged())
         if for_siblings:
             self.cast(FEDERATION_MANAGER, m.StateChanged())

@@ -188,6 +188,8 @@ class Published:
     verdicts: Mapping[int, PendingReason] = {}
     cycles: CycleTimes | None = None
     """Set by the scheduler engine."""
+    batched_nodes: object = None
+    """While the cluster has this table of nodes, the engine has a timer for its next cycle and needs no notice."""
     job_counts: JobCountCache
     """The job counts behind /metrics and /health. Updated by their readers and swept by the health checker."""
     health: dict[str, Any] = {"status": "starting"}

@@ -109,9 +109,9 @@ def followers_store_no_scripts(patch: Patch) -> None:
     """Make followers discard job scripts and environments."""
     original = StateManager._store_blobs
 
-    def store_blobs(self: Any, command: Any) -> None:
-        if self.system.env.published.is_active_leader or not isinstance(command, SubmitJob):
-            original(self, command)
+    def store_blobs(self: Any, *batch: Any) -> None:
+        is_leader = self.system.env.published.is_active_leader
+        original(self, *(command for command in batch if is_leader or not isinstance(command, SubmitJob)))
 
     patch.setattr(StateManager, "_store_blobs", store_blobs)
 

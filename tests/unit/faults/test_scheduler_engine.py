@@ -248,8 +248,10 @@ def test_submissions_to_full_cluster_are_batched_until_node_changes(monkeypatch)
         change(next_job_id=2)
         with pytest.raises(queue.Empty):
             env.asked.get(timeout=0.2)
+        wait_until(lambda: env.published.batched_nodes is env.published.cluster.nodes)
         change(nodes=Map(n1=Node("n1", 0)))
         assert wait_for_cycle(env, system)
+        assert env.published.batched_nodes is None
     finally:
         system.stop()
 
