@@ -208,6 +208,8 @@ async def busy(driver: Driver) -> None:
         if QUERIES[name].lists_all_jobs and name != REST_QUERY:
             outcome = await driver.query(name)
             driver.record(f"{name}, before the load", outcome.seconds * 1000, "ms", outcome.error)
+    outcome = await run(as_user(0, str(await side.install_clients() / "squeue")), driver.request_timeout_s)
+    driver.record("own squeue, before the load", outcome.seconds * 1000, "ms", outcome.error)
     load = asyncio.create_task(SteadyLoad(driver, driver.options.seconds, is_busy=True).run())
     while not load.done():  # A child may exit before its peak could be read.
         memory_samples_mib.append(await asyncio.to_thread(side.controller_memory_mib))

@@ -26,6 +26,7 @@ class Target(NamedTuple):
 LATENCIES = {"job end to next start": "Job end to next start", "submission to start": "Submission to start"}
 LARGE_SITE_LIMIT = 3
 """The limit on the large site's median start latency, as a multiple of FLURM's on the default site."""
+LARGE_SQUEUE_MS = 5000
 HEADLINE = {
     "Submissions into the full queue, 8 clients": [Target("burst: submissions, rate", 1.2, is_minimum=True)],
     "Submissions into an empty queue, 8 clients": [Target("empty: submissions, rate", 0.9, is_minimum=True)],
@@ -145,6 +146,9 @@ def large_site_table(default: Sequence[RunResults], large: Sequence[RunResults])
         before, after = (median_of(runs, "flurm", f"busy: squeue, {row}") for runs in (default, large))
         met = "yes" if after and not after.error else "no"
         lines.append([label, format_cell([before]), format_cell([after]), "", "answers", met])
+    before, after = (median_of(runs, "flurm", "busy: own squeue, before the load") for runs in (default, large))
+    met = "-" if after is None else "failed" if after.error else "yes" if after.value <= LARGE_SQUEUE_MS else "no"
+    lines.append(["Own `squeue`", format_cell([before]), format_cell([after]), "", f"≤ {LARGE_SQUEUE_MS:,} ms", met])
     return _table(["Measurement", "Default site", "Large site", "Ratio", "Target", "Met"], lines)
 
 
