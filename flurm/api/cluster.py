@@ -17,8 +17,10 @@ from flurm.api.options import Command, OptionValue, build_job_description, check
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.api.validation import require_int
 from flurm.client import job_monitor, jobs, submit_retry
+from flurm.client.job_stream import checked
 from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
+from flurm.net.rpc import lazy_job_listings
 from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol import state_filters
@@ -212,15 +214,15 @@ class Cluster:
         names = None if name is None else {name} if isinstance(name, str) else set(_as_string_list("name", name))
         partitions = None if partition is None else set(_as_string_list("partition", partition))
         controller = connected(self.config)
-        with translate_errors(controller):
+        with translate_errors(controller), lazy_job_listings():
             records = job_monitor.fetch_all_jobs(controller, uid, state_flags)
-        infos = (
-            info
-            for job in records
-            if matches_state(job) and (names is None or job.name in names)
-            if partitions is None or partitions.intersection((job.partition or "").split(","))
-            for info in job_infos(job)
-        )
+            infos = [
+                info
+                for job in checked(records)
+                if matches_state(job) and (names is None or job.name in names)
+                if partitions is None or partitions.intersection((job.partition or "").split(","))
+                for info in job_infos(job)
+            ]
         return sorted(infos, key=lambda info: (info.id, info.task_id or 0))
 
     def nodes(self) -> list[NodeInfo]:

@@ -13,18 +13,18 @@ import pytest
 
 from actors.read_replica.feeder import ReplicaFeeder
 from flurm import tls
-from flurm.config.managed.cache import CACHE_FILE, ClusterConfig
-from flurm.net.server.tls_connections import ServerIdentity
-from flurm.tls.issuing import issue_for_host
 from flurm.cli.debug import tree
 from flurm.client.connection import client_from_config
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr import command as sacctmgr
+from flurm.config.managed.cache import CACHE_FILE, ClusterConfig
 from flurm.controller.read_replica import demand, listings
 from flurm.controller.read_replica.messages import FEEDER, REPLICA, Read
 from flurm.net import rpc, transport
+from flurm.net.server.tls_connections import ServerIdentity
 from flurm.otp import debug
 from flurm.otp.isolation import os_process
+from flurm.tls.issuing import issue_for_host
 from protocol import messages as wire
 from protocol.auth import Signer
 from protocol.constants import NO_VAL, MessageType

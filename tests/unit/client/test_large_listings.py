@@ -88,7 +88,10 @@ def test_every_column_declares_what_it_reads():
 )  # fmt: skip
 def test_reduced_records_give_the_listing_of_whole_ones(line, is_for_terminal, capsys, monkeypatch):
     monkeypatch.setattr("time.time", lambda: NOW_S)
-    controller, options = ListingController(varied_jobs(60)), dict.fromkeys(("is_for_terminal", "in_plain_words"), is_for_terminal)
+    controller, options = (
+        ListingController(varied_jobs(60)),
+        dict.fromkeys(("is_for_terminal", "in_plain_words"), is_for_terminal),
+    )
     request = msgspec.structs.replace(squeue.parse_request(line.split()), **options)
     whole = controller.request(MessageType.REQUEST_JOB_INFO).jobs
     expected = list(render(*squeue.build_job_table(request, whole, FormatContext(NOW_S))))

@@ -1,9 +1,8 @@
 """A controller turns the names for which hosts vouch into cluster ids, and speaks each host's ids in messages."""
 
+import itertools
 import re
 from types import SimpleNamespace
-
-import itertools
 
 import pytest
 
@@ -16,14 +15,14 @@ from flurm.slurm import name_service
 from flurm.slurm.cluster_accounts import latest_accounts
 from flurm.util.user_names import NO_ACCOUNT_ID
 from protocol import messages as wire
+from protocol.auth.authenticator import UserNameConflict
+from protocol.auth.identity import Identity, Origin
 from protocol.chunked_body import make_body
 from protocol.codec import pack
 from protocol.constants import MessageType
 from protocol.job_listing import HEADER
-from protocol.versions import NEWEST, Version
-from protocol.auth.authenticator import UserNameConflict
-from protocol.auth.identity import Identity, Origin
 from protocol.schema import Record
+from protocol.versions import NEWEST, Version
 from tests.support.core.directory import account, report
 from tests.support.core.world import ALICE, BOB, World
 
