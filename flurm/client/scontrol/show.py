@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
@@ -15,6 +15,7 @@ from flurm.client.abbreviations import lookup_keyword, primary_keywords
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.hints import did_you_mean
+from flurm.client.job_stream import stream_jobs
 from flurm.client.nodes import load_nodes, resolve_node_address
 from flurm.client.preempt_mode import inherit_preempt_mode
 from flurm.client.raw_job_ids import resolve_raw_job_id
@@ -88,25 +89,22 @@ def _load_error(call: str, error: RpcError, settings: ShowOptions) -> CommandErr
 def _show_jobs(target: str | None, settings: ShowOptions, controller: ControllerFactory) -> int:
     """Run `scontrol show job` for the job ID `target`, or for all jobs; return the exit status."""
     selector = _parse_selector(target)
+    threads = None
     try:
         records = _load_jobs(selector, settings, controller())
+        for job in records if selector is None else select_jobs(records, [selector]):
+            if threads is None:
+                threads = _load_threads_per_core(controller()) if settings.details else {}
+            text = format_job(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)
+            sys.stdout.write(text)
     except RpcError as error:
         raise _load_error("slurm_load_jobs", error, settings) from error
-    if selector is not None:
-        records = list(select_jobs(records, [selector]))
-    if not records:
-        if selector is not None:
-            settings.notice(f"Job {target} not found")
-            return 1
-        settings.notice("No jobs in the system")
-    threads = _load_threads_per_core(controller()) if settings.details and records else {}
-    for job in records:
-        text = format_job(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)
-        sys.stdout.write(text)
-    return 0
+    if is_empty := threads is None:
+        settings.notice("No jobs in the system" if selector is None else f"Job {target} not found")
+    return int(is_empty and selector is not None)
 
 
-def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: ControllerClient) -> list[JobInfo]:
+def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: ControllerClient) -> Iterable[JobInfo]:
     """Fetch one job's records, or all jobs, from the clusters that scontrol's options select.
 
     Raises RpcError.
@@ -125,8 +123,10 @@ def _load_jobs(selector: JobSelector | None, settings: ShowOptions, controller: 
         else []
     )
     request, msg_type = JobInfoRequest(show_flags=flags), MessageType.REQUEST_JOB_INFO
+    if not members:
+        return stream_jobs(controller, msg_type, request)
     return federation.load_federated_jobs(
-        members or [controller],
+        members,
         lambda client: client.fetch(JobInfoResponse, msg_type, request).jobs,
         all_copies=all_copies,
     )
