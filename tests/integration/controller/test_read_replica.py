@@ -188,6 +188,7 @@ def test_long_listing_reaches_a_tls_client_whose_connection_stays_open(server, e
     response = rpc.call(user.address, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(), version=user.version,
                         signer=user.signer, transport=encrypted)  # fmt: skip
     assert len(response.body.jobs) > JOBS
+    wait_until(lambda: sent)  # The client can have the reply before the replica reports on it.
     assert (sent, encrypted.idle_count) == ([not is_lost], 1)
 
 

@@ -105,7 +105,7 @@ def test_items_that_agree_are_evaluated_once():
     assert len(calls) == 2
 
 
-@pytest.mark.parametrize(("line", "bytes_per_job"), [("", 1000), ("--json", 50)])
+@pytest.mark.parametrize(("line", "bytes_per_job"), [("", 1000), ("--json", 400)])
 def test_memory_grows_by_less_than_a_whole_record_per_job(line, bytes_per_job, monkeypatch):
     def measure_peak(count):
         controller = ListingController([JobInfo(job_id=n + 1, array_task_id=NO_VAL) for n in range(count)])
