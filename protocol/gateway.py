@@ -18,6 +18,8 @@ from protocol.personal_credentials import Label
 DEFAULT_PORT = 6814
 SOCKET_NAME = "gateway.sock"
 """The gateway's socket in the state directory of a controller that has no `gateway_port`."""
+KEEP_ALIVE_S = 120
+"""How long a gateway keeps an idle connection open."""
 SERVER_NAME = "gateway.flurm.invalid"
 """The name in the certificate of every gateway. Clients trust only the cluster's CA, so any address can be used."""
 CLUSTER_SCHEME, PERSONAL_SCHEME = "Slurm", "Bearer"

@@ -19,7 +19,7 @@ from flurm.config.records import Config
 from flurm.controller.gateway.messages import Serve
 from flurm.net import transport
 from flurm.otp import GenServer, NoReply, Ok, Stop
-from protocol.gateway import SERVER_NAME
+from protocol.gateway import KEEP_ALIVE_S, SERVER_NAME
 from protocol.tunnels import CHUNK_BYTES
 
 if TYPE_CHECKING:
@@ -77,7 +77,9 @@ class Gateway(GenServer[Any]):
         raise_fd_limit(2 * MAX_TUNNELS)
         certificate = WebCertificate(_with_cluster_certificate(config)) if config.gateway_port else None
         state.app = create_app(self.system, config)
-        state.http = start_http_server(state.app, listening, LimitedHttpConnection, certificate, CHUNK_BYTES)
+        state.http = start_http_server(
+            state.app, listening, LimitedHttpConnection, certificate, CHUNK_BYTES, KEEP_ALIVE_S
+        )
         gc.freeze()
 
     def handle_info(self, message: Literal["tick"], state: State) -> NoReply | Stop:

@@ -8,6 +8,7 @@ import json
 import os
 import pwd
 import socket
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from http import HTTPStatus
@@ -188,6 +189,11 @@ class _UnixConnection(http.client.HTTPConnection):
         """Prepare an HTTP connection to the Unix socket at `path`, without connecting yet."""
         super().__init__("localhost", timeout=timeout_s)
         self._path = path
+
+    def putrequest(self, method: str, url: str, *args: Any, **kwargs: Any) -> None:
+        """Begin a request, after announcing it to `flurm.cli.warm.effects`."""
+        sys.audit("flurm.http", method, url, None)
+        super().putrequest(method, url, *args, **kwargs)
 
     def connect(self) -> None:
         """Connect to the controller's Unix socket, raising ControlPermissionError if denied."""

@@ -13,9 +13,6 @@ import sys
 from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
 from flurm.client import native_launcher
 
-_QUICK_EXIT_COMMANDS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol", "sacct")
-"""The frequently run commands, which leave nothing for Python's shutdown to clean up."""
-
 
 def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
@@ -34,10 +31,11 @@ def main(argv: list[str] | None = None) -> int:
         reset_inherited_signals()
     tune_gc()
     args = sys.argv[1:] if argv is None else argv
-    if argv is None and args and args[0] in CLIENT_COMMANDS:
+    is_short = argv is None and native_launcher.is_short_command(args)
+    if is_short or (argv is None and args and args[0] in CLIENT_COMMANDS):
         prepare_command(args[0])
     status = run_and_flush(lambda: dispatch(_normalize_args(args)))
-    if argv is None and args and args[0] in _QUICK_EXIT_COMMANDS and not status:
+    if is_short and not status:
         _exit_without_cleanup()
     return status
 

@@ -1,17 +1,23 @@
 """The process that the user started, which is not this one if the command runs in a warm process.
 
 A command in a warm process (`flurm.cli.warm`) can be abandoned at any time and run again in a fresh process, until it
-writes to stdout or calls `commit`. Its descriptors 0 to 2 are not the caller's, but the streams in `sys` are. In a
-fresh process, these functions do nothing special.
+writes to stdout or commits. `flurm.cli.warm.effects` commits it before any change. Its descriptors 0 to 2 are not the
+caller's, but the streams in `sys` are. In a fresh process, these functions do nothing special.
 """
 
 import os
 
+from flurm.util.deferred_imports import load_deferred_modules
 from flurm.util.output_errors import write_all
 
 
 class Caller:
     """The process that the user started. This base class stands for the current one."""
+
+    @property
+    def may_run_again(self) -> bool:
+        """Whether the command could still be abandoned and run again."""
+        return False
 
     def session_id(self) -> int:
         return os.getsid(0)
@@ -48,13 +54,19 @@ def write(fd: int, data: bytes) -> None:
 
 
 def commit() -> None:
-    """Make sure that the command will not be run again. Call this before anything that must not be repeated."""
+    """Make sure that the command will not be run again."""
     current.commit()
 
 
 def require_own_process() -> None:
     """Run the command again in a fresh process, unless this is one or the command has committed.
 
-    Call this before a long wait, a prompt, a site's code, or anything that leaves state in the process.
+    Call this before a prompt, a site's code, or anything that leaves state in the process.
     """
     current.require_own_process()
+
+
+def prepare_long_wait() -> None:
+    """Prepare for a wait that would occupy a warm process, and that may outlast the installed release."""
+    require_own_process()
+    load_deferred_modules()

@@ -19,7 +19,6 @@ import protocol.messages.dbd_cond as dbd_cond
 from flurm.client import caller
 from flurm.client.errors import CommandError, RpcError
 from flurm.core.records.name_case import ascii_lower
-from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import SELECT_CONS_TRES, MessageType
 from protocol.messages.accounting import DbCluster, DbFederation
 from protocol.messages.job_submit import JobDescription, WillRunResponse
@@ -87,7 +86,7 @@ def show_listing(program: str, options: Options, local: ControllerFactory, show:
     `show` gets a cluster's client, and `is_named=True` if `-M` chose it. With `--iterate`, this repeats forever.
     """
     if (period_s := options.get("iterate")) is not None:
-        caller.require_own_process()
+        caller.prepare_long_wait()
     while True:
         if clients := requested_clusters(program, options, local):
             header = not any(name in options for name in ("noheader", "json", "yaml"))
@@ -98,7 +97,6 @@ def show_listing(program: str, options: Options, local: ControllerFactory, show:
         if period_s is None:
             return status
         print(flush=True)
-        load_deferred_modules()
         time.sleep(int(period_s))
 
 

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import protocol.auth.jwt as jwt
 import protocol.messages.credentials as credential_messages
-from flurm.client import caller, formatting, users
+from flurm.client import formatting, users
 from flurm.client.credentials import current_user_credentials
 from flurm.client.errors import STANDBY_ERRORS, CommandError, NotConfiguredError, RpcError
 from flurm.client.failover import Failover
@@ -162,8 +162,6 @@ class ControllerClient:
         A message type newer than `version` is sent in the first version that has it. Requests are retried after a
         backoff response, except for submissions, whose callers decide how long to retry.
         """
-        if msg_type in _SUBMISSIONS:
-            caller.commit()
         retries = 0 if msg_type in _SUBMISSIONS else MAX_BACKOFFS
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         # The cluster recognizes a repeated request only by its MUNGE credential.
@@ -341,7 +339,6 @@ def client_from_config(config: Config | None = None) -> ControllerClient:
     Without a configuration, the user's selected login comes first. Raises NotConfiguredError.
     """
     if config is None and (name := selected_login()):
-        caller.require_own_process()
         from flurm.client.remote import store
 
         return client_for_login(store.load(name))

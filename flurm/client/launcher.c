@@ -88,7 +88,8 @@ static int write_all(int fd, const char *data, size_t size) {
 _Noreturn static void fall_back(void) {
     if (is_committed) {
         dprintf(2, "%s: fatal: the warm process ended during the command%s\n", words[COMMAND],
-                strcmp(words[COMMAND], "sbatch") ? "" : "; check squeue before you submit the job again");
+                strcmp(words[COMMAND], "sbatch") ? "; check whether it took effect before you repeat it"
+                                                 : "; check squeue before you submit the job again");
         _exit(1);
     }
     if (saved_input >= 0

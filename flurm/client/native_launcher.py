@@ -8,9 +8,17 @@ import os
 import sys
 
 PROGRAM = f"{os.path.dirname(__file__)}/_launcher"  # noqa: PTH120
-COMMANDS = ("sacct", "sbatch", "scontrol", "sinfo", "sprio", "squeue", "sshare")
-"""The commands that a warm process runs. Each must call `flurm.client.caller` before it changes anything."""
-FLURM_COMMANDS = (*COMMANDS, "queue")
+COMMANDS = (
+    "sacct", "sacctmgr", "sbatch", "scancel", "scontrol", "sdiag", "sinfo", "sprio", "squeue", "sreport", "sshare",
+    "sstat",
+)  # fmt: skip
+"""The Slurm commands that a warm process runs."""
+FLURM_COMMANDS = (
+    *COMMANDS, "cancel", "gpus", "history", "logs", "plan", "queue", "results", "retry", "show", "stats", "status",
+    "submit", "sweep", "usage", "why", "cluster status", "config show", "data list", "data rm", "nodes list",
+    "notify list", "quota set", "quota show", "quota unset", "users list",
+)  # fmt: skip
+"""All commands that a warm process runs. None may handle signals, or need to clean up after Ctrl-C."""
 FRESH_CODE = "import sys; from flurm.cli.main import main; del sys.argv[0]; sys.exit(main())"
 """The launcher's fallback. It works with every release, because a copy outlasts upgrades and rollbacks."""
 _SETTINGS_NAME, _SETTINGS_BYTES = b"flurm.cli.warm\0\0", 2048
@@ -31,9 +39,14 @@ def configured_copy(name: str, flags: str, code: str = FRESH_CODE) -> bytes | No
     return program[:start] + settings + program[start + len(settings) :]
 
 
+def is_short_command(words: list[str]) -> bool:
+    """Return whether the arguments of `flurm` begin with one of `FLURM_COMMANDS`."""
+    return " ".join(words[:1]) in FLURM_COMMANDS or " ".join(words[:2]) in FLURM_COMMANDS
+
+
 def hand_over() -> None:
     """Replace the `flurm` script with the launcher if that may speed up its command. Return otherwise."""
-    if len(sys.argv) < 2 or sys.argv[1] not in FLURM_COMMANDS or sys.argv[0].rpartition("/")[2] != "flurm":
+    if not is_short_command(sys.argv[1:]) or sys.argv[0].rpartition("/")[2] != "flurm":
         return
     # The launcher checks these too, but its fallback would cost a second start of Python.
     if "0" in (os.environ.get("FLURM_WARM"), os.environ.get("FLURM_NATIVE")) or "SLURM_JOB_ID" in os.environ:

@@ -13,12 +13,12 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 
+from flurm.client import caller
 from flurm.client.abbreviations import Keyword, parse_keywords
 from flurm.client.errors import CommandError
 from flurm.client.help import detect_help_request, help_text, parse_command_line
 from flurm.client.options import Argument, Option, UsageError
 from flurm.client.version import VERSION_TEXT
-from flurm.util.deferred_imports import load_deferred_modules
 from protocol.hostlist import HostlistError
 
 _OPTION = re.compile("--?[A-Za-z]")
@@ -39,7 +39,7 @@ def run_interactive(program: str, options: Sequence[Option], argv: list[str], ru
     Options apply only to their own line. Options without a command, and flag names such as `oneliner`, apply to all
     later lines. An invalid setting raises CommandError, since later lines could run against the wrong cluster.
     """
-    load_deferred_modules()
+    caller.prepare_long_wait()
     flags = {name for entry in options if entry.argument is Argument.NONE for name in entry.longs} - {"version"}
     session_args, status = [arg for arg in argv if arg != "--"], 0
     for line in (_expand_shorthand(program, entry) for entry in _read_lines(f"{program}: ")):

@@ -9,36 +9,29 @@ from __future__ import annotations
 import base64
 import contextlib
 import http.client
-import os
 import re
-import socket
 import ssl
-import threading
+import sys
 import time
-import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 
 import msgspec
 
 from flurm.config.records import Config, bracket_ipv6
+from flurm.net import gateway_connections
+from flurm.net.gateway_connections import NETWORK_ERRORS, Connection, ConnectionPool
 from flurm.net.transport import AUTHORITIES_FILE
 from flurm.util.terminal_text import sanitize_text
 from protocol.auth.identity import FrameSigner
 from protocol.constants import MessageType
 from protocol.frame import Frame, encode_frame
-from protocol.gateway import CLUSTER_SCHEME, REPEATED_HEADER, SERVER_NAME, SOCKET_NAME, Failure, signed_text
+from protocol.gateway import CLUSTER_SCHEME, REPEATED_HEADER, SOCKET_NAME, Failure, signed_text
 from protocol.versions import NEWEST
 
-CONNECT_TIMEOUT_S = 3.0
-HANDSHAKE_TIMEOUT_S = 15.0
-"""The first connection waits for the gateway's process to start."""
 TIMEOUT_S = 30.0
-MAX_IDLE_S, MAX_IDLE_CONNECTIONS = 4.0, 8
-"""The server closes a connection after five idle seconds."""
 MAX_RESPONSE_BYTES, MAX_FAILURE_BYTES = 1 << 30, 64 << 10
-_NETWORK_ERRORS = (OSError, http.client.HTTPException, UnicodeError)
 
 Authorization = Callable[[str, str], str]
 """Returns the `Authorization` header for a method and a path."""
@@ -64,29 +57,6 @@ class GatewayUnreachableError(GatewayError):
         self.was_sent, self.is_untrusted = was_sent, is_untrusted
 
 
-class _Connection(http.client.HTTPConnection):
-    """An HTTP connection over TLS to "host:port", or to the Unix socket at an absolute path."""
-
-    auto_open = 0
-
-    def __init__(self, endpoint: str, context: ssl.SSLContext | None) -> None:
-        super().__init__("localhost" if endpoint.startswith("/") else endpoint)
-        self.endpoint, self.used_s, self.pid = endpoint, 0.0, os.getpid()
-        with contextlib.ExitStack() as on_failure:
-            on_failure.callback(self.close)
-            if endpoint.startswith("/"):
-                self.sock = socket.socket(socket.AF_UNIX)
-                self.sock.settimeout(CONNECT_TIMEOUT_S)
-                self.sock.connect(endpoint)
-            else:
-                assert context is not None
-                self.sock = socket.create_connection((self.host, self.port), CONNECT_TIMEOUT_S)
-                self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                self.sock.settimeout(HANDSHAKE_TIMEOUT_S)
-                self.sock = context.wrap_socket(self.sock, server_hostname=SERVER_NAME)
-            on_failure.pop_all()
-
-
 class GatewayClient:
     """A thread-safe client for the gateways of one cluster."""
 
@@ -104,9 +74,7 @@ class GatewayClient:
         """The gateway that answered last, which is tried first."""
         self._context, self._authorization = context, authorization
         self._max_response_bytes = max_response_bytes
-        self._idle: list[_Connection] = []
-        self._lock = threading.Lock()
-        weakref.finalize(self, _close_all, self._idle)
+        self._pool = gateway_connections.shared_pool or ConnectionPool()
 
     @property
     def context(self) -> ssl.SSLContext | None:
@@ -131,7 +99,7 @@ class GatewayClient:
     ) -> bytes:
         """Send a request and return the body of the response. `timeout_s` limits each wait. Raises GatewayError."""
         connection, response, data = self._send(method, path, body, headers, timeout_s, reads=True)
-        self._release(connection, response)
+        self._pool.release(connection, response)
         return data
 
     @contextlib.contextmanager
@@ -148,7 +116,7 @@ class GatewayClient:
         try:
             yield response
         finally:
-            self._release(connection, response)
+            self._pool.release(connection, response)
 
     def note_response(self, endpoint: str, response: http.client.HTTPResponse) -> None:
         """Remember the gateway that has served a request. Subclasses may learn more from the response."""
@@ -163,15 +131,16 @@ class GatewayClient:
         timeout_s: float,
         *,
         reads: bool,
-    ) -> tuple[_Connection, http.client.HTTPResponse, bytes]:
+    ) -> tuple[Connection, http.client.HTTPResponse, bytes]:
         """Try each gateway until one answers. With `reads`, its body must arrive too."""
+        sys.audit("flurm.http", method, path, body)  # See flurm.cli.warm.effects.
         problems, was_sent, is_untrusted = [], False, False
         attempts = sorted(self.endpoints, key=lambda endpoint: endpoint != self.last_endpoint)
         while attempts:
             endpoint = attempts.pop(0)
-            connection = reused = self._take_idle(endpoint)
+            connection = reused = self._pool.take(endpoint, self._context)
             try:
-                connection = connection or _Connection(endpoint, self._context)
+                connection = connection or Connection(endpoint, self._context)
                 connection.sock.settimeout(timeout_s)
                 proof = self.credential_headers(method, path)
                 connection.request(
@@ -188,7 +157,7 @@ class GatewayClient:
                 if error.status not in (503, 504):
                     raise
                 problems.append(f"{endpoint}: {error}")
-            except _NETWORK_ERRORS as error:
+            except NETWORK_ERRORS as error:
                 if connection is not None:
                     connection.close()
                     was_sent = True
@@ -202,31 +171,6 @@ class GatewayClient:
                 return connection, response, data
         text = f"no gateway is available ({'; '.join(problems)})"
         raise GatewayUnreachableError(text, was_sent=was_sent, is_untrusted=is_untrusted)
-
-    def _take_idle(self, endpoint: str) -> _Connection | None:
-        """Return an open connection to a gateway, unless it is old or is shared with the parent of a fork."""
-        with self._lock:
-            while connection := next((item for item in self._idle if item.endpoint == endpoint), None):
-                self._idle.remove(connection)
-                if connection.pid == os.getpid() and time.monotonic() < connection.used_s + MAX_IDLE_S:
-                    return connection
-                connection.close()
-        return None
-
-    def _release(self, connection: _Connection, response: http.client.HTTPResponse) -> None:
-        """Keep a connection for the next request if its response has been read to the end."""
-        with self._lock:
-            if response.isclosed() and not response.will_close and len(self._idle) < MAX_IDLE_CONNECTIONS:
-                connection.used_s = time.monotonic()
-                self._idle.append(connection)
-            else:
-                response.close()
-                connection.close()
-
-
-def _close_all(connections: list[_Connection]) -> None:
-    while connections:
-        connections.pop().close()
 
 
 def _read_body(response: http.client.HTTPResponse, max_bytes: int) -> bytes:
@@ -266,6 +210,7 @@ def split_certificates(text: str) -> dict[bytes, str]:
     return certificates
 
 
+@lru_cache(maxsize=8)  # A kept connection is reused only with the context that verified it.
 def trust_only(authority: str) -> ssl.SSLContext:
     """Return a TLS context that trusts only the CAs in a PEM text. Raises GatewayError if it has none."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import selectors
 import socket
+import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
@@ -84,7 +85,7 @@ class PersistentConnection:
 
     def ask(self, msg_type: int, record: Record | None = None) -> Any:
         """Send a request and return the body of its response."""
-        response = self._exchange(self._client.send(msg_type, record), self._client.next_event)
+        response = self._exchange(self._encode(msg_type, record), self._client.next_event)
         assert isinstance(response, ReplyReceived)
         if isinstance(response.record, PersistReply) and response.record.rc:
             raise PersistentRpcError(response.record.rc, response.record.comment)
@@ -92,7 +93,7 @@ class PersistentConnection:
 
     def ask_packed(self, msg_type: int, record: Record | None = None) -> tuple[int, bytes]:
         """Send a request and return the type and undecoded body of its response, even if that reports an error."""
-        return self._exchange(self._client.send(msg_type, record), self._client.next_packed_reply)[1:]
+        return self._exchange(self._encode(msg_type, record), self._client.next_packed_reply)[1:]
 
     @property
     def is_closed_by_peer(self) -> bool:
@@ -114,6 +115,10 @@ class PersistentConnection:
     def __exit__(self, *_: object) -> None:
         """Close the connection, discarding uncommitted accounting changes."""
         self.close()
+
+    def _encode(self, msg_type: int, record: Record | None) -> bytes:
+        sys.audit("flurm.persistent_rpc", msg_type)  # See flurm.cli.warm.effects.
+        return self._client.send(msg_type, record)
 
     def _exchange(self, request: bytes, next_event: Callable[[], _Event | None]) -> _Event:
         """Send encoded bytes and receive data until `next_event` returns an event."""

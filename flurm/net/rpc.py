@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import selectors
 import socket
+import sys
 import time
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
@@ -162,6 +163,7 @@ def start_request(
 
     `handshake_s` limits a TLS handshake, which needs the peer's process to run, and defaults to `timeout_s`.
     """
+    sys.audit("flurm.rpc", request)  # See flurm.cli.warm.effects.
     peer, transport = f"{address[0]}:{address[1]}", transport or transports.default
     connect_timeout_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:

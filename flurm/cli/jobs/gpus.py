@@ -13,6 +13,7 @@ import msgspec
 from flurm.cli import job_commands
 from flurm.cli.common import SECONDS, format_table, json_option
 from flurm.cli.group import config_option
+from flurm.client import caller
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
@@ -38,6 +39,8 @@ def command(config_path: Path | None, as_json: bool, watch: bool, interval: floa
       flurm gpus
       flurm gpus --watch
     """
+    if watch:
+        caller.prepare_long_wait()
     with job_commands.connect(config_path) as controller:
         while True:
             try:

@@ -8,7 +8,7 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
-from flurm.client import job_monitor
+from flurm.client import caller, job_monitor
 
 
 @click.command("logs")
@@ -29,6 +29,8 @@ def command(config_path: Path | None, follow: bool, tail: int | None, job: str) 
       flurm logs --tail 20 12
       flurm logs '12_[3-5]'
     """
+    if follow:
+        caller.prepare_long_wait()
     with job_commands.connect(config_path) as controller:
         job_monitor.show_outputs(job, controller, job_commands.print_notice, follow=follow, tail=tail)
     return 0

@@ -10,7 +10,7 @@ for its working directory and its lifeline. The worker then makes calls, each a 
     EXIT                        The value is the exit status. No reply.
 
 If the connection ends before a write or a COMMIT, the launcher runs the command in a fresh process. The worker waits
-for the reply to COMMIT, so a job is submitted only after the launcher has given up that option. Installed launchers
+for the reply to COMMIT, so a change is made only after the launcher has given up that option. Installed launchers
 outlast a release: any change to these messages needs a new `PROTOCOL`, here and in launcher.c.
 """
 
@@ -22,6 +22,7 @@ import os
 import socket
 import struct
 import sys
+import threading
 from typing import Any, TextIO
 
 from flurm.client.caller import Caller
@@ -40,7 +41,7 @@ class Declined(BaseException):
 
 
 class Channel(Caller):
-    """The launcher of the running command."""
+    """The launcher of the running command. Any of the command's threads may use it."""
 
     def __init__(self, connection: socket.socket, pid: int) -> None:
         """Take over a connection from the launcher with this PID."""
@@ -49,7 +50,8 @@ class Channel(Caller):
         self._is_watching = False
         self._terminals = 0
         self._held_errors = b""
-        self.is_committed = False
+        self._is_committed = self._is_declined = False
+        self._lock = threading.RLock()
 
     def accept(self) -> tuple[list[bytes], list[bytes]]:
         """Adopt the launcher's directory and umask, and return its arguments and environment.
@@ -95,35 +97,42 @@ class Channel(Caller):
     def is_terminal(self, fd: int) -> bool:
         return bool(self._terminals >> fd & 1)
 
+    @property
+    def may_run_again(self) -> bool:
+        return not self._is_committed
+
     def commit(self) -> None:
-        if not self.is_committed:
-            self.release_errors()
-            self._call(COMMIT)
-            self.is_committed = True
+        with self._lock:
+            if not self._is_committed:
+                self.release_errors()
+                self._call(COMMIT)
 
     def require_own_process(self) -> None:
-        if not self.is_committed:
-            raise Declined
+        with self._lock:
+            if not self._is_committed:
+                self._is_declined = True
+                raise Declined
 
     def read_input(self) -> bytes:
         """Return all of the launcher's stdin. Raises OSError."""
-        return self._receive(self._call(READ_STDIN))
+        with self._lock:
+            return self._receive(self._call(READ_STDIN))
 
     def write(self, fd: int, data: bytes) -> None:
         """Write to the launcher's stdout or stderr. Raises OSError."""
-        # A warning must not rule out the fresh process, which would repeat it.
-        if fd == WRITE_STDERR and not self.is_committed and len(self._held_errors) + len(data) <= MAX_HELD_BYTES:
-            self._held_errors += data
-            return
-        self.release_errors()
-        for start in range(0, len(data), MAX_WRITE_BYTES):
-            self.is_committed = True
-            self._call(fd, data[start : start + MAX_WRITE_BYTES])
+        with self._lock:
+            # A warning must not rule out the fresh process, which would repeat it.
+            if fd == WRITE_STDERR and not self._is_committed and len(self._held_errors) + len(data) <= MAX_HELD_BYTES:
+                self._held_errors += data
+                return
+            self.release_errors()
+            for start in range(0, len(data), MAX_WRITE_BYTES):
+                self._call(fd, data[start : start + MAX_WRITE_BYTES])
 
     def release_errors(self) -> None:
         """Write the part of stderr that was held back. Raises OSError."""
         if data := self._held_errors:
-            self._held_errors, self.is_committed = b"", True
+            self._held_errors = b""
             self._call(WRITE_STDERR, data)
 
     def detach(self) -> None:
@@ -137,12 +146,15 @@ class Channel(Caller):
     def close(self, status: int | None) -> None:
         """Make the launcher exit with `status`, or with None, fall back."""
         with self._connection:
-            if status is not None:
+            if status is not None and not self._is_declined:
                 self._send(_CALL.pack(EXIT, status & 0xFF))
 
     def _call(self, kind: int, data: bytes = b"") -> int:
+        if self._is_declined:  # Neither another thread nor a `finally` block may go on with the command.
+            raise Declined
         self._send(_CALL.pack(kind, len(data)) + data)
         result: int = _REPLY.unpack(self._receive(_REPLY.size))[0]
+        self._is_committed |= kind != READ_STDIN  # Only now, because another thread may be about to send a change.
         if result < 0:
             raise OSError(-result, os.strerror(-result))
         return result

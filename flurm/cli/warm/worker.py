@@ -11,19 +11,18 @@ import contextlib
 import os
 import resource
 import socket
-import stat
 import sys
 import threading
 import time
 from importlib import import_module
-from typing import Any
 
 from flurm.cli.main import dispatch
-from flurm.cli.warm import peer
+from flurm.cli.warm import effects, peer
 from flurm.cli.warm.channel import Channel, Declined
 from flurm.cli.warm.installation import Installation
-from flurm.client import caller
-from flurm.client.native_launcher import COMMANDS, FLURM_COMMANDS
+from flurm.client import caller, users
+from flurm.client.native_launcher import COMMANDS, is_short_command
+from flurm.net import gateway_connections
 from flurm.net.transport import count_idle_connections
 from flurm.util.deferred_imports import is_deferred
 from flurm.util.output_errors import run_and_flush
@@ -41,14 +40,17 @@ HOST_CACHES = {
 }
 """The caches whose contents can become outdated, by module."""
 _OWN_FILE_PATHS = (b"/dev/fd/", b"/dev/stdin", b"/proc/self/")
-_CHILD_PROCESS_EVENTS = frozenset(("os.exec", "os.fork", "os.posix_spawn", "os.system", "subprocess.Popen"))
 
 
 def preload(first_command: str) -> None:
     """Import the code that all workers share."""
     import_module("flurm.client.main")
     import_module("flurm.client.version_negotiation")
-    import_module(f"flurm.client.{first_command if first_command in COMMANDS else 'squeue'}.command")
+    if first_command in COMMANDS:
+        import_module(f"flurm.client.{first_command}.command")
+    else:
+        import_module("flurm.cli.group")
+        import_module("flurm.cli.job_commands")
 
 
 class Worker:
@@ -60,17 +62,17 @@ class Worker:
         self._context = peer.describe_process(os.getpid())
         self._fd_count = _count_fds()
         self._max_rss_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss + MAX_GROWTH_KIB
-        self._proc_device = os.stat("/proc/self").st_dev  # noqa: PTH116
-        self._channel: Channel | None = None
+        self._gateways = gateway_connections.shared_pool = gateway_connections.ConnectionPool()
         self._environment: tuple[list[bytes], dict[bytes, bytes]] = ([], {})
 
     def run(self) -> None:
         """Run commands until the server closes its socket or this process should not be reused."""
-        sys.addaudithook(self._audit)
+        sys.addaudithook(effects.watch)
         while fds := socket.recv_fds(self._server, 1, 1)[1]:
             if not self._serve(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fds[0])):
                 return
             _forget_host()
+            self._gateways.require_confirmation()
             self._installation.add_loaded_modules()
 
     def _serve(self, connection: socket.socket) -> bool:
@@ -95,7 +97,7 @@ class Worker:
     def _run_command(self, channel: Channel, arguments: list[bytes], environment: list[bytes]) -> int:
         """Run a command for a launcher and return its exit status. Raises Declined."""
         argv = list(map(os.fsdecode, arguments))
-        if len(argv) < 2 or argv[1] not in FLURM_COMMANDS:
+        if not is_short_command(argv[1:]):
             raise Declined
         if argv[1] not in COMMANDS and {"-h", "--help"} & set(argv):  # click asks the terminal for its width.
             raise Declined
@@ -105,14 +107,14 @@ class Worker:
         self._set_environment(environment)
         sys.argv = argv
         sys.stdin, sys.stdout, sys.stderr = streams = channel.open_streams()
-        caller.current = self._channel = channel
+        caller.current = channel
         try:
-            status = run_and_flush(lambda: dispatch(argv[1:]))
+            status = run_and_flush(lambda: _dispatch(argv[1:]))
             with contextlib.suppress(OSError):  # There is nowhere left to report this.
                 channel.release_errors()
             return status
         finally:
-            caller.current, self._channel = caller.Caller(), None
+            caller.current = caller.Caller()
             for stream in streams:  # Closing the raw file discards what a declined command has buffered.
                 getattr(stream.buffer, "raw", stream.buffer).close()
             sys.stdin, sys.stdout, sys.stderr = sys.__stdin__, sys.__stdout__, sys.__stderr__
@@ -129,38 +131,22 @@ class Worker:
             self._environment = entries, dict(current)
         time.tzset()
 
-    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """Decline a command that is about to start a program or to open what only its own process can."""
-        if (
-            (event == "open" or event in _CHILD_PROCESS_EVENTS)
-            and self._channel is not None
-            and (event != "open" or self._is_private_file(arguments[0]))
-        ):
-            self._channel.require_own_process()
-
-    def _is_private_file(self, path: Any) -> bool:
-        """Return whether a path differs between processes, like /dev/stdin, or can be read only once, like a FIFO."""
-        if isinstance(path, int):
-            return False
-        with contextlib.suppress(OSError):
-            status = os.stat(path)  # noqa: PTH116
-            if not (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
-                return True
-            if status.st_dev != self._proc_device:
-                return False
-        if os.fsdecode(path) in ("/proc/cpuinfo", "/proc/meminfo") or os.fsdecode(path).startswith("/proc/net/"):
-            return False
-        return os.fsdecode(os.path.realpath(path)).startswith("/proc/")
-
     def _is_clean(self) -> bool:
         """Return whether the process is as a command should find it. The launcher's connection is still open."""
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return (
             threading.active_count() == 1
-            and _count_fds() == self._fd_count + 1 + count_idle_connections()
+            and _count_fds() == self._fd_count + 1 + count_idle_connections() + self._gateways.idle_count
             and usage.ru_maxrss < self._max_rss_kib
             and usage.ru_utime + usage.ru_stime < MAX_CPU_S
         )
+
+
+def _dispatch(arguments: list[str]) -> int:
+    try:
+        return dispatch(arguments)
+    except SystemExit as request:  # click exits like this after a broken pipe.
+        return request.code if isinstance(request.code, int) else int(request.code is not None)
 
 
 def _count_fds() -> int:
@@ -168,6 +154,7 @@ def _count_fds() -> int:
 
 
 def _forget_host() -> None:
+    users.remote = None
     for module_name, names in HOST_CACHES.items():
         if (module := sys.modules.get(module_name)) is not None and not is_deferred(module):
             for cache in (getattr(module, name) for name in names):

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.client import prompt
+from flurm.client import caller, prompt
 from flurm.client.accounting import table
 from flurm.client.accounting.connection import AccountingClient, open_accounting, parse_past_time, strip_quotes
 from flurm.client.connection import ControllerClient
@@ -54,6 +54,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     except ValueError as error:
         raise CommandError(f"sacctmgr: error: {error}") from error
     _check_options(options, verb, kind)
+    if "immediate" not in options and (verb not in ("list", "ping") or kind == "runawayjobs"):
+        caller.require_own_process()  # It asks for confirmation.
     if kind == "configuration":
         configuration.show(controller())
         return 0

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 
-from flurm.client import caller, cluster_selection, prompt
+from flurm.client import cluster_selection, prompt
 from flurm.client.abbreviations import Keyword, lookup_keyword, primary_keywords
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -73,8 +73,6 @@ def run(argv: list[str], local: Callable[[], ControllerClient]) -> int:
     if "help" in options or args[:1] == ["help"]:
         print(help_text("scontrol"))
         return 0
-    if not (args and (args[0] == "ping" or lookup_keyword(args[0], _SHOW))):
-        caller.require_own_process()
     if not args:
         return prompt.run_interactive("scontrol", OPTIONS, argv, lambda line: run(line, local))
     if options.keys() & {"json", "yaml"}:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.client import caller
 from flurm.client.abbreviations import Keyword
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -22,7 +23,6 @@ from flurm.core.jobs.targets import MAX_ARRAY_TASKS, parse_tasks
 from flurm.core.records.bits import bit_indexes
 from flurm.portable import trusted_paths
 from flurm.portable.files import overwrite_in_place
-from flurm.util.deferred_imports import load_deferred_modules
 from protocol.constants import (
     ALLOC_SID_USER_HOLD,
     INFINITE,
@@ -334,7 +334,7 @@ def _wait_job(args: list[str], controller: ControllerClient) -> int:
         if ready & ReadyBit.NODE_STATE:
             print(f"scontrol: Nodes are ready for job {job_id}", file=sys.stderr)
             return 0
-        load_deferred_modules()
+        caller.prepare_long_wait()
         time.sleep(next(delays, _POLL_S[-1]))
 
 

@@ -15,7 +15,7 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed, InvalidStatus, WebSocketException
 
 from flurm.client.errors import CommandError
-from flurm.net import gateway_client
+from flurm.net import gateway_client, gateway_connections
 from flurm.net.gateway_client import GatewayClient
 from protocol import tunnels
 from protocol.gateway import SERVER_NAME
@@ -118,7 +118,7 @@ async def _connect_to_any(gateway: GatewayClient, path: str) -> ClientConnection
 
 async def _connect(gateway: GatewayClient, endpoint: str, path: str) -> ClientConnection:
     sock = await asyncio.to_thread(_open_socket, endpoint)
-    tls = {"ssl": gateway.context, "ssl_handshake_timeout": gateway_client.HANDSHAKE_TIMEOUT_S}
+    tls = {"ssl": gateway.context, "ssl_handshake_timeout": gateway_connections.HANDSHAKE_TIMEOUT_S}
     options: dict[str, Any] = {} if gateway.context is None else tls
     with contextlib.ExitStack() as on_failure:
         on_failure.callback(sock.close)
@@ -134,8 +134,8 @@ async def _connect(gateway: GatewayClient, endpoint: str, path: str) -> ClientCo
 def _open_socket(endpoint: str) -> socket.socket:
     if not endpoint.startswith("/"):
         host, _, port = endpoint.rpartition(":")
-        return socket.create_connection((host.strip("[]"), int(port)), gateway_client.CONNECT_TIMEOUT_S)
+        return socket.create_connection((host.strip("[]"), int(port)), gateway_connections.CONNECT_TIMEOUT_S)
     with socket.socket(socket.AF_UNIX) as sock:
-        sock.settimeout(gateway_client.CONNECT_TIMEOUT_S)
+        sock.settimeout(gateway_connections.CONNECT_TIMEOUT_S)
         sock.connect(endpoint)
         return sock.dup()

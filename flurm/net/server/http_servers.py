@@ -130,6 +130,7 @@ def start_http_server(
     connection: type[LimitedHttpConnection],
     certificate: CertificateSource | None = None,
     max_websocket_message_bytes: int = 0,
+    keep_alive_s: int = 5,
 ) -> HttpServer:
     """Serve an application on an already bound socket, in a new thread.
 
@@ -144,6 +145,7 @@ def start_http_server(
         ws_max_size=max_websocket_message_bytes,
         ws_per_message_deflate=False,
         ws_ping_timeout=PING_TIMEOUT_S,
+        timeout_keep_alive=keep_alive_s,
         lifespan="off",
         log_config=None,
         access_log=False,
