@@ -17,6 +17,7 @@ from typing import Any
 
 import click
 
+from flurm.client import caller
 from flurm.client.login_selection import selected_login
 from flurm.config import Config, ConfigError, find_config_file, load
 from flurm.config.discovery import (
@@ -134,7 +135,10 @@ SECONDS = _SecondsType()
 def _parse_period_s(ctx: click.Context, param: click.Parameter, text: str | None) -> int | None:
     if text is not None and not parse_duration_s(text):
         raise click.BadParameter(f"expected a period such as 30d or 12h, found {text!r}", ctx, param)
-    return None if text is None else parse_duration_s(text)
+    if text is None:
+        return None
+    caller.prepare_long_wait()  # A preview runs a simulation.
+    return parse_duration_s(text)
 
 
 preview_option = click.option(

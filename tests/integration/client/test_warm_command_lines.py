@@ -56,6 +56,4 @@ def test_warm_process_gives_the_results_of_a_fresh_one(program, tmp_path):
             if launchers.fallbacks != fallbacks:
                 fresh_lines.append(line)
     assert differences == {}
-    if program == "scontrol":
-        fresh_lines = [line for line in fresh_lines if line.startswith("scontrol show ")]
     assert len(fresh_lines) <= len(lines) // 20, fresh_lines

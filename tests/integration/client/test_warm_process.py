@@ -71,6 +71,21 @@ class Site(Launchers):
         assert (self.run(script, stdin), self.fallbacks - before) == (fresh, fallbacks)
         return fresh
 
+    def kill_worker_at(self, kind, script):
+        """Kill the worker when a request arrives. Return the number of those requests, stderr and the status."""
+        requests = []
+
+        def respond(request):
+            if request.msg_type == kind:
+                requests.append(request)
+                if len(requests) == 1:
+                    wait_until(lambda: not self.send_signal(signal.SIGKILL))
+            return self._respond(request)
+
+        self.harness.controller.responder = respond
+        _, error, status = self.run(script)
+        return len(requests), error, status
+
     def start_stalled_submission(self):
         self.may_reply.clear()
         process = self.spawn("exec sbatch --wrap true")
@@ -220,10 +235,25 @@ def test_long_command_gets_its_own_process_under_its_name(tmp_path, command):
         assert len(site.jobs) == (name == "sbatch")
 
 
-def test_change_through_scontrol_runs_in_a_fresh_process(shared_site):
-    before = shared_site.fallbacks
-    shared_site.check("scontrol hold 70005")
-    assert shared_site.fallbacks == before + 1
+@pytest.mark.parametrize(
+    ("command", "kind"),
+    [
+        ("scancel 70000", MessageType.REQUEST_KILL_JOB),
+        ("scontrol hold 70005", MessageType.REQUEST_UPDATE_JOB),
+        pytest.param("flurm cancel 70000", MessageType.REQUEST_KILL_JOB, marks=thorough_only),
+        pytest.param("flurm submit true", MessageType.REQUEST_SUBMIT_BATCH_JOB, marks=thorough_only),
+        pytest.param("flurm data rm corpus", MessageType.REQUEST_FORWARD_DATA, marks=thorough_only),
+        pytest.param("scontrol requeue 70000", MessageType.REQUEST_JOB_REQUEUE, marks=thorough_only),
+        pytest.param("scontrol reconfigure", MessageType.REQUEST_RECONFIGURE, marks=thorough_only),
+    ],
+)
+def test_change_is_not_repeated_if_the_worker_dies(site, command, kind):
+    requests, error, status = site.kill_worker_at(kind, command)
+    assert (requests, status, site.fallbacks) == (1, 1, 0) and "check whether it took effect" in error
+
+
+def test_query_is_repeated_if_the_worker_dies(site):
+    assert (site.kill_worker_at(MessageType.REQUEST_NODE_INFO, "sinfo"), site.fallbacks) == ((2, "", 0), 1)
 
 
 @thorough_only
@@ -393,7 +423,9 @@ def test_commands_do_not_use_the_standard_descriptors_directly():
 
 LIST_STATE = """
 import sys
+from flurm.cli.group import group
 from flurm.cli.main import dispatch
+from flurm.client.native_launcher import COMMANDS
 from flurm.cli.warm.worker import HOST_CACHES
 def measure():
     return {
@@ -403,13 +435,14 @@ def measure():
         if type(value) in (dict, list, set) or getattr(value, "__module__", 0) == name and hasattr(value, "cache_info")
     }
 for command in sys.argv[1:]:
-    __import__(f"flurm.client.{command.split()[0]}.command")
+    name = command.split()[0]
+    __import__(f"flurm.client.{name}.command") if name in COMMANDS else group.get_command(None, name)
 before = measure()
 for command in sys.argv[1:]:
     dispatch(command.split())
 print(*(name for name, size in measure().items() if size != before.get(name, size)))
 """
-PURE_CACHES = ("protocol.", "flurm.slurm.sanitize.", "flurm.config.machine._topology_of")
+PURE_CACHES = ("protocol.", "flurm.slurm.sanitize.", "flurm.config.machine._topology_of", "flurm.net.gateway_client.trust_only")
 """These depend only on their keys."""
 
 
@@ -422,6 +455,8 @@ def test_worker_clears_every_cache_that_depends_on_the_host(tmp_path):
         "sprio",
         "sshare",
         "sacct",
+        "sacctmgr show user",
+        *("submit --hold true", "show 1", "why 1", "logs 1", "history", "gpus", "status", "stats", "plan", "cancel 1"),
     ]
     with running_controller(tmp_path, embedded_node=True):
         env = os.environ | {"FLURM_CONF": str(tmp_path / "state/slurm.conf")}

@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import signal
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +54,9 @@ class Launchers:
         for name in native_launcher.COMMANDS:
             (self.bin / name).write_bytes(native_launcher.configured_copy(name, flags, code))
             (self.bin / name).chmod(0o755)
+        launcher = shlex.join((native_launcher.PROGRAM, sys.executable, flags, code, "flurm"))
+        (self.bin / "flurm").write_text(f'#!/bin/sh\nexec {launcher} "$@"\n')
+        (self.bin / "flurm").chmod(0o755)
 
     def __enter__(self) -> Launchers:
         return self
