@@ -35,7 +35,7 @@ def main(argv: list[str] | None = None) -> int:
     if is_short or (argv is None and args and args[0] in CLIENT_COMMANDS):
         prepare_command(args[0])
     status = run_and_flush(lambda: dispatch(_normalize_args(args)))
-    if is_short and not status:
+    if not status and (is_short or (argv is None and args[:1] == ["srun"])):
         _exit_without_cleanup()
     return status
 

@@ -13,7 +13,8 @@ from flurm.util.deferred_imports import defer_imports
 
 DEFERRED_LIBRARIES = (
     "base64", "bz2", "concurrent.futures", "difflib", "glob", "hashlib", "hmac", "json", "msgspec.inspect",
-    "msgspec.json", "msgspec.msgpack", "msgspec.toml", "msgspec.yaml", "psutil", "secrets", "tomllib",
+    "msgspec.json", "msgspec.msgpack", "msgspec.toml", "msgspec.yaml", "psutil", "secrets", "shutil", "subprocess",
+    "tomllib",
 )  # fmt: skip
 DEFERRED_MODULES = {
     "flurm": ("config",),
@@ -28,8 +29,10 @@ DEFERRED_MODULES = {
 """FLURM's deferred modules, by package."""
 SHADOWED_MODULES = ("flurm.config.load",)
 """The submodules whose package exports a function of the same name."""
-LONG_RUNNING_COMMANDS = ("salloc", "sattach", "srun")
+LONG_RUNNING_COMMANDS = ("salloc", "sattach")
 """These run as long as a job, during which an upgrade may replace FLURM's files. They defer only libraries."""
+LONG_STEP_S = 10.0
+"""Many steps are short, so srun defers FLURM's modules too, until it has waited this long."""
 GC_THRESHOLD = 200_000
 """More objects than a command's imports create. They all stay alive, so a collection would find nothing."""
 

@@ -124,7 +124,7 @@ class _ConfigBuilder:
             base["slurmctld_port_count"] = 1  # A port range in slurm.conf applies only with its own first port.
         texts = slurm_table.read_slurm_table(self.file, self.warnings)
         if site is None:
-            from flurm.config import host_defaults  # Commands that read a slurm.conf never need it.
+            import flurm.config.host_defaults as host_defaults  # Commands that read a slurm.conf never need it.
 
             texts = host_defaults.missing_from({*texts, *explicit}) | texts
         if explicit.get("fair_sharing"):

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+import protocol.messages.interactive as wire
 from flurm.client import federation
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
@@ -18,7 +19,6 @@ from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.job_options import int_option
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.step_ids import format_step_id, make_step_id, parse_selected_step
-from protocol import messages as wire
 from protocol.constants import NO_VAL, BroadcastFlag, MessageType
 from protocol.field_constants import Compression
 from protocol.hostlist import expand

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+import protocol.messages.interactive as wire
 from flurm.client.srun import launch
 from flurm.client.srun.het_components import StepComponent
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.config.cpu_bind import with_default_binding
-from protocol import messages as wire
 from protocol.constants import INFINITE16, NO_VAL, NO_VAL16, JobFlag, StepFlag
 from protocol.messages.steps import LaunchParams
 from protocol.versions import Version

@@ -14,6 +14,7 @@ from functools import partial
 
 import msgspec
 
+import protocol.messages.interactive as wire
 from flurm.client import cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
@@ -37,7 +38,6 @@ from flurm.client.steps.step_ids import make_step_id
 from flurm.client.steps.streams import start_stdin_forwarding
 from flurm.slurm.launch.launch_tasks import step_variables
 from flurm.util.threads import background_thread
-from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, OpenMode, StepFlag
 from protocol.hostlist import expand
 from protocol.versions import Version

@@ -12,6 +12,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
+import protocol.messages.interactive as wire
 from flurm.client import federation, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -24,7 +25,6 @@ from flurm.client.steps import allocation, het_environment
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.job_options import cap_nodes_to_tasks, int_option
 from flurm.client.steps.terminal import pty_fd
-from protocol import messages as wire
 from protocol.constants import ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import HostlistError, expand, fold

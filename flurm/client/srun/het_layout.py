@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import accumulate
 
+import protocol.messages.interactive as wire
 from flurm.client.steps.allocation import cpus_per_node
 from flurm.slurm.launch.environment import compress_counts
-from protocol import messages as wire
 from protocol.hostlist import expand, fold
 
 

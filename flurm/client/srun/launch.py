@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
+import protocol.messages.interactive as wire
 from flurm.client.job_fields.gpus import count_gpus
 from flurm.client.job_fields.task_layout import parse_node_shape, split_bind_spec
 from flurm.client.sbatch.options import select_flurm_options
@@ -17,7 +18,6 @@ from flurm.client.text_files import read_text_file
 from flurm.config.cpu_bind import with_default_binding
 from flurm.slurm.launch.launch_tasks import build_launch_tasks
 from flurm.slurm.launch.multi_prog import multi_prog_command, multi_prog_task_count
-from protocol import messages as wire
 from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag, MemBind
 from protocol.versions import Version
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 
+import protocol.messages.interactive as wire
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.formatting import user_name
@@ -21,7 +22,6 @@ from flurm.client.steps.step_ids import format_step_id
 from flurm.client.steps.streams import StdioServer
 from flurm.config.cpu_bind import with_default_binding
 from flurm.slurm.launch.filenames import srun_filename_spec
-from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.credential import get_io_key
 from protocol.hostlist import expand

@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import protocol.messages.interactive as wire
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.jobs import format_id_ranges
@@ -21,7 +22,6 @@ from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.step_ids import format_step_id
 from flurm.client.steps.streams import ConnectionLost, OutputWriteFailed, StdioServer
 from flurm.client.steps.terminal import WindowSizeServer
-from protocol import messages as wire
 from protocol.constants import MessageType, Signal
 from protocol.errno import Errno, errno_text
 from protocol.hostlist import expand

@@ -12,12 +12,12 @@ import threading
 import time
 from itertools import groupby
 
+import protocol.messages.interactive as wire
 from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.steps.ports import listen
-from flurm.config import Config
+from flurm.config.records import Config
 from flurm.net.rpc import receive
-from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.hostlist import expand
 from protocol.pmi import MAX_KVS_BYTES

@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import Collection, Sequence
 
+import protocol.messages.interactive as wire
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_fields.task_layout import NO_PACK, is_arbitrary
@@ -17,7 +18,6 @@ from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.job_options import int_option
 from flurm.client.steps.step_ids import make_step_id
-from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, JobFlag, MessageType, StepFlag, TaskDistribution
 from protocol.errno import Errno
 from protocol.hostlist import difference, expand, fold

@@ -10,6 +10,7 @@ from functools import partial
 
 import msgspec
 
+import protocol.messages.interactive as wire
 from flurm.client import cluster_selection, federation, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
@@ -18,7 +19,6 @@ from flurm.client.steps.diagnostics import CommandLog
 from flurm.client.steps.inbox import Inbox
 from flurm.core.records.name_case import ascii_lower
 from flurm.slurm.launch.environment import compress_counts, expand_counts
-from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text
 from protocol.tls_streams import with_pin

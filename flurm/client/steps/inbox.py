@@ -17,10 +17,12 @@ from typing import Any
 from flurm.client.connection import ControllerClient
 from flurm.client.credentials import authenticate_sender
 from flurm.client.errors import NotConfiguredError
+from flurm.client.startup import LONG_STEP_S
 from flurm.client.steps.ports import callback_pin, listen
 from flurm.net.rpc import receive
 from flurm.net.splice import splice
 from flurm.slurm.name_service import uid_of
+from flurm.util.deferred_imports import load_deferred_modules
 from protocol.auth.jwt import JwtSigner
 from protocol.auth.munge import CredentialError
 from protocol.codec import decode_body
@@ -52,6 +54,7 @@ class Inbox:
         self._signer = controller.signer
         self._trusted_uids = {0, os.getuid(), uid_of(config.slurm_user), uid_of(config.slurmd_user)}
         self._events: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._load_at_s: float | None = time.monotonic() + LONG_STEP_S
         self.put = self._events.put
         self._ignored_signals: set[signal.Signals] = set()
         self.connect_display: Callable[[], socket.socket] | None = None
@@ -74,6 +77,14 @@ class Inbox:
 
     def next_event(self, deadline_s: float | None = None) -> Any:
         """Return the next event, or None if none arrives by `deadline_s` on the monotonic clock."""
+        if self._load_at_s is not None and (deadline_s is None or deadline_s > self._load_at_s):
+            if time.monotonic() < self._load_at_s and (event := self._get(self._load_at_s)) is not None:
+                return event
+            self._load_at_s = None
+            load_deferred_modules()
+        return self._get(deadline_s)
+
+    def _get(self, deadline_s: float | None) -> Any:
         with contextlib.suppress(queue.Empty):
             return self._events.get(timeout=None if deadline_s is None else max(0, deadline_s - time.monotonic()))
         return None

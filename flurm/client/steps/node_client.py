@@ -114,6 +114,8 @@ class NodeClient:
 
     def request_all(self, msg_type: int, record: Record, timeout_s: float = 0) -> dict[str, Record | RpcError]:
         """Send a request to all nodes concurrently and return each node's response or error."""
+        if len(self.names) == 1:  # Importing the thread pool takes longer than a request.
+            return {self.names[0]: self.request(self.names[0], msg_type, record, timeout_s)}
         with create_thread_pool("sends RPCs to nodes", self._max_rpcs) as executor:
             responses = executor.map(lambda name: self.request(name, msg_type, record, timeout_s), self.names)
             return dict(zip(self.names, responses, strict=True))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import protocol.messages.interactive as wire
 from flurm.slurm.launch.environment import compress_counts
-from protocol import messages as wire
 from protocol.constants import INFINITE16, NO_VAL, TaskDistribution
 
 

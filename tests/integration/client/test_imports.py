@@ -31,6 +31,7 @@ MAX_MODULES = {
     "sinfo": 159,
     "scancel -n none": 163,
     "scontrol ping": 230,
+    "srun true": 265,
     "sacct": 220,  # Two are only for an ordinary user, whose own jobs it selects by name.
 }
 """The limits count FLURM's own modules, because those of the libraries vary with their releases."""
@@ -52,7 +53,8 @@ def run_python(*args, env=None):
 @pytest.mark.parametrize("command", MAX_MODULES)
 def test_command_imports_only_what_it_needs(environment, command):
     modules = set(run_python(LIST_IMPORTS, *command.split(), env=environment).splitlines()[-1].split())
-    assert modules & (UNUSED_PACKAGES | (UNUSED_WITH_NATIVE_CORE if native.core else set())) == set()
+    needed = {"_hashlib"} if command.startswith("srun") else set()  # It checks the key of a node's connection.
+    assert modules & (UNUSED_PACKAGES | (UNUSED_WITH_NATIVE_CORE if native.core else set())) == needed
     assert sum(name.startswith(("flurm", "protocol")) for name in modules) <= MAX_MODULES[command]
 
 
@@ -67,7 +69,7 @@ print(kind in schema.BODIES, codec.decode_body(kind, bytes(2), versions.NEWEST) 
     assert run_python(script) == "False True\n"
 
 
-@pytest.mark.parametrize("command", ["srun", "slurmctld"])
+@pytest.mark.parametrize("command", ["salloc", "slurmctld"])
 def test_long_running_program_defers_none_of_flurms_modules(command):
     script = """
 import sys
@@ -78,3 +80,24 @@ import flurm.client.connection
 print([name for name, module in sys.modules.items() if name.startswith(("flurm", "protocol")) and is_deferred(module)])
 """
     assert run_python(script, command, "-V").splitlines()[-1] == "[]"
+
+
+LONG_STEP = """
+import sys
+import flurm.client.startup
+from flurm.cli.main import main
+from flurm.util.deferred_imports import is_deferred
+flurm.client.startup.LONG_STEP_S = 0
+main()
+print([name for name, module in sys.modules.items() if is_deferred(module)])
+"""
+
+
+def test_srun_loads_its_deferred_modules_when_a_step_lasts(environment):
+    assert run_python(LONG_STEP, "srun", "false", env=environment) == "[]\n"
+
+
+@pytest.mark.parametrize("command", ["history", "gpus", "submit --hold true"])
+def test_everyday_command_imports_no_part_of_a_daemon(environment, command):
+    modules = set(run_python(LIST_IMPORTS, *command.split(), env=environment).splitlines()[-1].split())
+    assert modules & {"actors", "asyncio", "flurm.app", "flurm.otp", "flurm.sched", "structlog"} == set()

@@ -442,7 +442,12 @@ for command in sys.argv[1:]:
     dispatch(command.split())
 print(*(name for name, size in measure().items() if size != before.get(name, size)))
 """
-PURE_CACHES = ("protocol.", "flurm.slurm.sanitize.", "flurm.config.machine._topology_of", "flurm.net.gateway_client.trust_only")
+PURE_CACHES = (
+    "protocol.",
+    "flurm.slurm.sanitize.",
+    "flurm.config.machine._topology_of",
+    "flurm.net.gateway_client.trust_only",
+)
 """These depend only on their keys."""
 
 
