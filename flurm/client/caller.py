@@ -19,6 +19,9 @@ class Caller:
         """Whether the command could still be abandoned and run again."""
         return False
 
+    def process_id(self) -> int:
+        return os.getpid()
+
     def session_id(self) -> int:
         return os.getsid(0)
 
@@ -28,6 +31,9 @@ class Caller:
     def write(self, fd: int, data: bytes) -> None:
         write_all(fd, data)
 
+    def begin_input(self) -> None:
+        pass
+
     def commit(self) -> None:
         pass
 
@@ -36,6 +42,11 @@ class Caller:
 
 
 current = Caller()
+
+
+def process_id() -> int:
+    """Return the caller's PID."""
+    return current.process_id()
 
 
 def session_id() -> int:
@@ -51,6 +62,11 @@ def is_terminal(fd: int) -> bool:
 def write(fd: int, data: bytes) -> None:
     """Write to the caller's stdout or stderr, bypassing `sys.stdout` and `sys.stderr`. Raises OSError."""
     current.write(fd, data)
+
+
+def begin_input() -> None:
+    """Announce that srun is about to read descriptor 0."""
+    current.begin_input()
 
 
 def commit() -> None:

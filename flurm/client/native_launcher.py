@@ -45,15 +45,18 @@ def is_short_command(words: list[str]) -> bool:
 
 
 def hand_over() -> None:
-    """Replace the `flurm` script with the launcher if that may speed up its command. Return otherwise."""
-    if not is_short_command(sys.argv[1:]) or sys.argv[0].rpartition("/")[2] != "flurm":
+    """Pass the command of the `flurm` or `srun` script to a warm process if that may speed it up. Return otherwise."""
+    program = sys.argv[0].rpartition("/")[2] if sys.argv else ""
+    is_srun = sys.argv[1:2] == ["srun"] and program in ("flurm", "srun") and sys.platform == "linux"
+    if not (is_srun or (program == "flurm" and is_short_command(sys.argv[1:]))):
         return
     # The launcher checks these too, but its fallback would cost a second start of Python.
     if "0" in (os.environ.get("FLURM_WARM"), os.environ.get("FLURM_NATIVE")) or "SLURM_JOB_ID" in os.environ:
         return
-    options = sys.orig_argv[1 : -len(sys.argv)]  # Installers put flags such as -E in the shebang line.
+    word_count = len(sys.argv) - (program == "srun")  # That script has inserted its name.
+    options = sys.orig_argv[1:-word_count]  # Installers put flags such as -E in the shebang line.
     letters = "".join(option[1:] for option in options)
-    if letters.strip("BEIPs") or not all(option.startswith("-") for option in options):
+    if letters.removesuffix("Xutf8").strip("BEIPs") or not all(option.startswith("-") for option in options):
         return
     try:
         # Python may have added LC_CTYPE to its environment, which a job must not inherit.
@@ -63,9 +66,14 @@ def hand_over() -> None:
         for name, equals, value in entries:
             if equals:
                 environment.setdefault(name, value)
-        os.execve(PROGRAM, [PROGRAM, sys.executable, f"-{letters}P", FRESH_CODE, *sys.argv], environment)  # noqa: S606
+        launcher = [PROGRAM, sys.executable, f"-{letters}" if "P" in letters else f"-P{letters}"]
+        if not is_srun:
+            os.execve(PROGRAM, [*launcher, FRESH_CODE, *sys.argv], environment)  # noqa: S606
     except (OSError, ValueError):
         return
+    from flurm.client import srun_proxy
+
+    srun_proxy.run([*launcher, "pass"], environment)  # The proxy is its own fallback.
 
 
 def restore_process_name() -> None:

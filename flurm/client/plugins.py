@@ -44,6 +44,8 @@ def loaded(command: str, config: Config | None) -> Iterator[None]:
         return
     from flurm.config.plugstack import plugstack_file
 
+    if command == "srun" and (config.srun_prolog or config.srun_epilog):  # They may use the terminal.
+        caller.require_own_process()
     if plugstack_file(config):
         from flurm.client.spank import load_plugins
 

@@ -23,6 +23,7 @@ import socket
 import struct
 import sys
 import threading
+from collections.abc import Sequence
 from typing import Any, TextIO
 
 from flurm.client.caller import Caller
@@ -80,16 +81,7 @@ class Channel(Caller):
 
     def open_streams(self) -> tuple[TextIO, TextIO, TextIO]:
         """Return the command's stdin, stdout and stderr, which encode and buffer as in a fresh process."""
-        streams = []
-        for fd, model in enumerate((sys.__stdin__, sys.__stdout__, sys.__stderr__)):
-            assert model is not None
-            file = _RemoteFile(self, fd)
-            buffer: Any = (
-                io.BufferedReader(file) if not fd else file if model.write_through else io.BufferedWriter(file)
-            )
-            by_line = fd == 2 or file.isatty()
-            streams.append(io.TextIOWrapper(buffer, model.encoding, model.errors, "\n", by_line, model.write_through))
-        return streams[0], streams[1], streams[2]
+        return wrap_streams([_RemoteFile(self, fd) for fd in range(3)])
 
     def session_id(self) -> int:
         return os.getsid(self._pid)
@@ -176,6 +168,17 @@ class Channel(Caller):
         except OSError as error:
             raise Declined from error
         return b"".join(parts)
+
+
+def wrap_streams(files: Sequence[io.RawIOBase]) -> tuple[TextIO, TextIO, TextIO]:
+    """Return a stdin, stdout and stderr on raw files, with the encoding and buffering that Python gives its own."""
+    streams = []
+    for fd, (file, model) in enumerate(zip(files, (sys.__stdin__, sys.__stdout__, sys.__stderr__), strict=True)):
+        assert model is not None
+        buffer: Any = io.BufferedReader(file) if not fd else file if model.write_through else io.BufferedWriter(file)
+        by_line = fd == 2 or file.isatty()
+        streams.append(io.TextIOWrapper(buffer, model.encoding, model.errors, "\n", by_line, model.write_through))
+    return streams[0], streams[1], streams[2]
 
 
 class _RemoteFile(io.RawIOBase):

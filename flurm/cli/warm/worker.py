@@ -17,11 +17,12 @@ import time
 from importlib import import_module
 
 from flurm.cli.main import dispatch
-from flurm.cli.warm import effects, peer
+from flurm.cli.slurm_programs import CLIENT_COMMANDS
+from flurm.cli.warm import effects, peer, srun
 from flurm.cli.warm.channel import Channel, Declined
 from flurm.cli.warm.installation import Installation
 from flurm.client import caller, users
-from flurm.client.native_launcher import COMMANDS, is_short_command
+from flurm.client.native_launcher import is_short_command
 from flurm.net import gateway_connections
 from flurm.net.transport import count_idle_connections
 from flurm.util.deferred_imports import is_deferred
@@ -39,14 +40,14 @@ HOST_CACHES = {
     "flurm.net.hosts": ("_address_cache",),
 }
 """The caches whose contents can become outdated, by module."""
-_OWN_FILE_PATHS = (b"/dev/fd/", b"/dev/stdin", b"/proc/self/")
+_OWN_FILE_PATHS = (b"/dev/fd/", b"/dev/stdin", b"/dev/tty", b"/proc/self/")
 
 
 def preload(first_command: str) -> None:
     """Import the code that all workers share."""
     import_module("flurm.client.main")
     import_module("flurm.client.version_negotiation")
-    if first_command in COMMANDS:
+    if first_command in CLIENT_COMMANDS:
         import_module(f"flurm.client.{first_command}.command")
     else:
         import_module("flurm.cli.group")
@@ -97,11 +98,11 @@ class Worker:
     def _run_command(self, channel: Channel, arguments: list[bytes], environment: list[bytes]) -> int:
         """Run a command for a launcher and return its exit status. Raises Declined."""
         argv = list(map(os.fsdecode, arguments))
-        if not is_short_command(argv[1:]):
+        if not is_short_command(argv[1:]) and argv[1:2] != ["srun"]:
             raise Declined
-        if argv[1] not in COMMANDS and {"-h", "--help"} & set(argv):  # click asks the terminal for its width.
+        if argv[1] not in CLIENT_COMMANDS and {"-h", "--help"} & set(argv):  # click asks the terminal for its width.
             raise Declined
-        settings = (entry for entry in environment if entry.startswith((b"FLURM_", b"SLURM_", b"SBATCH_")))
+        settings = (entry for entry in environment if entry.startswith((b"FLURM_", b"SLURM_", b"SBATCH_", b"SRUN_")))
         if any(map(b"\0".join((*arguments, *settings)).__contains__, _OWN_FILE_PATHS)):
             raise Declined
         self._set_environment(environment)
@@ -144,7 +145,7 @@ class Worker:
 
 def _dispatch(arguments: list[str]) -> int:
     try:
-        return dispatch(arguments)
+        return srun.start(*arguments[1:]) if arguments[0] == "srun" else dispatch(arguments)
     except SystemExit as request:  # click exits like this after a broken pipe.
         return request.code if isinstance(request.code, int) else int(request.code is not None)
 

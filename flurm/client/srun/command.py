@@ -15,7 +15,7 @@ from functools import partial
 import msgspec
 
 import protocol.messages.interactive as wire
-from flurm.client import cluster_selection, plugins
+from flurm.client import caller, cluster_selection, plugins
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.job_names import name_of_command
@@ -44,6 +44,8 @@ from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
+_TERMINAL_OPTIONS = {"pty", "prolog", "epilog"}
+"""These control the terminal, or run a program that may."""
 _JOB_ENV_VARS = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
 _SBATCH_ENV_VARS = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
@@ -57,7 +59,10 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         segments = [item._replace(parsed=cli_filter.apply(env_options, item.parsed, item.command)) for item in segments]
     parsed = [item for component in segments for item in component.parsed]
     plugins.active_hooks().apply_options(parsed)
-    log = CommandLog("srun", "quiet" in dict(parsed), "verbose" in dict(parsed + options_from_env(os.environ, OPTIONS)))
+    given = dict(parsed + options_from_env(os.environ, OPTIONS))
+    if given.keys() & _TERMINAL_OPTIONS:
+        caller.require_own_process()
+    log = CommandLog("srun", "quiet" in dict(parsed), "verbose" in given)
     segments = het_components.propagate_step_options(segments, log)
     options = effective_options(segments[0].parsed)
     if options.get("mpi") == "list":

@@ -9,6 +9,7 @@ import time
 from collections.abc import Collection, Sequence
 
 import protocol.messages.interactive as wire
+from flurm.client import caller
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_fields.task_layout import NO_PACK, is_arbitrary
@@ -175,7 +176,7 @@ def build_request(
         resv_port_cnt=_port_count(options, log),
         flags=_step_flags(options),
         host=socket.gethostname(),
-        srun_pid=os.getpid(),
+        srun_pid=caller.process_id(),
         tres_per_step=job.tres_per_job,
         node_list=job.req_nodes,
         **{name: getattr(job, name) for name in _FIELDS_FROM_JOB},

@@ -16,6 +16,7 @@ from functools import partial
 from itertools import groupby
 from typing import NamedTuple
 
+from flurm.client import caller
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.ports import listen
 from flurm.config.records import Config
@@ -214,6 +215,8 @@ def start_stdin_forwarding(routes: Sequence[tuple[Endpoint, StdioServer, set[int
 def _forward_stdin(fd: int, routes: Sequence[tuple[Endpoint, StdioServer, set[int]]]) -> None:
     """Copy `fd` to the stdin of the tasks whose (endpoint, server, nodes) route reads it, until EOF."""
     senders = [streams.make_input_sender(source.task, nodes) for source, streams, nodes in routes if source.fd == fd]
+    if fd == 0:
+        caller.begin_input()
     while True:
         data = b""
         with contextlib.suppress(OSError):

@@ -410,6 +410,7 @@ def test_commands_do_not_use_the_standard_descriptors_directly():
     users = {str(path.relative_to(root)) for path in root.rglob("*.py") if direct_use.search(path.read_text())}
     never_warm = (
         "salloc/",
+        "srun_proxy.py",
         "sattach/",
         "srun/",
         "steps/streams.py",

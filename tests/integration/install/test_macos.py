@@ -27,6 +27,7 @@ LINUX_ONLY_FILES = {
     "flurm/controller/peers/wire.py": "multiple controllers, which are not supported on macOS",
     "flurm/cli/daemons/daemon.py": "drop-in replacements for Slurm's daemons",
     "flurm/cli/warm/peer.py": "the warm process, whose launcher is built only on Linux",
+    "flurm/cli/warm/srun.py": "the warm process, whose launcher is built only on Linux",
     "flurm/cli/setup/program_checks.py": "POSIX ACLs, where supported",
     "flurm/node/cgroups.py": "control groups",
     "flurm/node/process_setup.py": "regaining root privileges, only for SPANK plugins",

@@ -5,8 +5,10 @@ are three ways to the launcher:
 
 - `Launchers` installs it in a directory, tells whether a command fell back, and ends its warm processes.
 - A fixture with the parameters `MODES` runs a test both ways.
-- In a `Sandbox`, whose processes end with it, commands use the launcher as they do for users. With FLURM_TEST_WARM=0
-  in the environment of pytest, they do not.
+- In a `Sandbox`, whose processes end with it, commands use the launcher as they do for users.
+
+FLURM_TEST_WARM=0 in the environment of pytest turns the warm process off in sandboxes too, and FLURM_TEST_WARM=1 turns
+it on everywhere, with a short idle time. tests/integration/client/test_both_ways.py runs the command tests like that.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from typing import Any
 import psutil
 import pytest
 
+from flurm.app.launchers import client_script
 from flurm.client import native_launcher
 from tests.support.waiting import wait_until
 
@@ -54,6 +57,8 @@ class Launchers:
         for name in native_launcher.COMMANDS:
             (self.bin / name).write_bytes(native_launcher.configured_copy(name, flags, code))
             (self.bin / name).chmod(0o755)
+        (self.bin / "srun").write_text(client_script("srun", flags))
+        (self.bin / "srun").chmod(0o755)
         launcher = shlex.join((native_launcher.PROGRAM, sys.executable, flags, code, "flurm"))
         (self.bin / "flurm").write_text(f'#!/bin/sh\nexec {launcher} "$@"\n')
         (self.bin / "flurm").chmod(0o755)
