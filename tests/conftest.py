@@ -26,7 +26,8 @@ from tests.support.core import version_guard  # noqa: E402 (assertions are rewri
 from tests.support.skip_summary import summarize_skips  # noqa: E402
 
 version_guard.install()
-os.environ["FLURM_WARM"] = "0"  # A warm process would outlive its test. See tests/support/client/launchers.py.
+# A warm process would outlive its test. See tests/support/client/launchers.py.
+os.environ["FLURM_WARM"] = "5" if os.environ.get("FLURM_TEST_WARM") == "1" else "0"
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
 # Bypass `capsys`, so that late log lines from an earlier test's threads do not count as a command's output.

@@ -19,7 +19,7 @@ def flurm(*arguments: str, config: Path | None = None) -> subprocess.CompletedPr
     if config is not None:
         environment["FLURM_CONF"] = str(config)
     return subprocess.run(
-        [sys.executable, "-m", "flurm.cli.main", *arguments],
+        [Path(sys.executable).with_name("flurm"), *arguments],
         capture_output=True, text=True, timeout=TIMEOUT_S, env=environment, check=False,
     )  # fmt: skip
 
