@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 
-from flurm.client.connection import ControllerClient
+from flurm.client.connection import VERSION, ControllerClient
 from flurm.client.errors import RpcError
-from flurm.client.startup import LONG_STEP_S
 from flurm.client.steps.step_ids import format_step_id, parse_step_id
-from flurm.util.deferred_imports import load_deferred_modules
+from protocol import codec
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages.interactive import AllocationComplete, KillStep, StepId
 
@@ -28,16 +26,13 @@ class Shepherd:
 
         Call this before starting any threads.
         """
+        codec.prepare(AllocationComplete, VERSION)  # This loads deferred code, which an upgrade may replace meanwhile.
         read_fd, self._write_fd = os.pipe()
         if os.fork() == 0:
             try:
                 os.setsid()
                 os.dup2(read_fd, 0)
                 os.closerange(1, max(self._write_fd + 1, 256))
-                hangup = select.poll()
-                hangup.register(0, select.POLLHUP)
-                if not hangup.poll(LONG_STEP_S * 1000):
-                    load_deferred_modules()
                 with open(0) as pipe:
                     last_line = ["", *pipe.read().splitlines()][-1]
                 for target in filter(None, map(parse_step_id, last_line.split())):

@@ -18,7 +18,7 @@ FRESH_BY_DEFAULT = (
     "fault_tolerance/test_kept_output.py",
 )  # fmt: skip
 WARM_BY_DEFAULT = (
-    "gateway/test_laptop.py", "steps/test_client_faults.py", "steps/test_job_commands.py", "steps/test_srun_options.py",
+    "gateway/test_laptop.py", "steps/test_job_commands.py", "steps/test_srun_options.py",
 )  # fmt: skip
 
 

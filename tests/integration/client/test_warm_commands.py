@@ -27,7 +27,7 @@ CHANGES = (
     "submit --hold true", "submit --hold --sync project true", "submit --hold --chdir project true",
     "sweep --hold --no-sync --grid x=1,2 echo {x}", f"retry {FAILED}", "sbatch -H --wrap true",
     f"scontrol release {ENDED}", f"scontrol hold {HELD}", f"scontrol update job={HELD} comment=x", "cancel 999",
-    "scancel -n none", "data rm none", "quota set --default gpus=2", "quota unset --default",
+    "scancel -n none", "data rm none", "quota set --per-user gpus=2", "quota unset --per-user gpus",
     "sacctmgr -i modify qos normal set priority=0",
 )  # fmt: skip
 
