@@ -26,12 +26,12 @@ from flurm.client import caller
 
 CONNECTING_MODULES = frozenset((
     "flurm.cli.common", "flurm.net.gateway_client", "flurm.net.persistent", "flurm.net.rpc",
-    "flurm.client.configless", "flurm.net.munge_client",
+    "flurm.cli.cluster.doctor.role", "flurm.client.configless", "flurm.net.munge_client",
 ))  # fmt: skip
-"""The modules that announce their requests, and those that only fetch a configuration or a credential."""
+"""The modules that announce their requests, and those that only probe, or fetch a configuration or a credential."""
 WRITING_MODULES = frozenset(("flurm.client.configless", "flurm.client.remote.session", "importlib._bootstrap_external"))
 """The modules that write only caches."""
-SPAWNING_MODULES = frozenset(("flurm.client.sync.git",))
+SPAWNING_MODULES = frozenset(("flurm.client.output.client_sources", "flurm.client.sync.git"))
 """The modules whose programs only read, and use none of the caller's streams."""
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _FILE_CHANGES = ("chmod", "chown", "link", "mkdir", "remove", "rename", "rmdir", "symlink", "truncate", "utime")
@@ -67,7 +67,7 @@ def _check_connection(connection: socket.socket, address: object) -> None:
 
 
 def _check_open(path: Any, mode: object, flags: int) -> None:
-    if isinstance(path, int):
+    if isinstance(path, int) or path == os.devnull:
         return
     if _is_private_file(path):
         caller.require_own_process()
@@ -83,9 +83,9 @@ def _is_private_file(path: Any) -> bool:
             return True
         if status.st_dev != _PROC_DEVICE:
             return False
-    if os.fsdecode(path) in ("/proc/cpuinfo", "/proc/meminfo") or os.fsdecode(path).startswith("/proc/net/"):
-        return False
-    return os.fsdecode(os.path.realpath(path)).startswith("/proc/")
+    own = f"/proc/{os.getpid()}/"
+    resolved = os.fsdecode(os.path.realpath(path))
+    return resolved.startswith(own) and not resolved.startswith(f"{own}net/")
 
 
 _PROC_DEVICE = os.stat("/proc/self").st_dev  # noqa: PTH116

@@ -28,6 +28,7 @@ from flurm.client.srun_proxy import DECLINED, EXIT, READ_INPUT, STARTED
 from flurm.config.discovery import discover_config
 from flurm.config.errors import ConfigError
 from flurm.net import gateway_connections
+from flurm.net.transport import switched_cluster
 from flurm.util.deferred_imports import load_deferred_modules
 from flurm.util.output_errors import INTERRUPTED, run_and_flush
 from protocol import codec
@@ -37,6 +38,9 @@ from protocol.versions import Version
 _MODULES = (
     "flurm.client.munge_socket", "flurm.client.sack_socket", "flurm.client.srun.command", "flurm.config.plugstack",
     "protocol.container_images",
+)  # fmt: skip
+_TLS_MODULES = (
+    "cryptography.hazmat.backends.openssl", "flurm.net.memory_identity", "flurm.net.tls_client", "flurm.tls.pinned",
 )  # fmt: skip
 _MESSAGES = (
     "REQUEST_RESOURCE_ALLOCATION", "RESPONSE_RESOURCE_ALLOCATION", "REQUEST_JOB_READY", "RESPONSE_JOB_READY",
@@ -98,8 +102,10 @@ def _preload() -> None:
     """Do once what each copy would otherwise do at its first use."""
     for name in _MODULES:
         import_module(name)
-    with contextlib.suppress(ConfigError, CommandError, UsageError):  # The copy reports them.
-        discover_config()
+    with contextlib.suppress(ConfigError, CommandError, OSError, UsageError):  # The copy reports them.
+        if switched_cluster(discover_config()):
+            for name in _TLS_MODULES:
+                import_module(name)
         import_module("flurm.client.srun.options").effective_options([])
     load_deferred_modules()
     for name in _MESSAGES:

@@ -56,6 +56,8 @@ OUTCOMES = {
     "Path('old').unlink()": "leaves",
     "sqlite3.connect('new')": "leaves",
     "input()": "leaves",
+    "Path('/proc/self/environ').read_bytes()": "leaves",
+    "Path('/proc/stat').read_text()": "continues",
     "Path('old').read_text()": "continues",
 }
 
