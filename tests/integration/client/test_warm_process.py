@@ -448,6 +448,7 @@ PURE_CACHES = (
     "flurm.slurm.sanitize.",
     "flurm.config.machine._topology_of",
     "flurm.net.gateway_client.trust_only",
+    "flurm.slurm.state_names.",
 )
 """These depend only on their keys."""
 
