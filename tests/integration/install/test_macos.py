@@ -36,7 +36,7 @@ LINUX_ONLY_FILES = {
     "flurm/node/spank/host.py": "SPANK plugins",
     "flurm/node/spool.py": "POSIX ACLs, where supported",
     "flurm/util/tree_copy/sending.py": "file leases, where supported",
-    "flurm/util/tree_copy/store.py": "dropping cached pages, where supported",
+    "flurm/util/direct_io.py": "writing past the page cache, where supported",
     "flurm/upgrade/trust.py": "POSIX ACLs, on Linux",
     "flurm/net/reachability.py": "TCP_QUICKACK, on Linux",
     "flurm/storage/owner_lock.py": "locks of the first release, which ran only on Linux",
