@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import re
-import zlib
 from collections.abc import Iterable, Iterator
 from typing import Annotated
 
 import msgspec
+from isal import isal_zlib
+from isal.igzip_lib import IsalError
 
 CHUNK_BYTES = 512 << 10
 BATCH_BYTES, BATCH_CHUNKS = 4 << 20, 4096
@@ -160,16 +161,16 @@ def _is_inner_target(path: bytes, target: bytes) -> bool:
 
 
 def compress(data: bytes) -> bytes:
-    """Compress a chunk or a manifest."""
-    return zlib.compress(data, 1)
+    """Compress a chunk or a manifest in zlib's format."""
+    return isal_zlib.compress(data, 1)
 
 
 def decompress(packed: bytes, max_bytes: int) -> bytes:
     """Decompress a chunk or a manifest of at most `max_bytes`. Raises InvalidSnapshotError."""
-    stream = zlib.decompressobj()
+    stream = isal_zlib.decompressobj()
     try:
         data = stream.decompress(packed, max_bytes + 1)
-    except zlib.error as error:
+    except IsalError as error:
         raise InvalidSnapshotError(f"the data cannot be decompressed: {error}") from None
     # Padding would take up space that the quota does not count.
     is_padded = bool(stream.unused_data) or len(packed) > len(data) + len(data) // 4 + 64
