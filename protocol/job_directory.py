@@ -41,6 +41,11 @@ def job_of_directory(name: str) -> str:
     return name.removeprefix("job-").rpartition("-")[0]
 
 
+def is_array_task(directory: str) -> bool:
+    """Return whether a job's directory, given by its path or its name, is that of an array task."""
+    return "_" in directory.rpartition("/")[2]
+
+
 def find_job_directory(work_dir: str, job: str) -> str | None:
     """Return the directory of the job with this ID, such as "12" or "12_3", if `work_dir` lies in it."""
     match = re.match(f"(?s)(.*/{job_directory_name(re.escape(job), '[0-9a-f]{6}')})(/|$)", work_dir)

@@ -4,11 +4,12 @@ Casts    StepLaunched and JobStopped, from the steps actor
 Infos    "tick" and "expire", its own timers; Contact and RoundsDone, from its threads
 Effects  asks the controller for holders and reports to it; runs rounds of `flurm.node.copies`; deletes expired copies
 
-The decisions are in `flurm.node.copies.ledger`. A directory, or a user's output, has one round at a time.
+The decisions are in `flurm.node.copies.ledger`. A directory, or a `Group`, has one round at a time.
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable
@@ -19,7 +20,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.node.copies import outputs, peers, service
+from flurm.node.copies import outputs, peers, service, short_jobs
 from flurm.node.copies.directories import DirectorySender
 from flurm.node.copies.ledger import DirectoryCopy, Ending, Ledger, OutputCopy, Round
 from flurm.node.daemon import messages as m
@@ -32,6 +33,11 @@ from protocol.job_copies import CopyReport, FindHolders, Holder
 TICK_S, IDLE_TICK_S, CONTACT_S, IDLE_CONTACT_S, EXPIRY_S = 0.25, 0.5, 3.0, 10.0, 600.0
 MAX_ROUNDS, MAX_CATCHING_UP = 256, 8
 """The limits on all rounds, and on the watchers that are started for jobs that have already ended."""
+GROUP_INTERVAL_S = NEWS_INTERVAL_S = 0.5
+"""The least time between the rounds of a group, and between reports, so that each serves several jobs of an array."""
+
+Group = tuple[type, int | None]
+"""The kind and the owner of copies that share rounds: a user's output, or the directories of a user's short jobs."""
 
 log = structlog.get_logger(__name__)
 
@@ -47,10 +53,10 @@ class Contact(msgspec.Struct, frozen=True):
 
 
 class RoundsDone(msgspec.Struct, frozen=True):
-    """The results of a directory's round, or of that for the output of a user."""
+    """The results of a directory's round, or of that for a group."""
 
     rounds: list[Round]
-    uid: int | None = None
+    group: Group | None = None
 
 
 class State(msgspec.Struct):
@@ -60,7 +66,8 @@ class State(msgspec.Struct):
     rounds: LinkedPool
     contacts: LinkedPool
     senders: dict[str, DirectorySender] = {}
-    busy_users: set[int] = set()
+    group_due_s: dict[Group, float] = {}
+    """When each group may have its next round, which is never during one."""
     is_ticking: bool = False
     is_in_contact: bool = False
     contact_s: float = float("-inf")
@@ -134,7 +141,8 @@ class Copier(GenServer[NodeEnvironment]):
     def _start_contact(self, state: State) -> None:
         ledger, node, now_s = state.ledger, self.system.env.settings.node_name, self.monotonic_s()
         interval_s = CONTACT_S if ledger.has_work and ledger.holders != {} else IDLE_CONTACT_S
-        if state.is_in_contact or not (now_s - state.contact_s >= interval_s or (state.has_news and ledger.holders)):
+        interval_s = NEWS_INTERVAL_S if state.has_news and ledger.holders else interval_s
+        if state.is_in_contact or now_s - state.contact_s < interval_s:
             return
         report = ledger.build_report(node, time.time()) if ledger.holders else None
         request = FindHolders(node, ledger.holders_in_use())
@@ -165,10 +173,10 @@ class Copier(GenServer[NodeEnvironment]):
         self._close_senders(state)
 
     def _start_rounds(self, state: State) -> None:
-        by_user = defaultdict[int, list[tuple[OutputCopy, Holder | None]]](list)
+        groups = defaultdict[Group, list[tuple[Any, Holder | None]]](list)
         for copy, holder in list(state.ledger.due(time.time())):
-            if isinstance(copy, OutputCopy):
-                by_user[copy.uid].append((copy, holder))
+            if isinstance(copy, OutputCopy) or (copy.is_short_job and copy.key not in state.senders):
+                groups[type(copy), copy.uid].append((copy, holder))
                 continue
             if copy.key not in state.senders:
                 if copy.ending and state.ledger.count_ended(state.senders) >= MAX_CATCHING_UP:
@@ -176,15 +184,16 @@ class Copier(GenServer[NodeEnvironment]):
                 state.senders[copy.key] = DirectorySender(self.system, copy.run)
             work = partial(_run_directory_round, state.senders[copy.key], copy, holder)
             self._submit(state, [copy], work, None)
-        for user in by_user.keys() - state.busy_users:
-            holder = by_user[user][0][1]
-            copies = [copy for copy, other in by_user[user] if other == holder][: outputs.MAX_JOBS]
-            state.busy_users.add(user)
-            self._submit(state, copies, partial(outputs.run_round, self.system, copies, holder), user)
+        for group, due in groups.items():
+            if self.monotonic_s() >= state.group_due_s.get(group, 0):
+                kind, holder = outputs if group[0] is OutputCopy else short_jobs, due[0][1]
+                copies = [copy for copy, other in due if other == holder][: kind.MAX_JOBS]
+                state.group_due_s[group] = math.inf
+                self._submit(state, copies, partial(kind.run_round, self.system, copies, holder), group)
 
     def _submit(
         self, state: State, copies: list[DirectoryCopy] | list[OutputCopy], work: Callable[[], list[Round]],
-        uid: int | None,
+        group: Group | None,
     ) -> None:  # fmt: skip
         def run() -> None:
             rounds = [
@@ -194,14 +203,17 @@ class Copier(GenServer[NodeEnvironment]):
             try:
                 rounds = work()
             finally:
-                self.system.info(self.pid, RoundsDone(rounds, uid))
+                self.system.info(self.pid, RoundsDone(rounds, group))
 
         for copy in copies:
             state.ledger.begin(copy)
         state.rounds.submit(run)
 
     def _on_rounds(self, done: RoundsDone, state: State) -> None:
-        state.busy_users -= {done.uid}
+        if done.group:
+            has_more = any(item.after and not (item.after.is_done or item.delay_s) for item in done.rounds)
+            is_behind = has_more or len(done.rounds) >= short_jobs.MAX_JOBS
+            state.group_due_s[done.group] = self.monotonic_s() + (0 if is_behind else GROUP_INTERVAL_S)
         for result in done.rounds:
             state.ledger.finish(result, time.time())
             before, after = result.before, result.after

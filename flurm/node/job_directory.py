@@ -21,10 +21,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from flurm.node import spool
 from flurm.node.venvs.store import Store
 from flurm.portable.files import list_mount_points
+from flurm.unpacking import cache_files
 from flurm.util.disk_space import free_bytes
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
-from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, OWN_NAMES, marker_text
+from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, OWN_NAMES, is_array_task, marker_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
@@ -43,6 +44,13 @@ class Unpacked(NamedTuple):
     """The fields of a `DiskShortage`, if that is the error."""
 
 
+def may_use_cache(plan: StepPlan) -> bool:
+    """Return whether a step is the script of an array task that needs nothing but its snapshot."""
+    run = plan.get("run", {})
+    is_first_script = "tasks" not in plan and "code" in run and not run["number"]
+    return is_first_script and not run.get("inputs") and is_array_task(run["code"]["directory"])
+
+
 def unpack_code(plan: StepPlan) -> Unpacked:
     """Fill the directory of a step's job if it has a snapshot, as the user."""
     if (code := plan.get("run", {}).get("code")) is None:
@@ -54,7 +62,19 @@ def unpack_code(plan: StepPlan) -> Unpacked:
     with contextlib.suppress(OSError), open(f"{directory}/{MARKER_NAME}", "rb") as marker:
         if marker.read(256) == marker_text(digest, run) and all(map(Path.exists, links)):
             return Unpacked()
-    arguments = [digest, directory, str(run)]
+    if not may_use_cache(plan):
+        return _run_unpacker(plan)
+    from flurm.unpacking.array_cache import fill_from_cache  # Imported late to keep the stepd small.
+
+    with cache_files.take_turn(Path(directory)):
+        is_filled = fill_from_cache(Path(directory), digest, records_originals="nodes" in code)
+        return Unpacked() if is_filled else _run_unpacker(plan)
+
+
+def _run_unpacker(plan: StepPlan) -> Unpacked:
+    code, inputs, input_dir = plan["run"]["code"], plan["run"].get("inputs", []), plan["run"].get("input_dir", "")
+    directory = code["directory"]
+    arguments = [code["digest"], directory, str(plan["run"]["number"])]
     if "nodes" in code:
         outputs = [str(Path(plan["work_dir"], str(path))) for path in (plan.get("stdout"), plan.get("stderr")) if path]
         arguments.append(json.dumps([plan["job_id"], plan["node"], code["nodes"], outputs]))
@@ -131,8 +151,9 @@ def copy_files(request: dict[str, Any], block_fd: int) -> None:
 
 
 def remove_tree(request: dict[str, Any], block_fd: int) -> None:
-    """Remove a job's directory and Python environment, as its user. A link in its place stays. Raises OSError."""
+    """Remove a job's directory, environment and cache, as its user. A link in its place stays. Raises OSError."""
     Store(path := Path(request["path"])).remove_job()
+    cache_files.remove(path)
     if path.is_symlink() or not path.is_dir():
         return
     prefix = os.fsencode(os.path.realpath(path)) + b"/"

@@ -37,6 +37,7 @@ from flurm.node.launch.plan_types import BatchPlan, StepPlan
 from flurm.node.launch.propagation import DEFAULT_PROPAGATION, Propagation
 from flurm.node.launch.srun_plan import make_srun_plan
 from flurm.node.launch.srun_spec import SrunSpec
+from flurm.node.preparer import Preparers
 from flurm.node.step_events import (
     PROLOG_STAGE,
     FinishedStep,
@@ -104,6 +105,7 @@ class Launcher:
         self._job_cgroups = JobCgroups(self.spool_dir, node_name)
         self._steps: dict[StepKey, StepdConnection] = {}
         self._idle_stepds = IdleStepdPool()
+        self._preparers = Preparers(self.spool_dir, self.send_to_zygote)
         self._deferred = DeferredCommands(self.spool_dir)
         self._lock = threading.RLock()
         self._selector = selectors.DefaultSelector()
@@ -137,6 +139,7 @@ class Launcher:
         with self._lock:
             self.zygote.stop()
             self._idle_stepds.close_all()
+            self._preparers.close()
             for step in self._steps.values():
                 self._release_connection(step)
             self._steps.clear()
@@ -176,6 +179,7 @@ class Launcher:
                 spool.prepare(self.spool_dir)
             plan["private"] = self.ensure_private_dirs(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
             job_directory.record(self.spool_dir, plan)
+            self._preparers.provide(plan)
             if self._cgroup_root:
                 self._place_in_cgroup(plan, key)
             if not spool.create_step(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):

@@ -13,6 +13,7 @@
         pulling           exists while the step's image is being pulled
         heard, attached   for srun steps: the events delivered to srun, and each sattach's address
     n1_42.4294967291      the socket on which Slurm's programs query a running step (see `step_socket`)
+    preparer-UID-*        the socket on which stepds reach a user's `preparer`
     outputs/              output paths of recent jobs (see `output_records`)
     copies/               the copies that this node holds for others (see `copies.service`)
     copied/               where the copies of this node's jobs are (see `copies.ledger`)

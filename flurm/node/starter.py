@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from flurm.node import process_setup
+from flurm.node import preparer, process_setup
 from flurm.node.cgroups import Cgroup
 from flurm.node.stepd import task_files
 from flurm.portable import IS_LINUX, files
@@ -38,7 +38,7 @@ _SUPPORTED_PLAN_KEYS = {
 _SUPPORTED_SETTINGS = {
     "task_epilog", "unkillable", "unkillable_s", "login_s", "login_required", "appends", "slurm_conf", "conf_dir",
     "ram_percent", "least_ram_mib", "swap_percent", "private_dirs", "kill_wait_s", "pam_timeout_s",
-    "requires_work_dir",
+    "requires_work_dir", "command_dir",
 }  # fmt: skip
 
 
@@ -51,8 +51,13 @@ def spawn(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> tuple[i
     """Start a batch script through the C helper `starter.c`, which is faster than forking Python.
 
     Return its PID and the socket on which it reports its setup, or None if `task.spawn` must be used instead. The
-    helper can also decline later by sending {"declines": true}.
+    helper can also decline later by sending {"declines": true}. A job with a snapshot needs the `preparer` first.
     """
+    if "code" in plan.get("run", ()):
+        if (environment := preparer.ask(plan)) is None:
+            return None
+        plan = plan.copy()
+        plan["environment"] = environment
     if not (_is_supported_plan(plan, cgroup) and is_available()):
         return None
     try:
@@ -73,7 +78,7 @@ def _is_supported_plan(plan: StepPlan, cgroup: Cgroup | None) -> bool:
     is_known = _uses_only_keys(plan, _SUPPORTED_PLAN_KEYS) and _uses_only_keys(
         plan.get("programs", {}), _SUPPORTED_SETTINGS
     )
-    return is_confined and is_known and "code" not in plan.get("run", ()) and "TMPDIR" in plan["environment"]
+    return is_confined and is_known and "TMPDIR" in plan["environment"]
 
 
 def _uses_only_keys(settings: Mapping[str, Any], known: set[str]) -> bool:

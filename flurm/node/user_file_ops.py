@@ -33,6 +33,7 @@ TIMEOUT_S = 60
 """How long the file system may take for one block."""
 WATCH_OP = "watch"
 """The request for a process of `flurm.node.copies.watcher`, which has no time limit."""
+READ_TREES_OP = "read_trees"
 _OPERATIONS: dict[str, Callable[[dict[str, Any], int], None]] = {
     "write": write_block,
     "read": read_output_chunk,
@@ -61,10 +62,11 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
         signal.alarm(TIMEOUT_S + 1)
         if request.get("is_packed"):
             import lz4.block  # noqa: F401  # The user may be unable to read the library.
+        operation = _find_operation(request["do"])
         if request.get("private"):
             private_dirs.enter_namespace(request["private"])
         become_user(cast("UserIdentity", {"umask": 0o022} | request))
-        _OPERATIONS[request["do"]](request, block_fd)
+        operation(request, block_fd)
         error_number = 0
     except OSError as error:
         error_number = error.errno or errno.EIO
@@ -73,3 +75,11 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
     finally:
         with contextlib.suppress(BrokenPipeError):  # The requester has stopped waiting.
             reply_socket.send(str(error_number).encode(), NO_SIGNAL)
+
+
+def _find_operation(name: str) -> Callable[[dict[str, Any], int], None]:
+    if name == READ_TREES_OP:
+        from flurm.node.copies.small_trees import read_small_trees  # Imported late to keep the forks of stepds fast.
+
+        return read_small_trees
+    return _OPERATIONS[name]

@@ -2,15 +2,17 @@
 
 A multithreaded daemon must not fork, and starting an interpreter takes tens of milliseconds. The zygote starts once,
 imports the stepd's modules and then only forks. Each request is one message: either a step directory's name with the
-stepd's end of a socket pair, or a JSON request for `user_file_ops`, `launch_reply_fallback` or `tls_relay`. The
-zygote does not reply; flurmd sees the outcome on its end of the socket pair.
+stepd's end of a socket pair, or a JSON request for `user_file_ops`, `launch_reply_fallback`, `preparer` or
+`tls_relay`. The zygote does not reply; flurmd sees the outcome on its end of the socket pair.
 
 The zygote exits with flurmd, but its stepds keep running. Standard library only.
 """
 
 from __future__ import annotations
 
+import contextlib
 import gc
+import importlib
 import json
 import os
 import signal
@@ -22,14 +24,15 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import file_limit
+from flurm.node.preparer import PREPARE_OP, run_preparer
 from flurm.node.stepd.launch_reply_fallback import FALLBACK_REPLY_OP, run_reply_fallback
 from flurm.node.stepd.main import run_stepd
 from flurm.node.tunnels.tls_relay import RELAY_OP, run_relay
-from flurm.node.user_file_ops import WATCH_OP, run_file_op
+from flurm.node.user_file_ops import READ_TREES_OP, WATCH_OP, run_file_op
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
-_HELPERS = {FALLBACK_REPLY_OP: run_reply_fallback, RELAY_OP: run_relay}
+_HELPERS = {FALLBACK_REPLY_OP: run_reply_fallback, RELAY_OP: run_relay, PREPARE_OP: run_preparer}
 
 
 def main() -> int:
@@ -59,6 +62,10 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
     A step name starts a stepd for that step in the spool `directory`. A JSON request performs a file operation as a
     user, or answers a launch RPC if flurmd dies first. The child closes the `requests` socket.
     """
+    operation = json.loads(request) if request.startswith("{") else None
+    if operation and operation["do"] in (WATCH_OP, READ_TREES_OP):
+        with contextlib.suppress(ImportError):  # The child reports it.
+            importlib.import_module("flurm.node.copies.small_trees")  # Once for all children, if this node copies.
     try:
         pid = os.fork()
     except OSError as error:
@@ -68,8 +75,7 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
         status = 1
         try:
             requests.close()
-            if request.startswith("{"):
-                operation = json.loads(request)
+            if operation:
                 _find_handler(operation["do"])(operation, fds[0], socket.socket(fileno=fds[1]))
             else:
                 run_stepd(directory, request, socket.socket(fileno=fds[0]))

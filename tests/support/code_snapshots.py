@@ -66,6 +66,8 @@ def upload(gateway: GatewayClient, snapshot: Snapshot, headers: Mapping[str, str
 class LocalSource:
     """A snapshot as the unpacker's source. With `has_mtimes=False`, it is stored as release 0.3.0 did."""
 
+    is_local = False
+
     def __init__(self, snapshot: Snapshot, *, has_mtimes: bool = True) -> None:
         manifest = snapshot.manifest
         old = (manifest.directories, manifest.files, manifest.links)

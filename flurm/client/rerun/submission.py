@@ -55,10 +55,14 @@ def fetch_submission_text(job_id: int, controller: ControllerClient) -> str | No
         return None
 
 
-def keep_submission(directory: Path, controller: ControllerClient) -> None:
-    """Write a job's submission to its directory, where it outlasts `job_retention`. Raises OSError or RpcError."""
+def keep_submission(directory: Path, controller: ControllerClient) -> bytes:
+    """Write a job's submission to its directory, where it outlasts `job_retention`. Raises OSError or RpcError.
+
+    Return what was written, which is nothing if the directory already had it.
+    """
     if (path := directory / SUBMISSION_NAME).exists() and path.stat().st_size:
-        return
+        return b""
     job_id = int(job_of_directory(directory.name).partition("_")[0])
-    if text := fetch_submission_text(job_id, controller):
-        replace_file(path, text.encode(), mode=0o600)  # The job's variables may hold secrets.
+    if submission := (fetch_submission_text(job_id, controller) or "").encode():
+        replace_file(path, submission, mode=0o600)  # The job's variables may hold secrets.
+    return submission

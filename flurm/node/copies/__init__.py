@@ -2,10 +2,12 @@
 
     ledger        what this node has to copy, and the decisions when and where to
     directories   one round of copying a job's directory, through the process of `watcher`
+    short_jobs    one round of copying the directories of a user's short jobs, read by `small_trees`
     outputs       one round of copying the output of a user's jobs, read by `output_changes`
     peers         requests from this daemon to holders and to the controller
     service       the holder: serves directories (`flurm.util.tree_copy`) and `output_store`, and checks the caller
     cleanup       the holder: lists and deletes copies for `flurm clean` and `job_directory_days`
 
-`watcher` and `output_changes` run as the job's user. A job's start restores a copy in `flurm.client.sync.restore`.
+`watcher`, `small_trees` and `output_changes` run as the job's user. A job's start restores a copy in
+`flurm.client.sync.restore`.
 """

@@ -66,21 +66,20 @@ class DirectorySender:
             return self._run_round(copy, record, holder)
         except CopyError as error:
             assert holder is not None
-            after = replace(copy, is_filled=True, problem=f"cannot copy to {holder.name}: {error}")
-            return Round(copy, after, RETRY_DELAY_S, holder.name, error.number)
+            return failed_round(copy, holder, error)
         except (OSError, OtpError, ValueError) as error:
             self._disconnect()
             return Round(copy, replace(copy, problem=getattr(error, "strerror", None) or str(error)), ERROR_DELAY_S)
 
     def _run_round(self, copy: DirectoryCopy, record: dict[str, Any], holder: Holder | None) -> Round:
-        outputs = self._output_paths(copy, record["path"])
+        outputs = output_paths(Path(self._system.env.settings.spool_dir), copy, record["path"])
         if self._channel is None:
-            self._connect(record | {"marker": marker_text(copy.digest, copy.run).decode(), "outputs": outputs})
+            self._connect(watcher_request(copy, record, outputs))
         is_new_holder = holder is not None and holder.name != self._last_holder
         found = self._ask({"do": "look", "is_new_holder": is_new_holder, "ending": msgspec.to_builtins(copy.ending)})
         delay_s = min(max(LOOK_INTERVAL_S, found["cpu_s"] / CPU_SHARE), MAX_LOOK_INTERVAL_S)
         if found["state"] == "unfilled":
-            return _while_unfilled(copy)
+            return unfilled_round(copy)
         after, self._skipped = replace(copy, is_filled=True, earlier=None), found.get("skipped")
         if found["state"] == "shared":
             return Round(copy, replace(after, is_shared=True, is_done=True))
@@ -110,7 +109,7 @@ class DirectorySender:
         self, copy: DirectoryCopy, record: dict[str, Any], holder: Holder, outputs: list[str], *, is_empty: bool
     ) -> Fields:
         env, name = self._system.env, directory_copy_name(copy.name, copy.rank)
-        labels = {"job_id": copy.job_id, "node": env.settings.node_name, "run": copy.run, "outputs": outputs}
+        labels = describe_run(copy, env.settings.node_name, outputs)
         commit = {"epoch": copy.run, "labels": labels | {"is_final": copy.ending is not None and not is_empty}}
         with Pipeline(peers.exchange_with((holder.host, holder.port), env.authority.signer, name)) as holder_call:
             holder_call({"do": "open", "owner": record["user"], "epoch": copy.run, "labels": labels}, b"")
@@ -154,16 +153,34 @@ class DirectorySender:
                 channel.shutdown(socket.SHUT_RDWR)
             channel.close()
 
-    def _output_paths(self, copy: DirectoryCopy, root: str) -> list[str]:
-        """Return the paths in the directory to which the job's script writes its output."""
-        if (paths := output_records.load_paths(Path(self._system.env.settings.spool_dir), copy.job_id)) is None:
-            return []
-        absolute = {posixpath.join(paths["work_dir"], paths[name] or os.devnull) for name in ("stdout", "stderr")}
-        relative = (posixpath.relpath(path, root) for path in absolute)
-        return sorted(path for path in relative if not path.startswith("../"))
+
+def output_paths(spool_dir: Path, copy: DirectoryCopy, root: str) -> list[str]:
+    """Return the paths in the directory to which the job's script writes its output."""
+    if (paths := output_records.load_paths(spool_dir, copy.job_id)) is None:
+        return []
+    absolute = {posixpath.join(paths["work_dir"], paths[name] or os.devnull) for name in ("stdout", "stderr")}
+    relative = (posixpath.relpath(path, root) for path in absolute)
+    return sorted(path for path in relative if not path.startswith("../"))
 
 
-def _while_unfilled(copy: DirectoryCopy) -> Round:
+def watcher_request(copy: DirectoryCopy, record: dict[str, Any], outputs: list[str]) -> dict[str, Any]:
+    """Return what a `Watcher` needs, given the spool's record of the directory."""
+    return record | {"marker": marker_text(copy.digest, copy.run).decode(), "outputs": outputs}
+
+
+def describe_run(copy: DirectoryCopy, node: str, outputs: list[str]) -> Fields:
+    """Return the labels of a copy."""
+    return {"job_id": copy.job_id, "node": node, "run": copy.run, "outputs": outputs}
+
+
+def failed_round(copy: DirectoryCopy, holder: Holder, error: CopyError) -> Round:
+    """Return the result of a round in which the holder has failed."""
+    after = replace(copy, is_filled=True, problem=f"cannot copy to {holder.name}: {error}")
+    return Round(copy, after, RETRY_DELAY_S, holder.name, error.number)
+
+
+def unfilled_round(copy: DirectoryCopy) -> Round:
+    """Return the result of a round that has not found the run's directory."""
     if copy.ending is None:
         after = replace(copy, problem="the directory is missing") if copy.is_filled else copy
         return Round(copy, after, LOOK_INTERVAL_S if copy.is_filled else UNFILLED_DELAY_S)

@@ -18,11 +18,14 @@ from msgspec.structs import replace
 from flurm.node import output_records, spool
 from flurm.node.daemon.messages import StepLaunched
 from protocol import job_copies as wire
+from protocol.job_directory import is_array_task
 
 RECORDS_DIR = "copied"
 UNREACHABLE_S, REFUSED_S, AWAY_S = 15.0, 30.0, 600.0
 """How long a holder may fail to answer, how long it is then skipped, and when an ended job gets another."""
 RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S, BEHIND_S = 2.0, 30.0, 30.0, 600.0
+SHORT_TASK_S = 2.0
+"""How long the first run of an array task goes without a watcher, in case it ends by then."""
 
 
 class Ending(msgspec.Struct, frozen=True):
@@ -73,6 +76,8 @@ class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
     """The problem to report once that is too long ago."""
     earlier: DirectoryCopy | None = None
     """The unfinished copy of an earlier run, until this one has taken over the directory."""
+    uid: int | None = None
+    """The owner on this node, while the directory may be copied together with others (`short_jobs`)."""
 
     @property
     def key(self) -> str:
@@ -96,6 +101,11 @@ class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
         if now_s - changed_s > BEHIND_S:
             lag = f"{wire.BEHIND}, because {skipped!r} is always being written" if skipped else lag or wire.BEHIND
         return replace(self, changed_s=changed_s, lag=lag)
+
+    @property
+    def is_short_job(self) -> bool:
+        """Whether its job has succeeded in its first run before any generation was made."""
+        return self.uid is not None and not (self.run or self.holder) and bool(self.ending and self.ending.is_clean)
 
     def report(self) -> wire.DirectoryReport:
         """Return what the controller has to know."""
@@ -181,7 +191,11 @@ class Ledger:
         elif isinstance(known, DirectoryCopy):
             earlier = known.earlier or (None if known.is_done else known)
             copy = replace(copy, holder=known.holder, earlier=earlier)
+        else:
+            copy = replace(copy, uid=launch.uid)
         self._put(copy)
+        if is_array_task(name) and not (run or known):
+            self._open[name].due_s = now_s + SHORT_TASK_S
 
     def note_end(self, job_id: int, run: int | None, ending: Ending) -> None:
         """Make the last copies of a job that has no step left. `run` is its restart count as Slurm sends it."""

@@ -7,6 +7,7 @@ read the copy, and only daemons may change it.
 from __future__ import annotations
 
 import errno
+import io
 import threading
 from collections.abc import Callable
 from functools import partial
@@ -22,7 +23,7 @@ from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchan
 from flurm.node.daemon.settings import FlurmdSettings
 from flurm.slurm.sanitize import sanitize_text
 from flurm.util.file_copy import operations
-from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError
+from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError, decode_reply
 from flurm.util.tree_copy.store import READ_OPERATIONS, Store
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
@@ -58,7 +59,7 @@ def is_owner(caller: Identity, owner: str) -> bool:
 
 
 def serve(request: StoredCopy, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
-    """Perform one operation on a copy in the background."""
+    """Perform one operation on a copy, or `create` several small copies, in the background."""
     settings, caller = system.env.settings, exchange.identity
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
@@ -70,9 +71,27 @@ def serve(request: StoredCopy, exchange: RpcExchange, system: NodeSystem) -> Res
                 return CopyError(errno.EACCES, "only a node's daemon may change a copy").encode()
             if (head := store.head(request.name)) is None or not is_owner(caller, head.owner):
                 return CopyError(errno.ENOENT, "there is no such copy").encode()
+        if fields.get("do") == "create":
+            return _create_copies(store, fields["copies"], data)
         return store.execute(request.name, fields, data)
 
     return in_background(execute, is_daemon=caller.uid in settings.trusted_uids)
+
+
+def _create_copies(store: Store, copies: list[operations.Fields], data: bytes) -> bytes:
+    """Store a first run's generation of several copies, and reply with its number in each, or 0 if it is refused."""
+    blobs, generations = io.BytesIO(data), []
+    for copy in copies:
+        puts = [({"do": "put", "blob": name}, blobs.read(size)) for name, size in copy["blobs"]]
+        try:
+            for request, blob in ((copy | {"do": "open"}, b""), *puts, (copy | {"do": "commit"}, b"")):
+                head = decode_reply(store.execute(copy["name"], request, blob))[0]
+        except CopyError as error:
+            if error.number == errno.ENOSPC:
+                return error.encode()
+            head = {"generation": 0}
+        generations.append(head["generation"])
+    return operations.encode({"generations": generations})
 
 
 def serve_output(request: CopiedOutput, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:

@@ -18,6 +18,7 @@ import os
 import signal
 import socket
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -25,7 +26,7 @@ from flurm.node.process_setup import become_user, close_fds_except, reset_signal
 from flurm.portable.files import is_on_network_file_system, list_mount_points
 from flurm.util.file_copy.operations import Fields, Message, decode, encode
 from flurm.util.tree_copy import pauses
-from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError, decode_reply
+from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, Call, CopyError, decode_reply
 from flurm.util.tree_copy.sending import ChangedError, Moment, send_tree
 from protocol import job_directory as names
 
@@ -68,7 +69,7 @@ def run_watcher(request: dict[str, Any], unused_fd: int, channel: socket.socket)
     signal.signal(signal.SIGIO, signal.SIG_IGN)
     os.nice(NICENESS)
     become_user(cast("UserIdentity", {"umask": 0o077} | request))
-    watcher = Watcher(request, channel)
+    watcher = Watcher(request, partial(_call_holder, channel))
     with contextlib.suppress(ConnectionError):
         while True:
             command, cpu_s = decode(receive_frame(channel))[0], time.process_time()
@@ -84,12 +85,17 @@ def run_watcher(request: dict[str, Any], unused_fd: int, channel: socket.socket)
             send_frame(channel, encode(reply | {"do": "reply", "cpu_s": time.process_time() - cpu_s}))
 
 
+def _call_holder(channel: socket.socket, request: Fields, data: bytes) -> Message:
+    send_frame(channel, encode(request), data)
+    return decode_reply(receive_frame(channel))
+
+
 class Watcher:
     """The state of one directory between flurmd's commands."""
 
-    def __init__(self, request: dict[str, Any], channel: socket.socket) -> None:
+    def __init__(self, request: dict[str, Any], call: Call) -> None:
         """Prepare for the directory `path` of a run, whose `marker` says that it is filled, and its `outputs`."""
-        self._root, self._marker, self._channel = request["path"], request["marker"].encode(), channel
+        self._root, self._marker, self._call = request["path"], request["marker"].encode(), call
         self._finder = pauses.PauseFinder(request["outputs"])
         self._originals: dict[str, list[int]] | None = None
         self._left_out: set[str] = set()
@@ -150,10 +156,6 @@ class Watcher:
         self._gaps = {"unreadable": unreadable, "skipped": result.skipped}
         has_whole = any(is_whole for _, is_whole in self._plan)
         return {"generation": result.head.generation * has_whole} | self._gaps
-
-    def _call(self, request: Fields, data: bytes) -> Message:
-        send_frame(self._channel, encode(request), data)
-        return decode_reply(receive_frame(self._channel))
 
     def _is_filled(self) -> bool:
         """Return whether the directory is this run's. The job may have deleted or overwritten the marker."""

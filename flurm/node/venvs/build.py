@@ -4,6 +4,7 @@
 
 Each layer is built under its lock and stamped when it is complete, so one of many tasks builds it while the others
 wait, and an interrupted build starts again. If the shared layer exists, the program prints nothing.
+Array tasks first try `build_without_uv`, which saves the start of the program.
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ import subprocess
 import sys
 import threading
 import time
-from functools import partial
+from functools import cache, cached_property, partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from uv import find_uv_bin
@@ -27,6 +29,9 @@ from flurm.node.venvs.recipe import Recipe, load_recipe
 from flurm.node.venvs.store import Store, lock, read_stamp, remove_layer, write_stamp
 from flurm.portable.files import sync_file_system
 from protocol.venvs import VERSION_VARIABLE
+
+if TYPE_CHECKING:
+    from flurm.slurm.launch.sections import CodeSection
 
 PROGRESS_INTERVAL_S = 15.0
 _HEARTBEAT_VARIABLE = "FLURM_HEARTBEAT_FILE"
@@ -42,6 +47,8 @@ _VERSION_OVERRIDES = (
 """How build backends take a version in place of git's. They apply to any package that is built meanwhile."""
 _HEAD_BYTES = 1 << 16
 
+_uv_path = cache(find_uv_bin)
+
 
 class Builder:
     """Builds both layers for one job. Methods raise OSError, or CalledProcessError if uv fails."""
@@ -55,6 +62,16 @@ class Builder:
         version = environment.get(VERSION_VARIABLE)
         self._versions = dict.fromkeys(_VERSION_OVERRIDES, version) if version else {}
 
+    @cached_property
+    def _shared(self) -> Path:
+        return self._store.root / self._recipe.key(self._environment)
+
+    def is_prepared(self, digest: str) -> bool:
+        """Return whether an earlier job has left everything that the first run of this one needs."""
+        if not self._store.exists() or read_stamp(self._shared) is None:
+            return False
+        return not self._recipe.own_command(self._shared) or self._template(digest).exists()
+
     def build(self, digest: str, run: int) -> None:
         """Complete the job's layer for this run, unless another task has done so."""
         self._store.create()
@@ -64,14 +81,13 @@ class Builder:
                 remove_layer(own)
                 _create_layer_over(shared, own)
                 if not shutil.which("uv", path=f"{own}/bin:{self._environment['PATH']}"):
-                    (own / "bin/uv").symlink_to(find_uv_bin())
+                    (own / "bin/uv").symlink_to(_uv_path())
                 if arguments := self._recipe.own_command(shared):
-                    self._add_own_packages(arguments, shared, digest, run)
+                    self._add_own_packages(arguments, digest, run)
                 write_stamp(own, str(run))
 
     def _provide_shared(self) -> Path:
-        shared = self._store.root / self._recipe.key(self._environment)
-        with lock(shared):
+        with lock(shared := self._shared):
             self._store.add_job(shared)
             if read_stamp(shared) is None:
                 _say(f"building the Python environment of {self._recipe.file.name} on {self._node}")
@@ -82,13 +98,16 @@ class Builder:
                 write_stamp(shared, "")
         return shared
 
-    def _add_own_packages(self, arguments: list[str], shared: Path, digest: str, run: int) -> None:
+    def _add_own_packages(self, arguments: list[str], digest: str, run: int) -> None:
         install = partial(self._install_own_packages, arguments)
         if run:  # An earlier run may have changed the snapshot's files.
             install()
         else:
-            version = quote(self._environment.get(VERSION_VARIABLE, ""), safe="")
-            install_once(shared / f"editables-{digest}-{version}", self._recipe.job_dir, self._store.own, install)
+            install_once(self._template(digest), self._recipe.job_dir, self._store.own, install)
+
+    def _template(self, digest: str) -> Path:
+        version = quote(self._environment.get(VERSION_VARIABLE, ""), safe="")
+        return self._shared / f"editables-{digest}-{version}"
 
     def _install_own_packages(self, arguments: list[str]) -> None:
         own = self._store.own
@@ -100,7 +119,7 @@ class Builder:
 
     def _run_uv(self, layer: Path, variables: dict[str, str], *arguments: str, is_silent: bool = False) -> None:
         subprocess.run(
-            [find_uv_bin(), *arguments],
+            [_uv_path(), *arguments],
             env=variables | self._environment | {"UV_PROJECT_ENVIRONMENT": str(layer)}, cwd=self._recipe.work_dir,
             stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL if is_silent else None, check=True,
         )  # fmt: skip
@@ -155,14 +174,32 @@ def _say(text: str) -> None:
     print(f"flurm: {text}", file=sys.stderr, flush=True)
 
 
+def _open_job(code: CodeSection) -> tuple[Store, Recipe]:
+    job_dir = Path(code["directory"])
+    return Store(job_dir), load_recipe(job_dir, code["venv"], Path(code["work_dir"]))
+
+
+class _BuilderWithoutUv(Builder):
+    def _run_uv(self, layer: Path, variables: dict[str, str], *arguments: str, is_silent: bool = False) -> None:
+        raise FileNotFoundError(f"{layer} needs uv")
+
+
+def build_without_uv(code: CodeSection, node: str, environment: dict[str, str]) -> bool:
+    """Build the environment of a first run if earlier jobs have done uv's part, and return whether it is complete."""
+    with contextlib.suppress(OSError):  # The program then tries again, and reports the error.
+        if (builder := _BuilderWithoutUv(*_open_job(code), node, environment)).is_prepared(code["digest"]):
+            builder.build(code["digest"], 0)
+            return True
+    return False
+
+
 def main() -> int:
     """Build the environment that the request on stdin describes. A failure is described on stderr."""
     request = json.load(sys.stdin)
     code, node, environment = request["code"], request["node"], request["environment"]
     threading.Thread(target=_show_progress, args=(node, environment.get(_HEARTBEAT_VARIABLE)), daemon=True).start()
     try:
-        recipe = load_recipe(job_dir := Path(code["directory"]), code["venv"], Path(code["work_dir"]))
-        Builder(Store(job_dir), recipe, node, environment).build(code["digest"], request["run"])
+        Builder(*_open_job(code), node, environment).build(code["digest"], request["run"])
     except subprocess.CalledProcessError as error:
         _say(f"{Path(error.cmd[0]).name} {error.cmd[1]} ended with status {error.returncode}")
     except OSError as error:

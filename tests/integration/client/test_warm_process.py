@@ -415,9 +415,7 @@ def test_commands_do_not_use_the_standard_descriptors_directly():
         "srun/",
         "steps/streams.py",
         "steps/terminal.py",
-        "sync/unpack.py",
         "sync/__main__.py",
-        "sync/earlier_copy.py",
     )
     assert {name for name in users if not name.startswith(never_warm)} == {"caller.py"}
 

@@ -45,7 +45,7 @@ def test_copy_does_not_exist_for_another_user(call_as, name, operation):
         call_as(Identity(2001, 2001, name=name), {"do": operation, "blob": "0" * 24})
 
 
-@pytest.mark.parametrize("operation", ["open", "missing", "reserve", "put", "commit", "discard", "remove"])
+@pytest.mark.parametrize("operation", ["open", "missing", "reserve", "put", "commit", "discard", "remove", "create"])
 def test_owner_cannot_change_a_copy(call_as, operation):
     with pytest.raises(CopyError, match="only a node's daemon"):
         call_as(ALICE, {"do": operation})

@@ -69,6 +69,17 @@ def test_jobs_share_dependencies_but_import_their_own_code(node, capfd):
     assert capfd.readouterr().err.count(BUILDING) == 1
 
 
+def test_later_array_task_runs_no_program(node, monkeypatch):
+    node.lock()
+    node.start("1_1")
+    with monkeypatch.context() as patch:
+        patch.delattr(subprocess, "run")
+        node.start("1_2")
+    assert node.run("1_2", "python -c 'import dep, model; print(model.__file__)'").startswith(
+        str(node.directory("1_2"))
+    )
+
+
 @thorough_only
 @needs_wheels
 def test_build_that_writes_into_the_project_runs_for_every_job(node):
