@@ -63,10 +63,9 @@ def _write_record(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
     Nothing is written if that directory belongs to another user.
     """
     with contextlib.suppress(OSError):
-        with contextlib.suppress(FileExistsError):
+        if not _owns_records_dir(spool_dir):
             (spool_dir / RECORDS_DIR).mkdir(0o700)
-        if _owns_records_dir(spool_dir):
-            spool.write_record(f"{spool_dir}/{RECORDS_DIR}", name, record)
+        spool.write_record(f"{spool_dir}/{RECORDS_DIR}", name, record)
 
 
 def load_paths(spool_dir: Path, job_id: int) -> dict[str, Any] | None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 
 import msgspec
 
@@ -40,6 +41,12 @@ class SubmittedEnvironment(msgspec.Struct, frozen=True):
 
 def parse_submitted_environment(environment: Iterable[str]) -> SubmittedEnvironment:
     """Split NAME=value strings into variables, resource limits and umask. Items without '=' are dropped."""
+    parsed = _parse_environment(tuple(environment))
+    return msgspec.structs.replace(parsed, variables=parsed.variables.copy(), limits=parsed.limits.copy())
+
+
+@lru_cache(maxsize=4)  # A launch needs it several times, and the tasks of an array have the same one.
+def _parse_environment(environment: tuple[str, ...]) -> SubmittedEnvironment:
     variables: dict[str, str] = {}
     for item in environment:
         name, equals, value = item.partition("=")

@@ -36,7 +36,7 @@ def test_tasks_need_no_download_and_have_their_own_environment(lab):
     lab.nodes[0].check("touch go", "alice")
     project.check(f"flurm wait {job}")
     assert [project.check(f"flurm logs {job}_{task}") for task in (2, 3, 4)] == ["version 1\nalice\n"] * 3
-    project.check(f"flurm clean --yes {job}")
+    project.check(f"flurm clean {job}")
     assert not lab.nodes[0].check("ls flurm-jobs/.snapshots-*", "alice")
 
 
