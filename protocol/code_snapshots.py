@@ -34,6 +34,8 @@ OWNER_NAME_HEADER = "x-flurm-owner-name"
 """The percent-encoded login name that goes with `OWNER_HEADER`."""
 OWNER_HEADER = "x-flurm-owner"
 """The header in which a controller names the user whose snapshot it replicates."""
+UNCHECKED_HEADER = "x-flurm-unchecked"
+"""The header of a download whose receiver checks the chunks, and asks again without it if one is corrupt."""
 
 _SPECIAL_NAMES = frozenset((b"", b".", b".."))
 

@@ -180,14 +180,18 @@ class CodeStore:
         row = self._database.execute("SELECT data FROM manifests WHERE digest = ?", (digest,)).fetchone()
         return self.read_manifest(digest)[0] if row is None or self._awaited() else bytes(row[0])
 
-    def read_chunks(self, digests: Iterable[bytes]) -> Iterator[bytes]:
-        """Yield compressed chunks. Raises SnapshotMissingError, or CorruptSnapshotError after discarding one."""
+    def read_chunks(self, digests: Iterable[bytes], *, checks: bool = True) -> Iterator[bytes]:
+        """Yield compressed chunks. Raises SnapshotMissingError, or CorruptSnapshotError after discarding one.
+
+        The check takes most of the time, so it is worth leaving to a receiver that makes it anyway.
+        """
         for digest in digests:
             row = self._database.execute("SELECT data FROM contents WHERE digest = ?", (digest,)).fetchone()
             if row is None:
                 raise SnapshotMissingError
             try:
-                wire.open_chunk(digest, row[0])
+                if checks:
+                    wire.open_chunk(digest, row[0])
             except InvalidSnapshotError as error:
                 with self._transaction():
                     self._database.execute("DELETE FROM contents WHERE digest = ?", (digest,))

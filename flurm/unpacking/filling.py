@@ -76,34 +76,32 @@ def fill(
     """Write a snapshot and the inputs into a locked directory whose marker said `previous`."""
     packed, manifest = source.manifest()
     mtimes_ns = manifest.mtimes_by_path()
+    present = _find_present(root, manifest.files)
+    intact = {file.path for file in present if _is_intact(root, file)}
     # Without a marker, either the job has removed it, or the directory is new and has at most a failed launch's output.
-    if previous not in (UNPACKING, RESTORING) and (previous or any(_is_intact(root, file) for file in manifest.files)):
-        write_files(source, root, [file for file in manifest.files if _is_cut_off(root, file, mtimes_ns)], mtimes_ns)
+    if previous not in (UNPACKING, RESTORING) and (previous or intact):
+        write_files(source, root, [file for file in present if _is_cut_off(root, file, mtimes_ns)], mtimes_ns)
     else:
-        files = [file for file in manifest.files if previous or _status(root, file) is None]
+        kept = set() if previous else {file.path for file in present}
+        files = [file for file in manifest.files if file.path not in kept]
         if not previous:
             write_marker(marker, UNPACKING)
             if inputs:
                 inputs.keep_existing()
-        originals = _write_inputs(source, root, manifest, files, inputs)
-        if records_originals:
-            _record_originals(root, originals)
+        needed_bytes = sum(file.size + FILE_OVERHEAD_BYTES for file in files if file.path not in intact)
+        with room_for(os.fsdecode(root), needed_bytes):
+            _write_tree(source, root, manifest, files)
+        copied = [os.fsencode(path).removeprefix(root + b"/") for path in inputs.copy_files()] if inputs else []
+        if records_originals:  # Every later run can get these files in the same way, so they need no copy.
+            _record_originals(root, [*(file.path for file in files), *copied])
     if not _is_intact(root, copy := File(MANIFEST_NAME.encode(), len(packed), False, ())):
         _create(root, copy, lambda _, fd: write_all(fd, packed), {})
 
 
-def _write_inputs(
-    source: Source, root: bytes, manifest: Manifest, files: list[File], inputs: Inputs | None
-) -> list[bytes]:
-    """Put everything that a job starts with into its new directory. A restore comes after this.
-
-    Return the paths of the files that every later run can get in the same way, and that therefore need no copy.
-    """
-    missing = (file for file in files if not _is_intact(root, file))
-    with room_for(os.fsdecode(root), sum(file.size + FILE_OVERHEAD_BYTES for file in missing)):
-        _write_tree(source, root, manifest, files)
-    copied = (os.fsencode(path).removeprefix(root + b"/") for path in inputs.copy_files()) if inputs else ()
-    return [*(file.path for file in files), *copied]
+def _find_present(root: bytes, files: list[File]) -> list[File]:
+    """Return the files that exist in any form. In a new directory, that takes one system call."""
+    is_new = os.listdir(root) == [MARKER_NAME.encode()]  # noqa: PTH208
+    return [] if is_new else [file for file in files if _status(root, file) is not None]
 
 
 def _record_originals(root: bytes, paths: list[bytes]) -> None:

@@ -67,8 +67,11 @@ class Snapshot:
         for digest in digests:
             path, offset, size = self._locations[digest]
             try:
-                with open(os.open(f"{self.tree.root}/{path}", _OPEN_FLAGS), "rb", buffering=0) as file:
-                    data = os.pread(file.fileno(), size, offset)
+                fd = os.open(f"{self.tree.root}/{path}", _OPEN_FLAGS)
+                try:
+                    data = os.pread(fd, size, offset)
+                finally:
+                    os.close(fd)
             except OSError:
                 data = b""
             if hashlib.sha256(data).digest() != digest:

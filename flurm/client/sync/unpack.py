@@ -105,7 +105,14 @@ class Source:
 
 
 def _download_chunks(digests: list[bytes], gateway: GatewayClient) -> list[bytes]:
-    reply = gateway.request("POST", wire.DOWNLOAD_PATH, msgspec.msgpack.encode(digests))
+    request = partial(gateway.request, "POST", wire.DOWNLOAD_PATH, msgspec.msgpack.encode(digests))
+    try:
+        return _open_chunks(digests, request({wire.UNCHECKED_HEADER: "1"}))
+    except InvalidSnapshotError:  # The controller must find the corrupt chunk too, so that it gets replaced.
+        return _open_chunks(digests, request())
+
+
+def _open_chunks(digests: list[bytes], reply: bytes) -> list[bytes]:
     try:
         packed = msgspec.msgpack.decode(reply, type=list[bytes])
         return [wire.open_chunk(*pair) for pair in zip(digests, packed, strict=True)]

@@ -45,7 +45,13 @@ class Copy:
         """Return once the peer has the snapshot on disk. Raises GatewayError or StorageError."""
         with open_store(self._state_dir, self.uid) as store:
             owner = {OWNER_HEADER: str(self.uid), OWNER_NAME_HEADER: quote(store.owner_name or "")}
-            send_snapshot(peer, self._digest, self._packed, self._sizes, store.read_chunks, owner)
+            send = partial(send_snapshot, peer, self._digest, self._packed, self._sizes, headers=owner)
+            try:
+                send(partial(store.read_chunks, checks=False))
+            except GatewayError as error:
+                if error.status not in (400, 409, 413):
+                    raise
+                send(store.read_chunks)  # The peer has refused a chunk. If that is corrupt here, this discards it.
 
 
 def is_majority(names: Collection[str], members: Configuration) -> bool:

@@ -127,7 +127,7 @@ async def download_chunks(request: Request, caller: Caller) -> Response:
 
     def read(store: CodeStore) -> bytes:
         chunks, size = [], 0
-        for chunk in store.read_chunks(digests):
+        for chunk in store.read_chunks(digests, checks=wire.UNCHECKED_HEADER not in request.headers):
             if (size := size + len(chunk)) > wire.MAX_BATCH_BODY_BYTES:
                 raise HttpError(413, f"request at most {format_size(wire.BATCH_BYTES)} of chunks at a time")
             chunks.append(chunk)

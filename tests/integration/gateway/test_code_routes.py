@@ -1,8 +1,11 @@
 """Uploads and downloads of code snapshots through a real gateway, and who may make them."""
 
+import contextlib
 import getpass
 import os
 import random
+import sqlite3
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,6 +18,8 @@ from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.unpack import Source, unpack
 from flurm.client.sync.upload import confirm_snapshot
+from flurm.controller.code_snapshots.replication import Copy
+from flurm.storage.code_store import CorruptSnapshotError
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from protocol import code_snapshots as wire
 from tests.support.code_snapshots import read_tree, snapshot_of, store_snapshot, upload, write_tree
@@ -114,6 +119,24 @@ def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, applica
 def test_download_of_a_snapshot_that_nobody_has_fails_at_once(tmp_path, gateway):
     with pytest.raises(CommandError, match="the code snapshot is not stored"):
         unpack_into(tmp_path / "job", gateway, snapshot_of(tmp_path / "code", {"never": "sent"}))
+
+
+@pytest.mark.parametrize("damage", [b"junk", wire.compress(b"other content")])
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_corrupt_chunk_is_not_used_and_the_next_upload_replaces_it(tmp_path, application, gateway, damage, is_replicated):
+    snapshot = snapshot_of(tmp_path / "code", files := {"a": os.urandom(100)})
+    state_dir = tmp_path if is_replicated else Path(application.system.env.config.state_dir)
+    store_snapshot(state_dir, OWNER, snapshot, int(time.time()))
+    with contextlib.closing(sqlite3.connect(state_dir / f"code/{OWNER}.db")) as database, database:
+        database.execute("UPDATE contents SET data = ? WHERE digest = ?", (damage, *snapshot.manifest.chunk_sizes()))
+    if is_replicated:
+        with pytest.raises(CorruptSnapshotError):
+            Copy(state_dir, OWNER, snapshot.digest).send(gateway_of(application, os.geteuid()))
+    else:
+        with pytest.raises(CommandError, match="not stored"):
+            unpack_into(tmp_path / "job", gateway, snapshot)
+    upload(gateway, snapshot)
+    assert unpack_into(tmp_path / "job", gateway, snapshot) == files
 
 
 def test_other_user_cannot_tell_or_use_a_stored_snapshot(tmp_path, application, gateway, stored):

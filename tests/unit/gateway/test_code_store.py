@@ -1,5 +1,7 @@
 """A controller's code snapshots: the quota, expiry, majorities and backups."""
 
+import random
+import zlib
 import contextlib
 import sqlite3
 import tarfile
@@ -183,3 +185,10 @@ def test_snapshots_of_unfinished_jobs_are_not_given_up_to_another_user_of_the_ui
     with pytest.raises(code_store.OtherOwnerError, match=f"uid {ALICE} of user erin belongs to alice"):
         claim(state, "erin", is_in_use=True)
     assert claim(state, "alice") == "alice" and has(state, snapshots[0])
+
+
+@pytest.mark.parametrize("size", [0, 1, 300, wire.CHUNK_BYTES])
+def test_chunks_have_the_format_that_release_0_3_0_writes_and_accepts(size):
+    data = random.Random(size).randbytes(size)
+    assert wire.decompress(zlib.compress(data, 1), size) == data == zlib.decompress(packed := wire.compress(data))
+    assert wire.decompress(packed, size) == data  # The limit on padding is that of 0.3.0.
