@@ -19,8 +19,8 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.unpack import Source, unpack
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.controller.code_snapshots.replication import Copy
-from flurm.storage.code_store import CorruptSnapshotError
 from flurm.net.gateway_client import GatewayClient, GatewayError
+from flurm.storage.code_store import CorruptSnapshotError
 from protocol import code_snapshots as wire
 from tests.support.code_snapshots import read_tree, snapshot_of, store_snapshot, upload, write_tree
 from tests.support.controller.gateway import controller_with_gateway, diverged, gateway_of
@@ -123,7 +123,9 @@ def test_download_of_a_snapshot_that_nobody_has_fails_at_once(tmp_path, gateway)
 
 @pytest.mark.parametrize("damage", [b"junk", wire.compress(b"other content")])
 @pytest.mark.parametrize("is_replicated", [False, True])
-def test_corrupt_chunk_is_not_used_and_the_next_upload_replaces_it(tmp_path, application, gateway, damage, is_replicated):
+def test_corrupt_chunk_is_not_used_and_the_next_upload_replaces_it(
+    tmp_path, application, gateway, damage, is_replicated
+):
     snapshot = snapshot_of(tmp_path / "code", files := {"a": os.urandom(100)})
     state_dir = tmp_path if is_replicated else Path(application.system.env.config.state_dir)
     store_snapshot(state_dir, OWNER, snapshot, int(time.time()))

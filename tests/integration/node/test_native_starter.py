@@ -162,6 +162,11 @@ def test_plans_with_unsupported_features_fall_back_to_python(nodes):
     assert [starter.spawn(plan, first_task(plan), None) for plan in plans] == [None] * len(plans)
 
 
+def test_host_without_slurms_commands_uses_the_starter(nodes):
+    plan = build_plan(nodes[0].work, StepdSettings(command_dir="/usr/local/bin"))
+    assert starter._is_supported_plan(plan, None)
+
+
 def test_starter_joins_step_cgroup_or_declines(nodes, tmp_path):
     plan, group = build_plan(nodes[0].work, std_out="/dev/null"), cgroups.Cgroup(tmp_path)
     assert drive_starter(*starter.spawn(plan, first_task(plan), group))[0].starter_declined

@@ -39,7 +39,8 @@ def test_task_gets_the_snapshot_whatever_other_tasks_have_written(array):
     assert array.fill(1)
     for task in (0, 1):
         write_tree(array.directory(task), {"train.py": "changed", SUBMISSION_NAME: "changed"})
-    assert array.fill(2) and read_tree(directory := array.directory(2)) == FILES
+    directory = array.directory(2)
+    assert array.fill(2) and read_tree(directory) == FILES
     assert (directory / MARKER_NAME).read_bytes() == marker_text(array.source.digest, 0)
     submission = directory / SUBMISSION_NAME
     assert (submission.read_bytes(), submission.stat().st_mode & 0o777) == (b"submission", 0o600)

@@ -1,10 +1,10 @@
 """A controller's code snapshots: the quota, expiry, majorities and backups."""
 
-import random
-import zlib
 import contextlib
+import random
 import sqlite3
 import tarfile
+import zlib
 
 import pytest
 
