@@ -33,7 +33,7 @@ from protocol.job_copies import CopyReport, FindHolders, Holder
 TICK_S, IDLE_TICK_S, CONTACT_S, IDLE_CONTACT_S, EXPIRY_S = 0.25, 0.5, 3.0, 10.0, 600.0
 MAX_ROUNDS, MAX_CATCHING_UP = 256, 8
 """The limits on all rounds, and on the watchers that are started for jobs that have already ended."""
-GROUP_INTERVAL_S = NEWS_INTERVAL_S = 0.5
+GROUP_INTERVAL_S, NEWS_INTERVAL_S = 0.25, 0.5
 """The least time between the rounds of a group, and between reports, so that each serves several jobs of an array."""
 
 Group = tuple[type, int | None]

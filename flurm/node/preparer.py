@@ -39,7 +39,9 @@ _MAX_MESSAGE_BYTES = 16 << 20
 
 
 def _is_suitable(plan: StepPlan) -> bool:
-    return job_directory.may_use_cache(plan) and not any(map(plan.get, ("private", "image", "container")))
+    if not job_directory.may_use_cache(plan) or any(map(plan.get, ("private", "image", "container"))):
+        return False
+    return "lease" not in plan["run"]  # Nothing may come between the check of a lease and the start.
 
 
 def _identity(plan: StepPlan) -> dict[str, Any]:
