@@ -14,7 +14,6 @@ from typing import Annotated
 
 import msgspec
 from isal import isal_zlib
-from isal.igzip_lib import IsalError
 
 CHUNK_BYTES = 512 << 10
 BATCH_BYTES, BATCH_CHUNKS = 4 << 20, 4096
@@ -172,7 +171,7 @@ def decompress(packed: bytes, max_bytes: int) -> bytes:
     stream = isal_zlib.decompressobj()
     try:
         data = stream.decompress(packed, max_bytes + 1)
-    except IsalError as error:
+    except isal_zlib.error as error:  # type: ignore[misc]  # Its stub declares an instance.
         raise InvalidSnapshotError(f"the data cannot be decompressed: {error}") from None
     # Padding would take up space that the quota does not count.
     is_padded = bool(stream.unused_data) or len(packed) > len(data) + len(data) // 4 + 64
