@@ -31,7 +31,7 @@ def test_tasks_need_no_download_and_have_their_own_environment(lab):
     project.check("uv lock --offline")
     script = "python train.py; echo broken > train.py; [ $(basename $VIRTUAL_ENV) = $(basename $PWD) ] && id -un"
     job = project.submit(f"--sync --array 1-4%1 -w node1 '{script}; until [ -e ~/go ]; do sleep 0.1; done'")
-    lab.wait_for(f"flurm logs {job}_1", "alice")
+    lab.wait_for(f"flurm logs {job}_1", "version 1\n")
     lab.controller.check("rm /var/lib/flurm/code/*.db*")
     lab.nodes[0].check("touch go", "alice")
     project.check(f"flurm wait {job}")
