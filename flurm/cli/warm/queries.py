@@ -14,6 +14,7 @@ from protocol.frame import decode_frame
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
 from protocol.messages.launch import ForwardData
+from protocol.read_batch import ReadBatch
 
 RPCS = frozenset(MessageType[f"REQUEST_{name}"] for name in (
     "ASSOC_MGR_INFO", "BATCH_SCRIPT", "BUILD_INFO", "BURST_BUFFER_INFO", "CONFIG", "CONTROL_STATUS", "FED_INFO",
@@ -28,6 +29,7 @@ EXTENSIONS = (
     extensions.GetFaultTolerance, extensions.GetJobRuns, extensions.GetRetainedJob, extensions.ListGpus,
     extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, job_copies.CountSingleCopies,
     job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest, JobOutputRequest, ReadJobFiles,
+    ReadBatch,
 )  # fmt: skip
 ADMIN_REQUESTS = (admin.GetClusterStatus, admin.GetConfig, admin.GetForecast, admin.ListNodes, admin.ListUsers)
 _ADMIN_PATHS = frozenset(admin.PATH + request.call_name() for request in ADMIN_REQUESTS)
