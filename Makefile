@@ -23,7 +23,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover demo-resume run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
+.PHONY: help demo demo-failover demo-resume run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-parts bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -152,14 +152,14 @@ bench-faults: compiled slurm ## play the same jobs and node faults on FLURM and 
 soak: compiled slurm ## load three controllers for an hour and check that memory, descriptors and threads level off (needs root)
 	$(PY) -m bench.soak $(ARGS)
 
-bench: compiled slurm $(WHEELS) ## run the benchmarks of single operations, including comparisons with Slurm and HyperQueue
+bench: compiled slurm ## time every operation through each interface, worst first (needs root; e.g. ARGS='--scale 10' or ARGS='--only cp')
+	$(PY) -m bench.breadth $(ARGS)
+
+bench-parts: compiled slurm ## run the benchmarks of single components, including comparisons with Slurm and HyperQueue
 	$(PY) -m bench
 	$(PY) -m bench --wire
 	$(PY) -m bench --members
 	$(PY) -m bench.accounting
-	$(PY) -m bench.code_sync
-	$(PY) -m bench.sweeps
-	$(PY) -m bench.venvs
 	$(PY) -m bench.copies
 	$(PY) -m bench.sched_pass
 	$(VENV)/bin/pip install -q -e '.[bench]'

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from bench.code_sync import time_start_s
+from bench.measures import time_start_s
 from tests.support.hosts.network import TIMEOUT_S, Network
 from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.hosts.three_nodes import STORE

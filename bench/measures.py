@@ -29,6 +29,7 @@ from bench.clusters import BenchCluster
 from bench.load import BenchError
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
+from tests.support.hosts.network import Host
 
 PING_THREADS, SUBMIT_THREADS = 16, 8
 
@@ -99,6 +100,12 @@ def start_latency(cluster: BenchCluster) -> StartLatency:
         )
     started, returned, running = map(float, timestamps)
     return StartLatency((running - started) * 1e3, (returned - started) * 1e3)
+
+
+def time_start_s(host: Host, user: str) -> float:
+    """Return the time from the start of `flurm run` on a joined host until the job's first command runs."""
+    begun, started = host.check("date +%s.%N; flurm run date +%s.%N | tail -n 1", user).split()
+    return float(started) - float(begun)
 
 
 def time_short_jobs(cluster: BenchCluster, jobs: int) -> float:

@@ -133,6 +133,10 @@ class Host:
         """Return the end of each daemon's log."""
         return self._sandbox.run(f"tail -v -n 12 {self._disk}/var/log/flurm/*.log").stdout
 
+    def argv(self, command: str, user: str = "root") -> list[str]:
+        """Return the command line with which a process outside the sandbox runs a shell command on this host."""
+        return self._sandbox.argv(self._argv(command, user))
+
     def _argv(self, command: str, user: str) -> list[str]:
         uid, home = HOST_USERS[user], f"/mnt/{user}"
         return [

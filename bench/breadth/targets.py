@@ -1,0 +1,189 @@
+"""The operations that have a speed target, each beside its reference.
+
+They run on a new cluster, after Debian's Slurm has run the same commands with one node and its quickest scheduler
+settings. Figures are CPU times of all processes, and the best of several runs.
+"""
+
+from __future__ import annotations
+
+import functools
+import random
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from bench.breadth.lab import Lab
+from bench.breadth.meter import AGENT, CpuCounter, Meter, Session, Variables
+from bench.breadth.operation import Case, Interface
+from bench.breadth.operation import Operation as Op
+from bench.clusters import SlurmCluster
+from bench.report import align_columns
+
+GROUPS = ("history", "everyday", "srun", "array", "snapshot", "listing")
+"""The groups of rows, in the order in which they must run."""
+RUNS, LISTING_RUNS, SNAPSHOT_RUNS = 5, 3, 2
+HISTORY_JOBS, LISTED_JOBS, ARRAY_TASKS, SNAPSHOT_FILES, SNAPSHOT_BYTES = 10_000, 66_000, 200, 5_000, 50 << 20
+COPY_DELAY_S = 4
+"""The time after a job's end within which the copy of its directory has begun."""
+EVERYDAY = {
+    "show": Op("flurm show $DONE", "has COMPLETED"),
+    "why": Op("flurm why $DONE", "has $DONE"),
+    "logs": Op("flurm logs $DONE", "has finished"),
+    "submit": Op("flurm submit --hold true", "queued"),
+    "cancel": Op("flurm cancel $NEW", "state $NEW CANCELLED", prepare="held"),
+    "history": Op("flurm history", "has $DONE"),
+    "gpus": Op("flurm gpus", "has node2"),
+    "status": Op("flurm status", "has '2 up'"),
+}
+_SUBMIT = "flurm submit --parsable --hold true"
+_ARRAY = "--array 1-$TASKS --mem 200 --output /dev/null"
+_SLURM_ARRAY = f"sbatch {_ARRAY} --wrap true; while squeue -h | grep -q .; do sleep 0.5; done"
+
+
+class Row(NamedTuple):
+    """A measurement, its reference, and the highest ratio of the two that meets the target."""
+
+    name: str
+    own_ms: float
+    reference: str
+    reference_ms: float
+    target: float
+
+
+def format_rows(rows: list[Row]) -> str:
+    """Return the table of the rows."""
+    lines = [("measurement, in CPU ms", "FLURM", "reference", "", "ratio", "target", "met")]
+    for name, own_ms, reference, reference_ms, target in rows:
+        ratio = own_ms / reference_ms
+        figures = (f"{reference_ms:,.1f}", f"{ratio:.2f}", f"{target:g}", "yes" if ratio <= target else "no")
+        lines.append((name, f"{own_ms:,.1f}", reference, *figures))
+    return "\n".join(align_columns(lines, (0, 2)))
+
+
+def _scaled(count: int, scale: float) -> int:
+    return max(20, round(count * scale))
+
+
+def measure_slurm(
+    groups: list[str], counter: CpuCounter, directory: Path, load_program: Path, scale: float
+) -> dict[str, float]:
+    """Return Slurm's CPU time for those of the groups that have it as their reference."""
+    if not {"srun", "array", "listing"} & set(groups):
+        return {}
+    directory.mkdir()
+    with SlurmCluster(directory, load_program) as cluster:
+        cluster.sandbox.expose_paths(AGENT, Path(sys.prefix), Path(sys.base_prefix))
+        meter, slurm_ms = Meter(counter, cluster.sandbox), {}
+        shell = Session(functools.partial(cluster.sandbox.argv, user="alice"), python=sys.executable)
+        if "srun" in groups:
+            slurm_ms["srun"] = min(meter.measure(shell, "srun true").cpu_ms for _ in range(RUNS))
+        if "array" in groups:
+            slurm_ms["array"] = _time_task_ms(meter, shell, _SLURM_ARRAY, _scaled(ARRAY_TASKS, scale), delay_s=0)
+            shell.run(f"(($(squeue -h -r -t completed | wc -l) >= {_scaled(ARRAY_TASKS, scale)}))")
+        if "listing" in groups:
+            cluster.run_load("submit", jobs := _scaled(LISTED_JOBS, scale), 8)
+            counter.settle(timeout_s=20, window_s=1)
+            slurm_ms["listing"] = min(meter.measure(shell, "squeue").cpu_ms for _ in range(LISTING_RUNS))
+            shell.run(f"(($(wc -l < $OUT.previous) > {jobs}))")
+        shell.close()
+    return slurm_ms
+
+
+class Targets:
+    """Measures FLURM's side on a new lab. Each of `GROUPS` is a method that yields rows."""
+
+    def __init__(self, lab: Lab, slurm_ms: dict[str, float], seed: int, scale: float) -> None:
+        self._lab, self._slurm_ms, self._rng, self._scale = lab, slurm_ms, random.Random(seed), scale
+        self._variables = {"DONE": int(lab.script("finished echo finished"))}
+
+    def _best_ms(self, operation: Op, interface: Interface = Interface.HOST, runs: int = RUNS) -> float:
+        return min(self._lab.measure_once(Case(interface, operation), self._variables).cpu_ms for _ in range(runs))
+
+    def history(self) -> Iterator[Row]:
+        """Compare the last jobs of a long history with a short one."""
+        count = _scaled(HISTORY_JOBS, self._scale)
+        self._lab.fill_history(self._variables["DONE"], 9)
+        short_ms = self._best_ms(Op("flurm history", "count COMPLETED 10"))
+        self._lab.fill_history(self._variables["DONE"], count - 1)
+        long_ms = self._best_ms(Op("flurm history", "count COMPLETED 20"))
+        self._lab.fill_history(self._variables["DONE"], 0)
+        yield Row(f"flurm history, out of {count:,} jobs", long_ms, "out of 10", short_ms, 1.3)
+
+    def everyday(self) -> Iterator[Row]:
+        """Compare the everyday commands with `flurm queue` on a host."""
+        queue = Op("flurm queue", "lines 1")
+        queue_ms = self._best_ms(queue, runs=2 * RUNS)
+        for interface in (Interface.HOST, Interface.LAPTOP):
+            for name, operation in (EVERYDAY if interface is Interface.HOST else {"queue": queue} | EVERYDAY).items():
+                own_ms = self._best_ms(operation, interface)
+                yield Row(f"flurm {name}, on a {interface}", own_ms, "flurm queue, on a host", queue_ms, 2)
+
+    def srun(self) -> Iterator[Row]:
+        """Time `srun true`."""
+        yield Row("srun true", self._best_ms(Op("srun true", ":")), "Slurm", self._slurm_ms["srun"], 5)
+
+    def array(self) -> Iterator[Row]:
+        """Time an array's tasks without and with a snapshot of one file."""
+        shell, tasks = self._lab.shell(Interface.HOST), _scaled(ARRAY_TASKS, self._scale)
+        plain_ms, synced_ms = (
+            _time_task_ms(self._lab.meter, shell, f"flurm wait $(flurm submit --parsable {sync} {_ARRAY} true)", tasks)
+            for sync in ("--no-sync", "--sync")
+        )
+        yield Row(f"an array task, of {tasks}", plain_ms, "Slurm", self._slurm_ms["array"], 0.4)
+        yield Row("an array task with a one-file snapshot", synced_ms, "without", plain_ms, 1.7)
+
+    def snapshot(self) -> Iterator[Row]:
+        """Compare the upload of a new project from the laptop with rsync, and see whether it delays other users."""
+        lab, laptop = self._lab, Interface.LAPTOP
+        own_ms, rsync_ms = [], []
+        for _ in range(SNAPSHOT_RUNS):
+            project = self._write_project()
+            own_ms.append(self._best_ms(Op(f"cd {project}; {_SUBMIT}", "queued"), laptop, runs=1))
+            rsync_ms.append(self._best_ms(Op(f"rsync -az {project}/ ~/tmp", "files 1"), laptop, runs=1))
+        name = f"the first snapshot of {SNAPSHOT_BYTES * self._scale / 2**20:g} MiB"
+        yield Row(name, min(own_ms), "rsync -az to a local directory", min(rsync_ms), 1.5)
+
+        def time_job_ms() -> float:
+            return lab.session(lab.controller, "bob").run("cd; flurm run true").wall_s * 1e3
+
+        idle_ms, busy_ms = [time_job_ms() for _ in range(RUNS)], []
+        with ThreadPoolExecutor(1) as pool:
+            upload = pool.submit(lab.script, f"cd {self._write_project()}; {_SUBMIT}", None, laptop)
+            while not (busy_ms and upload.done()):
+                busy_ms.append(time_job_ms())
+        lab.script(f"scancel {upload.result()}")
+        yield Row("wall time of another user's job meanwhile", median(busy_ms), "idle", median(idle_ms), 2)
+
+    def _write_project(self) -> Path:
+        """Write a tree of new files that compress to about half their size."""
+        root = self._lab.directory / f"project-{self._rng.getrandbits(32)}"
+        for number in range(_scaled(SNAPSHOT_FILES, self._scale)):
+            path = root / f"package{number % 20}" / f"module{number % 200}" / f"file{number}.py"
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(self._rng.randbytes(SNAPSHOT_BYTES // SNAPSHOT_FILES // 2).hex())
+        return root
+
+    def listing(self) -> Iterator[Row]:
+        """Time `squeue` on a long queue of held jobs, which are root's because no other user may have so many."""
+        self._lab.hold_jobs(jobs := _scaled(LISTED_JOBS, self._scale), "root")
+        self._lab.meter.counter.settle(timeout_s=60, window_s=1)
+        own_ms = self._best_ms(Op("squeue", f"lines {jobs}"), runs=LISTING_RUNS)
+        yield Row(f"squeue, {jobs:,} jobs", own_ms, "Slurm", self._slurm_ms["listing"], 1.5)
+
+
+def _time_task_ms(meter: Meter, shell: Session, command: str, tasks: int, delay_s: float = COPY_DELAY_S) -> float:
+    """Return the CPU time that one more task adds to an array, including what the daemons do after its end."""
+
+    def time_array_ms(variables: Variables) -> float:
+        before_ms = meter.counter.read_ms()
+        shell.run(command, variables)
+        time.sleep(delay_s)
+        return meter.counter.settle(timeout_s=60, window_s=0.5) - before_ms
+
+    shell.run(command, {"TASKS": 2})
+    fixed_ms = time_array_ms({"TASKS": 2})
+    return (time_array_ms({"TASKS": tasks}) - fixed_ms) / (tasks - 2)
