@@ -24,7 +24,7 @@ from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.venvs import UV_BUILD, pyproject, write_wheel
 from tests.support.waiting import wait_until
 
-MAX_RUNS, REPEAT_WITHIN_S, LONG_RUN_CPU_MS = 3, 0.4, 800
+MAX_RUNS, REPEAT_WITHIN_S, LONG_RUN_CPU_MS = 3, 0.4, 1500
 WAITING_SHARE = 0.1
 """The share of the queue that waits for resources, with various requests. The rest is held, and quicker to submit."""
 FIRST_COPIED_JOB_ID, HISTORY_SPAN_S = 10_000_000, 5 * 86400
