@@ -58,7 +58,7 @@ def measure_cases(lab: Lab, cases: list[Case], stages: tuple[Sizes, Sizes]) -> t
         for case in table:
             if case in costs and case not in failures:
                 try:
-                    costs[case].append(cost := lab.measure(case, variables))
+                    costs[case].append(cost := lab.measure(case, variables, next(iter(costs[case]), None)))
                     print_progress(f"{cost.cpu_ms:7.0f} ms  {case.name}")
                 except BenchError as error:
                     failures[case] = f"FAILED {case.name}\n  {error}"
@@ -71,7 +71,7 @@ def measure_cases(lab: Lab, cases: list[Case], stages: tuple[Sizes, Sizes]) -> t
         inputs.append(lab.grow(sizes, cases))
         measure(WITH_ALL_NODES, inputs[-1])
     if set(FROM_COPIES) & set(cases):
-        lab.power_off_first_node([variables["BIG"] for variables in inputs])
+        lab.power_off_first_node()
         for variables in inputs:
             measure(FROM_COPIES, variables)
     return [report.Result(case, *costs[case]) for case in cases if case not in failures], list(failures.values())
@@ -97,7 +97,7 @@ def run_breadth(
 
 
 def run(arguments: argparse.Namespace, cases: list[Case], groups: list[str], directory: Path) -> bool:
-    """Print both tables, and return the verdict of the first."""
+    """Print both tables, and return whether every operation succeeds and grows no faster than needed."""
     seed, scale, load_program = arguments.seed, arguments.scale, load.build_load_generator(directory)
     counter = CpuCounter()
     start_lab = functools.partial(Lab.start, counter, directory, load_program, arguments.checkout.resolve())
@@ -110,7 +110,11 @@ def run(arguments: argparse.Namespace, cases: list[Case], groups: list[str], dir
             measurements = targets.Targets(lab, slurm_ms, seed, scale)
             for group in groups:
                 print_progress(f"targets: {group}")
-                rows += getattr(measurements, group)()
+                try:
+                    rows += getattr(measurements, group)()
+                except BenchError as error:
+                    print(f"FAILED targets: {group}\n  {error}", flush=True)
+                    has_passed = False
         print(targets.format_rows(rows))
     print_progress("finished")
     return has_passed

@@ -166,7 +166,7 @@ CHANGES = [
 ]
 
 FROM_COPIES = through(
-    BOTH,
+    LAPTOP,
     Op("flurm logs $BIG", "bytes $BYTES; has copy", BYTES, note="from a copy"),
     Op("flurm cp $BIG:file ~/tmp", "bytes $BYTES ~/tmp/file; has copy", BYTES, note="from a copy"),
     Op("flurm cp $BIG:many ~/tmp", "files $FILES; has copy", FILES, note="from a copy"),

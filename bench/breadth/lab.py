@@ -17,14 +17,15 @@ from pathlib import Path
 
 from bench.breadth.meter import Cost, CpuCounter, Meter, Session, Variables
 from bench.breadth.operation import Case, Interface, Size, Sizes
-from bench.load import BenchError
 from tests.support.hosts.laptop import USER, add_laptop, log_in
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
 from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.venvs import UV_BUILD, pyproject, write_wheel
-from tests.support.waiting import wait_until
+from tests.support.waiting import until_loop
 
 MAX_RUNS, REPEAT_WITHIN_S, LONG_RUN_CPU_MS = 3, 0.4, 1500
+SIMILAR = 1.25
+"""A run that costs at most this many times as much as with a smaller input needs no confirmation."""
 WAITING_SHARE = 0.1
 """The share of the queue that waits for resources, with various requests. The rest is held, and quicker to submit."""
 FIRST_COPIED_JOB_ID, HISTORY_SPAN_S = 10_000_000, 5 * 86400
@@ -99,11 +100,15 @@ class Lab:
         """Run shell commands with the functions of checks.sh, and return the end of their output."""
         return self.shell(interface).run(f". {_CHECKS}\n{code}", variables).stdout
 
-    def measure(self, case: Case, variables: Variables) -> Cost:
-        """Run and check an operation, and repeat it if it is quick. Raises `BenchError` if it fails."""
+    def measure(self, case: Case, variables: Variables, earlier: Cost | None) -> Cost:
+        """Run and check an operation, and repeat it if it is quick. Raises `BenchError` if it fails.
+
+        `earlier` is its cost with a smaller input.
+        """
         deadline_s = time.monotonic() + REPEAT_WITHIN_S
         runs = [self.measure_once(case, variables)]
-        if runs[0].cpu_ms < LONG_RUN_CPU_MS:  # The first run may have started a process or imported a module.
+        # The first run may have started a process or imported a module.
+        if (SIMILAR * earlier.cpu_ms if earlier else 0) < runs[0].cpu_ms < LONG_RUN_CPU_MS:
             runs.append(self.measure_once(case, variables))
         while len(runs) < MAX_RUNS and time.monotonic() < deadline_s:
             runs.append(self.measure_once(case, variables))
@@ -166,6 +171,7 @@ class Lab:
             variables,
             Interface.LAPTOP,
         )
+        self.script(until_loop("flurm show $BIG | grep JobDirCopy=node2"), variables)
         self.fill_history(variables["DONE"], sizes[Size.HISTORY])
         added = max(1, sizes[Size.QUEUE] - self._filled[Size.QUEUE])
         waiting = max(1, round(added * WAITING_SHARE))
@@ -183,7 +189,7 @@ class Lab:
 
     def fill_history(self, job_id: int, count: int) -> None:
         """Give the history `count` copies of a finished job's records, spread over the last days."""
-        self.script(f"until sacct -n -X -j {job_id} | grep -q COMPLETED; do sleep 0.1; done")
+        self.script(until_loop(f"sacct -n -X -j {job_id} | grep COMPLETED"))
         (path,) = (self.directory / self.controller.name / "lib").rglob("history.db")
         first, self._filled[Size.HISTORY] = self._filled[Size.HISTORY], count
         with contextlib.closing(sqlite3.connect(path, timeout=TIMEOUT_S)) as database, database:
@@ -191,19 +197,11 @@ class Lab:
                 database.execute(f"delete from {table} where jobid >= ?", (FIRST_COPIED_JOB_ID + count,))
                 _copy_rows(database, table, job_id, range(first, count))
 
-    def power_off_first_node(self, job_ids: list[int]) -> None:
-        """Wait until the files of these jobs have copies, and then until the controller has lost their node."""
-        for job_id in job_ids:
-            self._wait_for(f"flurm show {job_id} | grep JobDirCopy=node2")
+    def power_off_first_node(self) -> None:
+        """Let the copies of the jobs' files finish, and then take their node away."""
         self.meter.counter.settle(timeout_s=120, window_s=4)
         self._cluster.nodes[0].power_off()
         self.script("scontrol update node=node1 state=down reason=off", interface=Interface.ADMIN)
-
-    def _wait_for(self, command: str) -> None:
-        try:
-            wait_until(lambda: self.controller.run(command, "alice").exit == 0, TIMEOUT_S)
-        except AssertionError as error:
-            raise BenchError(f"timed out waiting for: {command}") from error
 
 
 def _to_curl(interface: Interface, request: str) -> str:

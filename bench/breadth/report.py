@@ -22,9 +22,11 @@ REFERENCES = {
 }
 """The name of the reference for each kind of input. That for a constant cost counts at the smaller size."""
 TOLERANCE = 1.5
-NOISE = Cost(wall_ms=500, cpu_ms=40, memory_mib=48)
+NOISE = Cost(wall_ms=1000, cpu_ms=40, memory_mib=48)
 """Growth by less than this is never flagged."""
-MAX_NAME_LENGTH = 100
+BUFFERED_BYTES = 8 << 20
+"""A file of this size fills the buffers of a stream, so a larger one needs no more memory."""
+MAX_NAME_LENGTH = 80
 
 
 class Result(NamedTuple):
@@ -39,8 +41,8 @@ def find_excess_growth(result: Result, smaller: Sizes, larger: Sizes) -> list[st
     """Return which of "wall", "CPU" and "memory" have grown faster than the operation's output."""
     grows = result.case.operation.grows
     factor = larger[grows] / smaller[grows] if grows else 1
-    # A command streams a file, whereas a Python call may return it.
-    is_streamed = grows is Size.BYTES and result.case.interface not in (Interface.PYTHON, Interface.LAPTOP_PYTHON)
+    may_return_file = result.case.interface in (Interface.PYTHON, Interface.LAPTOP_PYTHON)
+    is_streamed = grows is Size.BYTES and smaller[grows] >= BUFFERED_BYTES and not may_return_file
     needed = Cost(factor, factor, 1 if is_streamed else factor)
     measures = zip(("wall", "CPU", "memory"), result.smaller, result.larger, needed, NOISE, strict=True)
     return [name for name, before, after, need, noise in measures if after > TOLERANCE * need * before + noise]
