@@ -140,7 +140,9 @@ class _ListingWriter:
         getters = {key: _compile_node(row)[0] for key, row in rows.items() if key not in names}
         self._get_attributes: Callable[[Any], Any] = attrgetter(*names.values()) if names else lambda record: ()
         self._getters, self._context = list(getters.values()), context
-        self._fields = [(index, key, rows[key].codec.write) for index, key in enumerate((*names, *getters))]
+        self._fields = [
+            (index, key, _field_writer(rows[key].codec, context)) for index, key in enumerate((*names, *getters))
+        ]
         self._nested = [(key, _ListingWriter(node, context)) for key, node in tree.items() if not isinstance(node, Row)]
         self._values = [object()] * len(self._fields)
         self._object: dict[str, Any] = dict.fromkeys(tree)
@@ -155,6 +157,14 @@ class _ListingWriter:
             result[key] = writer.write(record)
         self._values, self._object = values, result
         return result
+
+
+def _field_writer(codec: Codec, context: RequestContext) -> Callable[[Any, RequestContext], Any]:
+    """Return the converter of a field in a listing. Its lists of records, such as steps, form a listing too."""
+    if not (isinstance(codec, ListOf) and isinstance(codec.item, RecordCodec)):
+        return codec.write
+    write_item = codec.item.listing_writer(context)
+    return lambda records, _: list(map(write_item, records or ()))
 
 
 def _object_schema(tree: _Tree, version: int, schemas: Schemas) -> dict[str, Any]:
