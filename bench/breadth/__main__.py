@@ -111,7 +111,9 @@ def run(arguments: argparse.Namespace, cases: list[Case], groups: list[str], dir
             for group in groups:
                 print_progress(f"targets: {group}")
                 try:
-                    rows += getattr(measurements, group)()
+                    for row in getattr(measurements, group)():
+                        rows.append(row)
+                        print_progress(f"{row.own_ms:7.0f} ms  {row.name}; {row.reference}: {row.reference_ms:.0f} ms")
                 except BenchError as error:
                     print(f"FAILED targets: {group}\n  {error}", flush=True)
                     has_passed = False

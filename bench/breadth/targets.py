@@ -20,7 +20,7 @@ from bench.breadth.lab import Lab
 from bench.breadth.meter import AGENT, CpuCounter, Meter, Session, Variables
 from bench.breadth.operation import Case, Interface
 from bench.breadth.operation import Operation as Op
-from bench.clusters import SlurmCluster
+from bench.clusters import SLURM_CONF_PATH, SlurmCluster
 from bench.report import align_columns
 
 GROUPS = ("history", "everyday", "srun", "array", "snapshot", "listing")
@@ -85,6 +85,9 @@ def measure_slurm(
             slurm_ms["array"] = _time_task_ms(meter, shell, _SLURM_ARRAY, _scaled(ARRAY_TASKS, scale), delay_s=0)
             shell.run(f"(($(squeue -h -r -t completed | wc -l) >= {_scaled(ARRAY_TASKS, scale)}))")
         if "listing" in groups:
+            # Otherwise each submission scans the whole queue.
+            cluster.run(f"sed -i 's/^SchedulerParameters=.*/SchedulerParameters=defer/' {SLURM_CONF_PATH}")
+            cluster.run("scontrol reconfigure")
             cluster.run_load("submit", jobs := _scaled(LISTED_JOBS, scale), 8)
             counter.settle(timeout_s=20, window_s=1)
             slurm_ms["listing"] = min(meter.measure(shell, "squeue").cpu_ms for _ in range(LISTING_RUNS))
