@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import posixpath
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from flurm.client import jobs
@@ -16,6 +17,7 @@ from flurm.client.formatting import format_time
 from flurm.client.nodes import find_holders
 from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sources
 from flurm.client.output.parts import Part
+from flurm.client.output.sources import Sources
 from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.expiry import directory_of
 from flurm.slurm.run_records import JobRuns
@@ -92,18 +94,20 @@ def search_holders(holders: Holders, node: str, connect: Callable[[str], Exchang
 
 def describe_copies(job: JobInfo, controller: ControllerClient) -> list[str]:
     """Return lines in the style of scontrol for the copies of a job's directories and of its latest output."""
-    directory = directory_of(job)
-    lines = _describe_directory_copies(job, posixpath.basename(directory), controller) if directory else []
-    if job.batch_host and not jobs.is_pending(job) and find_holders(controller, job.batch_host).nodes:
+    directory, sources = directory_of(job), client_sources(controller, ENDED_RUN_TIMEOUT_S)
+    lines = _describe_directory_copies(job, posixpath.basename(directory), controller, sources) if directory else []
+    if job.batch_host and not jobs.is_pending(job) and sources.holders_of(job.batch_host).nodes:
         runs = JobRuns(job_id=job.job_id, user_id=job.user_id, group_id=job.group_id, runs=())
         part = Part(runs, "stdout", job.restart_cnt, job.batch_host)
-        copy = client_sources(controller, ENDED_RUN_TIMEOUT_S).find_copy(part)
+        copy = sources.find_copy(part)
         holder, made = (copy.holder, format_time(int(copy.header.updated_s))) if copy else ("None", "None")
         lines.append(f"StdOutCopy={holder} Of={job.batch_host} CopyTime={made}")
     return lines
 
 
-def _describe_directory_copies(job: JobInfo, directory_name: str, controller: ControllerClient) -> list[str]:
+def _describe_directory_copies(
+    job: JobInfo, directory_name: str, controller: ControllerClient, sources: Sources
+) -> list[str]:
     try:
         places = {place.rank: place for place in ask(controller.request, GetJobCopies(job.job_id)).directories}
     except (CommandError, RpcError):  # The job is another user's, or the controller makes no copies.
@@ -115,7 +119,8 @@ def _describe_directory_copies(job: JobInfo, directory_name: str, controller: Co
         place = places.get(rank)
         if place and place.is_shared:
             continue
-        found = find_directory_copies(controller, node, directory_name, rank)[:1]
+        connect = partial(exchange_with, controller, name=directory_copy_name(directory_name, rank))
+        found = search_holders(sources.holders_of(node), node, connect)[:1]
         holder, made = (found[0].holder, format_time(int(found[0].head.updated_s))) if found else ("None", "None")
         if place and place.holder and not found:
             holder, made = f"{place.holder}(unreachable)", format_time(place.made_s)

@@ -49,11 +49,16 @@ def fetch_job_records(name: str, controller: ControllerClient) -> list[wire.JobI
     return _lookup_records(name, lambda job_id: _fetch_from_controller(job_id, controller))
 
 
-def fetch_with_history(name: str, controller: ControllerClient) -> list[wire.JobInfo]:
-    """Fetch the records that match a job ID, using accounting for those that the controller has purged."""
+def fetch_with_history(
+    name: str, controller: ControllerClient, live: list[wire.JobInfo] | None = None
+) -> list[wire.JobInfo]:
+    """Fetch the records that match a job ID, using accounting for those that the controller has purged.
+
+    `live` are the controller's records, if the caller has just got them.
+    """
     return _lookup_records(
         name,
-        lambda job_id: _fetch_from_controller(job_id, controller),
+        lambda job_id: _fetch_from_controller(job_id, controller) if live is None else live,
         lambda job_id: _fetch_from_accounting(job_id, controller),
     )
 

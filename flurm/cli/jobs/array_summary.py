@@ -25,10 +25,15 @@ def print_summary(name: str, records: list[JobInfo]) -> None:
     click.echo(summarize_records(records).format(name))
 
 
-def show_if_array(name: str, controller: ControllerClient) -> bool:
-    """If `name` is an array's ID, print its summary and where to find more. Return whether it is. Raises RpcError."""
+def show_if_array(name: str, live: list[JobInfo], controller: ControllerClient) -> bool:
+    """If `name` is an array's ID, print its summary and where to find more. Return whether it is. Raises RpcError.
+
+    `live` are the records that the controller still has of the job.
+    """
+    if not name.isdecimal():
+        return False
     try:
-        records = job_monitor.fetch_all_tasks(name, controller) if name.isdecimal() else []
+        records = job_monitor.fetch_all_tasks(name, controller, job_monitor.fetch_with_history(name, controller, live))
     except RpcError as error:
         if error.number != Errno.ESLURM_INVALID_JOB_ID:
             raise

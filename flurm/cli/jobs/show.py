@@ -53,9 +53,9 @@ def command(config_path: Path | None, job: str) -> int:
     if is_range or _SINGLE_ID.fullmatch(job):
         with job_commands.connect(config_path) as controller:
             choose_job_version(controller)
-            if show_if_array(job, controller):
+            if (found := _fetch_or_summarize(job, controller, is_range=is_range)) is None:
                 return 0
-            records = _fetch_records(job, controller, is_range=is_range)
+            records = found
             directories = describe_directories(records, controller)
             origin = _describe_origin(records[0], controller) if records else ""
             copies = {record.job_id: _describe_copies(record, controller) for record in records[:MAX_WITH_COPIES]}
@@ -83,13 +83,18 @@ def _may_have_copies(job: JobInfo, controller: ControllerClient) -> bool:
     return bool(job.batch_flag and (job.batch_host or job.restart_cnt)) and controller.config.slurm_conf is None
 
 
-def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo]:
-    """Fetch the records of a job or a task range. Return [] to leave it to scontrol."""
+def _fetch_or_summarize(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo] | None:
+    """Fetch the records of a job or a task range. Return [] to leave it to scontrol.
+
+    For an array, print its summary and return None.
+    """
     try:
         records = job_monitor.fetch_job_records(name, controller)
     except RpcError as error:
         if error.number != Errno.ESLURM_INVALID_JOB_ID:
             raise
+        if show_if_array(name, [], controller):
+            return None
         target = parse_job_target(name)
         records = filter_by_target(fetch_retained_records(target.job_id, controller), target)
         if not records:
@@ -99,7 +104,7 @@ def _fetch_records(name: str, controller: ControllerClient, *, is_range: bool) -
         if is_range and not records:
             raise
         return records
-    return records
+    return None if show_if_array(name, records, controller) else records
 
 
 def _describe_origin(job: JobInfo, controller: ControllerClient) -> str:

@@ -113,7 +113,7 @@ def fetch_usage(client: AccountingClient, time_range: TimeRange, by: str, only_u
 def _fetch_runs(client: AccountingClient, time_range: TimeRange, only_uid: int | None) -> Iterator[tuple[DbJob, int]]:
     """Yield the records of the runs in each slice of the range, with the seconds there that each stands for."""
     start_s, end_s = time_range
-    slice_s = max(MIN_SLICE_S, (end_s - start_s) // MAX_SLICES + 1)
+    slice_s = usual_slice_s = max(MIN_SLICE_S, (end_s - start_s) // MAX_SLICES + 1)
     flags = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE
     while end_s > start_s:
         cond = DbJobCond(cluster_list=[client.cluster], flags=flags, usage_start=max(start_s, end_s - slice_s))
@@ -121,9 +121,12 @@ def _fetch_runs(client: AccountingClient, time_range: TimeRange, only_uid: int |
         cond.format_list = Selection(fold=Fold.USAGE).to_format_list()
         if only_uid is not None:
             cond.userid_list = [str(only_uid)]
-        for record in client.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond):
+        records = client.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)
+        slice_s = usual_slice_s if records else 2 * slice_s  # Each idle day would cost a request.
+        for record in records:
             elapsed_s = record.elapsed
             if totals := find_totals(record):  # This server folds records, so that the rest needs no slices.
                 elapsed_s, slice_s = totals.elapsed_s, time_range.end_s - start_s
             if elapsed_s and record.tres_alloc_str:
                 yield record, elapsed_s
+        del records  # The next slice needs the memory.

@@ -11,6 +11,8 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sources
 from flurm.client.output.sources import Sources
+from flurm.core.records.registry import PAGES
+from flurm.slurm.tres import parse_amounts
 from protocol import messages as wire
 from protocol.constants import DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag
@@ -23,7 +25,7 @@ class HistorySource(Protocol):
     uid: int
     output: Sources
     tres_ids: dict[str, int]
-    """The IDs of the TRES in the records that `ask_accounting` has returned, by name."""
+    """The IDs of TRES by name. May be empty while the jobs from `ask_accounting` had only those with fixed IDs."""
 
     def ask_controller(self, request: wire.ForwardData) -> str | None:
         """Return the controller's JSON reply, or None if it does not support the request."""
@@ -53,7 +55,9 @@ class ClientSource:
     def ask_accounting(self, selector: wire.SelectedStep, flags: JobCondFlag) -> list[wire.DbJob]:
         """Return the matching job records, or none if accounting is unavailable."""
         with contextlib.suppress(CommandError), open_accounting("sacct", self._controller) as session:
-            self.tres_ids = {name: number for number, name in session.tres.items()}
             cond = wire.DbJobCond(cluster_list=[session.cluster], flags=flags, step_list=[selector])
-            return session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)
+            records: list[wire.DbJob] = session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)
+            if any(number > PAGES for job in records for number in parse_amounts(job.tres_alloc_str)):
+                self.tres_ids = {name: number for number, name in session.tres.items()}
+            return records
         return []

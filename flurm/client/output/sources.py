@@ -167,9 +167,10 @@ class Sources:
         return self._holders_up(part.host) if part.host in self._lost_nodes and not self._for_third_party else []
 
     def _holders_up(self, name: str) -> list[str]:
-        return [holder.name for holder in self._holders_of(name).nodes if holder.is_up]
+        return [holder.name for holder in self.holders_of(name).nodes if holder.is_up]
 
-    def _holders_of(self, name: str) -> Holders:
+    def holders_of(self, name: str) -> Holders:
+        """Return the nodes that may have a node's copies. The answer is kept for HOLDERS_TTL_S."""
         if name not in self._holders or self._holders[name][1] < time.monotonic():
             self._holders[name] = self._find_holders(name), time.monotonic() + HOLDERS_TTL_S
         return self._holders[name][0]
@@ -183,7 +184,7 @@ class Sources:
         if name in self._slow_nodes:
             raise SourceError(self._slow_nodes[name], name)
         was_unreachable = self._lost_nodes.get(name) == NODE_UNREACHABLE
-        if was_unreachable and (holders := self._holders_of(name)).nodes and not holders.is_origin_up:
+        if was_unreachable and (holders := self.holders_of(name)).nodes and not holders.is_origin_up:
             raise SourceError(NODE_UNREACHABLE, name)  # Each chunk would wait for a timeout.
         self._lost_nodes.pop(name, None)
         request = request._replace(for_third_party=self._for_third_party)

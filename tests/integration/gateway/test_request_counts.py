@@ -1,0 +1,70 @@
+"""Commands repeat no request, since each one from a laptop costs a round trip and time in the gateway."""
+
+import pytest
+from click.testing import CliRunner
+
+from flurm.cli.jobs import cancel, show, submit, usage
+from flurm.client import users
+from flurm.client.connection import client_from_config
+from flurm.client.history.source import ClientSource
+from flurm.client.remote import store
+from flurm.client.remote.session import Session
+from protocol import messages as wire
+from protocol.constants import NO_VAL, DbdMessageType, MessageType
+from protocol.dbd_constants import JobCondFlag
+from tests.support.controller.gateway import controller_with_remote_access, log_in_as
+from tests.support.ports import free_ports
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture(scope="module")
+def login(tmp_path_factory):
+    nodes = [{"name": "n1", "address": "127.0.0.1", "cpus": 1, "memory": 1000, "port": free_ports(1)[0]}]
+    with controller_with_remote_access(tmp_path_factory.mktemp("remote"), nodes=nodes) as application:
+        store.save(login := log_in_as(application, "alice"))
+        store.select(login.name)
+        yield login
+
+
+@pytest.fixture
+def sent(login, monkeypatch):
+    """Return the types of the requests that go to the gateway."""
+    types, exchange = [], Session._exchange
+
+    def record(session, path, msg_type, *args, **options):
+        types.append(msg_type)
+        return exchange(session, path, msg_type, *args, **options)
+
+    monkeypatch.setattr(users, "remote", None)
+    monkeypatch.setattr(Session, "_exchange", record)
+    return types
+
+
+def run(module, *args):
+    result = CliRunner().invoke(module.command, args, catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+def submit_held():
+    return run(submit, "--no-sync", "--hold", "--parsable", "true").strip()
+
+
+def test_show_fetches_a_job_once_for_its_details_and_once_for_its_origin(sent):
+    job = submit_held()
+    sent.clear()
+    assert "SubmitLine=" in run(show, job)
+    assert sent == [MessageType.REQUEST_JOB_INFO_SINGLE] * 2
+
+
+def test_history_of_a_job_without_gpus_needs_no_tres_names(sent):
+    run(cancel, job := submit_held())
+    source = ClientSource(client_from_config())
+    selector = wire.SelectedStep(wire.StepId(0, int(job), NO_VAL, NO_VAL), NO_VAL, NO_VAL)
+    wait_until(lambda: source.ask_accounting(selector, JobCondFlag.NO_TRUNC))
+    assert DbdMessageType.DBD_GET_TRES not in sent
+
+
+def test_usage_crosses_idle_days_in_few_requests(sent):
+    assert "total" in run(usage, "--since", "2020-01-01", "--until", "2020-02-01")
+    assert sent.count(DbdMessageType.DBD_GET_JOBS_COND) == 5
