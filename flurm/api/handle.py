@@ -30,6 +30,7 @@ from flurm.client.output.paths import STREAMS
 from flurm.client.output.reader import OutputReader
 from flurm.client.output.task_outputs import SiblingOutputs
 from flurm.client.read_ahead import ReadAhead
+from flurm.client.task_runs import EndedRuns
 from protocol import messages as wire
 from protocol.constants import KillFlag
 from protocol.errno import Errno
@@ -243,9 +244,12 @@ class Job:
             Error: The output cannot be read, or the job is a whole array. Read an array's output through `tasks()`.
         """
         _check_stream(stream)
-        record = self._fetch_batch_record()
+        record = self._find_confirmed_record() or self._fetch_batch_record()
         ahead = self._siblings.read_ahead(record, stream) if self._siblings else None
-        return b"".join(self._read_new_output(self._open_output(stream, ahead=ahead), record))
+        output = b"".join(self._read_new_output(self._open_output(stream, ahead=ahead), record))
+        if self._siblings:
+            self._siblings.runs.note_return()
+        return output
 
     def follow(self, stream: Stream = "stdout") -> Iterator[str]:
         """Stream the job's output until the job ends, through all of its retries.
@@ -375,6 +379,15 @@ class Job:
         with translate_errors(self._controller, self):
             return job_monitor.single_batch_record(str(self), records)
 
+    def _find_confirmed_record(self) -> wire.JobInfo | None:
+        """Return the known record of an ended task from `tasks()`, if a listing of its array confirms it."""
+        if self._siblings is None or len(self._seen) != 1:
+            return None
+        (record,) = self._seen.values()
+        with translate_errors(self._controller, self):
+            has_run = jobs.is_finished(record) and record.batch_host
+            return record if has_run and self._siblings.runs.confirm(record) else None
+
     def _open_output(
         self, stream: Stream, *, follows: bool = False, tail: int | None = None, ahead: ReadAhead | None = None
     ) -> OutputReader:
@@ -395,6 +408,7 @@ class _Siblings:
 
     def __init__(self, array: Job, task_ids: list[int]) -> None:
         self._array, self._task_ids = array, task_ids
+        self.runs = EndedRuns(array._controller, array.id, len(task_ids))
         self._outputs = {stream: SiblingOutputs(array._controller, stream) for stream in STREAMS}
 
     def read_ahead(self, record: wire.JobInfo, stream: str) -> ReadAhead | None:

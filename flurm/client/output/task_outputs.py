@@ -11,6 +11,7 @@ from flurm.client.errors import RpcError
 from flurm.client.output.copy_source import copy_request
 from flurm.client.output.paths import STREAMS, job_streams
 from flurm.client.read_ahead import FIRST_WINDOW, MIN_WINDOW, ReadAhead
+from flurm.client.task_runs import Run, run_of
 from flurm.util.file_copy import operations
 from protocol.extensions import TO_NODE, CopiedOutput, decode_request, encode_request, find_extension
 from protocol.job_output import JobOutputRequest
@@ -54,7 +55,7 @@ class SiblingOutputs:
     def __init__(self, controller: ControllerClient, stream: str) -> None:
         """Prepare to read "stdout" or "stderr"."""
         self._ahead, self._stream, self._lock = ReadAhead(controller, API_MAX_AGE_S), stream, threading.Lock()
-        self._runs: set[tuple[int, int, int]] = set()
+        self._runs: set[Run] = set()
         self._last_position, self._used = -MAX_SKIPPED_TASKS, FIRST_WINDOW
         """The position of the last call, and the number of tasks of the window that have been asked for."""
 
@@ -67,21 +68,17 @@ class SiblingOutputs:
             return None
         with self._lock:
             is_in_order, self._last_position = 0 < position - self._last_position <= MAX_SKIPPED_TASKS, position
-            if self._ahead.has_expired or _run_of(job) not in self._runs:
+            if self._ahead.has_expired or run_of(job) not in self._runs:
                 if not is_in_order:
                     return None
                 # A program that works long on each task would leave most of a window to expire.
                 count, self._used = min(self._ahead.start_window(), 4 * self._used), 0
                 tasks = [job, *filter(_has_output, filter(jobs.is_finished, list_following(count - 1)))]
                 _fetch(self._ahead, tasks, (self._stream,))
-                self._runs = set(map(_run_of, tasks))
+                self._runs = set(map(run_of, tasks))
             self._used += 1
-            self._runs.remove(_run_of(job))  # A second call reads the file again.
+            self._runs.remove(run_of(job))  # A second call reads the file again.
             return self._ahead
-
-
-def _run_of(job: JobInfo) -> tuple[int, int, int]:
-    return job.job_id, job.restart_cnt, job.end_time
 
 
 def _has_output(job: JobInfo) -> bool:
