@@ -29,6 +29,8 @@ from protocol.frame import Frame, FrameReader, decode_frame, locate_body
 from protocol.schema import Record
 
 DEFAULT_TIMEOUT_S = 10.0
+DOWN_NODE_CONNECT_S = 0.5
+"""How long a request for files waits for a connection to a node that the controller has marked as down."""
 REUSE_TIMEOUT_S = 0.25
 """How long a peer has to confirm an idle connection before a new one is opened."""
 

@@ -15,9 +15,10 @@ from flurm.client.nodes import fetch_node, load_nodes, resolve_node_address
 from flurm.net import rpc
 from flurm.util.threads import create_thread_pool
 from protocol import versions
-from protocol.constants import MessageType
+from protocol.constants import NODE_STATE_BASE, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
+from protocol.messages.nodes import NodeInfo
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -53,21 +54,22 @@ class NodeClient:
         self._controller = controller
 
     @cached_property
+    def _records(self) -> list[NodeInfo]:
+        """The nodes as the controller first described them, or none if it did not."""
+        with contextlib.suppress(RpcError):
+            if len(names := set(self.names)) <= MAX_SINGLE_LOOKUPS:
+                return [fetch_node(self._controller, name) for name in names]
+            return [node for node in load_nodes(self._controller) if node.name in names]
+        return []
+
+    @cached_property
     def version(self) -> int:
         """The oldest protocol version among the nodes, since slurmd accepts no newer and few older ones."""
-        with contextlib.suppress(RpcError):
-            names = set(self.names)
-            nodes = (
-                (fetch_node(self._controller, name) for name in names)
-                if len(names) <= MAX_SINGLE_LOOKUPS
-                else load_nodes(self._controller)
-            )
-            reported = {node.version or "" for node in nodes if node.name in names}
-            releases = (
-                release for release in Version if any(text.startswith(versions.name(release)) for text in reported)
-            )
-            return min(min(releases, default=VERSION), MAX_VERSION)
-        return VERSION
+        if not self._records:
+            return VERSION
+        reported = {node.version or "" for node in self._records}
+        releases = (release for release in Version if any(text.startswith(versions.name(release)) for text in reported))
+        return min(min(releases, default=VERSION), MAX_VERSION)
 
     @cached_property
     def first_host(self) -> str:
@@ -78,8 +80,8 @@ class NodeClient:
 
     def subset(self, names: Sequence[str]) -> NodeClient:
         """Return a client for some of the nodes that uses the same protocol version."""
-        client = copy.copy(self)
-        client.names, client.version = list(names), self.version
+        version, client = self.version, copy.copy(self)
+        client.names, client.version = list(names), version
         return client
 
     def request(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | RpcError:
@@ -90,6 +92,8 @@ class NodeClient:
         connect_s = self._timeout_s or controller.timeout_s
         connect_deadline_s = time.monotonic() + connect_s
         deadline_s = time.monotonic() + (timeout_s := timeout_s or connect_s)
+        if msg_type == MessageType.REQUEST_FORWARD_DATA and self._is_down(name):
+            connect_s = min(connect_s, rpc.DOWN_NODE_CONNECT_S)  # Another node may have a copy of its files.
         while True:
             try:
                 address = resolve_node_address(controller, name, for_bcast=msg_type == MessageType.REQUEST_FILE_BCAST)
@@ -111,6 +115,13 @@ class NodeClient:
             if code != Errno.ESLURMD_TOO_MANY_RPCS or time.monotonic() > deadline_s:
                 return RpcError(code, getattr(body, "err_msg", None)) if code or body is None else body
             time.sleep(0.05)
+
+    def _is_down(self, name: str) -> bool:
+        return any(
+            node.node_state & NODE_STATE_BASE == NodeState.DOWN or node.node_state & NodeStateFlag.NO_RESPOND
+            for node in self._records
+            if node.name == name
+        )
 
     def request_all(self, msg_type: int, record: Record, timeout_s: float = 0) -> dict[str, Record | RpcError]:
         """Send a request to all nodes concurrently and return each node's response or error."""

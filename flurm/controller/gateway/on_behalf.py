@@ -104,14 +104,17 @@ def sign_for_node(
 ) -> tuple[tuple[str, int], bytes]:
     """Return a node's address, and a REQUEST_FORWARD_DATA with the caller's credential. Raises HttpError."""
     body = encode_body(MessageType.REQUEST_FORWARD_DATA, record, NEWEST)
-    address, frame = sign_digest_for_node(system, caller, name, body_digest(MessageType.REQUEST_FORWARD_DATA, body))
+    address, frame, _ = sign_digest_for_node(system, caller, name, body_digest(MessageType.REQUEST_FORWARD_DATA, body))
     return address, encode_frame(msgspec.structs.replace(frame, body=body))
 
 
 def sign_digest_for_node(
     system: ControllerSystem, caller: Caller, name: str, digest: bytes
-) -> tuple[tuple[str, int], Frame]:
-    """Like `sign_for_node`, but return a frame that lacks its body, which thus need not enter the controller."""
+) -> tuple[tuple[str, int], Frame, bool]:
+    """Like `sign_for_node`, but the frame lacks its body, which thus need not enter the controller.
+
+    The last result is whether the node is up.
+    """
     env, msg_type = system.env, MessageType.REQUEST_FORWARD_DATA
     if (cluster := env.published.known_cluster) is None:
         raise HttpError(503, "the controller is starting")
@@ -121,7 +124,7 @@ def sign_digest_for_node(
     auth = env.authority.signer_as(caller.identity).auth_section(
         msg_type, body_with_digest(msg_type, digest), env.clock.time(), env.node_uids.get(name, ANY), version
     )
-    return (node.address or node.hostname or name, node.port), Frame(msg_type, version, auth=auth)
+    return (node.address or node.hostname or name, node.port), Frame(msg_type, version, auth=auth), node.is_up
 
 
 def ask_accounting(

@@ -55,9 +55,10 @@ async def to_node(request: Request, caller: Caller) -> Response:
     if (extension := find_extension(allowed.NODE_EXTENSIONS, record)) is None:
         raise _not_relayed(frame)
     digest = await in_thread(body_digest, frame.msg_type, frame.body)
-    address, signed = await in_controller(request, on_behalf.sign_digest_for_node, caller, name, digest)
+    address, signed, is_up = await in_controller(request, on_behalf.sign_digest_for_node, caller, name, digest)
     signed.body = frame.body
-    send = partial(rpc.send, connect_s=NODE_TIMEOUT_S, limit=MAX_NODE_RESPONSE_BYTES)
+    connect_s = NODE_TIMEOUT_S if is_up else rpc.DOWN_NODE_CONNECT_S
+    send = partial(rpc.send, connect_s=connect_s, limit=MAX_NODE_RESPONSE_BYTES)
     timeout_s = SLOW_TIMEOUT_S if extension.is_slow else NODE_TIMEOUT_S
     try:
         reply = await in_thread(lambda: send(address, encode_frame(signed), timeout_s=timeout_s).frame)
