@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import NamedTuple
 
@@ -37,6 +37,7 @@ class CopyCleaner(NamedTuple):
     directories: Store
     outputs: OutputStore
     query_phase: Callable[[int], JobPhase | None]
+    list_phases: Callable[[Collection[int]], dict[int, JobPhase]]
 
     def answer(self, request: Request, is_owner: Callable[[str], bool]) -> Reply:
         """Do as much of a request as the time allows, on the copies for whose owners `is_owner` is true."""
@@ -66,20 +67,27 @@ class CopyCleaner(NamedTuple):
 
     def _list(self, request: Request, found: dict[str, list[_Part]]) -> Reply:
         job_ids, listed, deadline_s = set(map(str, request.job_ids)), list[Directory](), time.monotonic() + TIME_LIMIT_S
-        for name in sorted(name for name in found if name > request.after):
-            parts = found[name]
-            if job_ids and not job_ids & {str(parts[0].job_id), job_of_directory(name).partition("_")[0]}:
-                continue
-            if len(listed) == MAX_DIRECTORIES or (listed and time.monotonic() > deadline_s):
-                return Reply(listed, is_last=False)
-            # A job with a directory may be waiting for its next run, which must show.
-            is_known = name.endswith("-output") and all(part.is_final for part in parts)
-            if (phase := JobPhase.FINISHED if is_known else self.query_phase(parts[0].job_id)) is None:
+        names = sorted(
+            name
+            for name, parts in found.items()
+            if name > request.after
+            and (not job_ids or job_ids & {str(parts[0].job_id), job_of_directory(name).partition("_")[0]})
+        )
+        page = {name: found[name] for name in names[:MAX_DIRECTORIES]}
+        # A job with a directory may be waiting for its next run, which must show.
+        final = {name for name in page if name.endswith("-output") and all(part.is_final for part in page[name])}
+        phases = self.list_phases({parts[0].job_id for name, parts in page.items() if name not in final})
+        for name, parts in page.items():
+            if listed and time.monotonic() > deadline_s:
+                break
+            job_id = parts[0].job_id
+            if (
+                phase := JobPhase.FINISHED if name in final else phases.get(job_id) or self.query_phase(job_id)
+            ) is None:
                 return _NO_CONTROLLER
             ended_s = None if phase is JobPhase.ACTIVE else max(part.updated_s for part in parts)
-            size = sum(part.size for part in parts)
-            listed.append(Directory(name, parts[0].job_id, ended_s, size, is_copy=True))
-        return Reply(listed)
+            listed.append(Directory(name, job_id, ended_s, sum(part.size for part in parts), is_copy=True))
+        return Reply(listed, is_last=len(listed) == len(names))
 
     def _delete(self, names: list[str], found: dict[str, list[_Part]]) -> Reply:
         outcomes, deadline_s = [], time.monotonic() + TIME_LIMIT_S

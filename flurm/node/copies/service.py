@@ -17,7 +17,7 @@ import msgspec
 
 from flurm.node.copies.cleanup import CopyCleaner
 from flurm.node.copies.output_store import OutputStore
-from flurm.node.daemon.allocation_check import query_job_phase
+from flurm.node.daemon.allocation_check import list_job_phases, query_job_phase
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.settings import FlurmdSettings
@@ -50,7 +50,8 @@ def open_output_store(settings: FlurmdSettings) -> OutputStore:
 def open_cleaner(system: NodeSystem) -> CopyCleaner:
     """Return the object that lists and deletes the copies on this node."""
     settings = system.env.settings
-    return CopyCleaner(open_store(settings), open_output_store(settings), partial(query_job_phase, system=system))
+    query_phase, list_phases = partial(query_job_phase, system=system), partial(list_job_phases, system=system)
+    return CopyCleaner(open_store(settings), open_output_store(settings), query_phase, list_phases)
 
 
 def is_owner(caller: Identity, owner: str) -> bool:

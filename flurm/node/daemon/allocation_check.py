@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import enum
 import time
+from collections.abc import Collection
 
 import msgspec
 import structlog
@@ -22,12 +23,13 @@ from flurm.otp import OtpError
 from flurm.portable.sockets import connection_age_s, has_hung_up
 from flurm.slurm.launch.return_codes import LAUNCH_TIMED_OUT
 from flurm.util.threads import background_thread
-from protocol.constants import NO_VAL, MessageType
+from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError, contains, expand
 from protocol.messages import Allocation, AllocationInfoRequest, AllocationList
 from protocol.messages.common import StepId
+from protocol.messages.job_info import JobStateItem, JobStateRequest, JobStateResponse
 
 MAX_LAUNCH_AGE_S = 1.0
 NO_LOCAL_COMPONENT = 0
@@ -131,6 +133,27 @@ def query_job_phase(job_id: int, system: NodeSystem) -> JobPhase | None:
     except (rpc.UnreachableError, ProtocolError):
         return None
     return JobPhase.ACTIVE if isinstance(response.body, Allocation) else _PHASES.get(return_code(response))
+
+
+def list_job_phases(job_ids: Collection[int], system: NodeSystem) -> dict[int, JobPhase]:
+    """Ask for the phases of many jobs at once. Return none without an answer.
+
+    Any controller may answer, so a deletion needs `query_job_phase`. slurmctld is not asked: before 23.11 it lacks the
+    request.
+    """
+    if not job_ids or system.env.controllers.is_slurmctld:
+        return {}
+    request = JobStateRequest([JobStateItem(job_id, NO_VAL, NO_VAL) for job_id in job_ids])
+    try:
+        reply = system.env.controllers.call(MessageType.REQUEST_JOB_STATE, request).body
+    except (rpc.UnreachableError, ProtocolError):
+        return {}
+    if not isinstance(reply, JobStateResponse):
+        return {}
+    return dict.fromkeys(job_ids, JobPhase.PURGED) | {
+        job.job_id: JobPhase.FINISHED if job.state & JOB_STATE_BASE > JobState.SUSPENDED else JobPhase.ACTIVE
+        for job in reply.jobs
+    }
 
 
 def query_local_component(job_id: int, system: NodeSystem) -> int | None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 from functools import partial
 from itertools import islice, takewhile
 from pathlib import Path
@@ -22,7 +22,7 @@ from flurm.node import job_directory
 from flurm.node.copies.service import serve_cleanup
 from flurm.node.daemon import job_user
 from flurm.node.daemon import messages as m
-from flurm.node.daemon.allocation_check import JobPhase, query_job_phase
+from flurm.node.daemon.allocation_check import JobPhase, list_job_phases, query_job_phase
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.job_directories import note_phase
@@ -65,6 +65,7 @@ def serve(request: CleanDirectories, exchange: RpcExchange, system: NodeSystem) 
             uid=directories_owner(request, system),
             active_ids={key.job_id for key in system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)},
             query_phase=partial(query_job_phase, system=system),
+            list_phases=partial(list_job_phases, system=system),
             run_as_user=lambda operation, block: request_file_op(operation, system, block),
             caller=exchange.identity,
         )
@@ -81,6 +82,7 @@ class Cleaner(NamedTuple):
     active_ids: Container[int]
     """The jobs that have steps here. Those of a cancelled job may still be saving their results."""
     query_phase: Callable[[int], JobPhase | None]
+    list_phases: Callable[[Collection[int]], dict[int, JobPhase]]
     run_as_user: Callable[[dict[str, object], bytes], tuple[int, bytes]]
     caller: Identity
 
@@ -98,7 +100,8 @@ class Cleaner(NamedTuple):
         job_ids = set(map(str, request.job_ids))
         wanted = (record for record in self._load(names) if not job_ids or job_ids & _job_ids(record))
         records = list(islice(wanted, MAX_DIRECTORIES + 1))
-        page = list(self._refresh(records[:MAX_DIRECTORIES], trusts_purge=True))
+        phases = self.list_phases({record["job_id"] for record in records if not record.get("is_purged")})
+        page = list(self._refresh(records[:MAX_DIRECTORIES], phases, trusts_purge=True))
         directories = self._run("measure", page)
         return Reply(directories, is_last=len(directories) == len(records))
 
@@ -106,7 +109,7 @@ class Cleaner(NamedTuple):
         """Reply with the outcome for each name that is settled. One without a record is gone already."""
         known = set(job_directory.list_records(self.spool_dir))
         records = list(self._load(name for name in dict.fromkeys(names) if name in known))
-        page = list(self._refresh(records, trusts_purge=False))
+        page = list(self._refresh(records, {}, trusts_purge=False))
         finished = [record for record in page if record["ended_s"] is not None]
         outcomes = self._run("remove_all", finished)
         for record, outcome in zip(finished, outcomes, strict=False):
@@ -122,15 +125,15 @@ class Cleaner(NamedTuple):
         records = (job_directory.load_record(self.spool_dir, name) for name in names)
         return (record for record in records if record and recorded_owner(record, self.caller) == self.uid)
 
-    def _refresh(self, records: list[Record], *, trusts_purge: bool) -> Iterator[Record]:
-        """Yield the first records with the current state of their jobs. Raises CleanupError."""
+    def _refresh(self, records: list[Record], known: dict[int, JobPhase], *, trusts_purge: bool) -> Iterator[Record]:
+        """Yield the first records with their jobs' states, asking for those not `known`. Raises CleanupError."""
         deadline_s = time.monotonic() + QUERY_TIME_S
         for record in records:
             if record["job_id"] in self.active_ids:
                 yield record | {"ended_s": None}
             elif trusts_purge and record.get("is_purged"):
                 yield record
-            elif phase := self.query_phase(record["job_id"]):
+            elif phase := known.get(record["job_id"]) or self.query_phase(record["job_id"]):
                 yield note_phase(self.spool_dir, record, phase, time.time())
             else:
                 raise CleanupError("no controller tells it which jobs have finished")

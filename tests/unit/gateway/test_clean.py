@@ -18,12 +18,14 @@ from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
 from flurm.node.daemon import directory_cleanup
 from flurm.node.daemon import requests as node_requests
-from flurm.node.daemon.allocation_check import JobPhase
+from flurm.node.daemon.allocation_check import JobPhase, list_job_phases
 from flurm.node.daemon.directory_cleanup import Cleaner
 from flurm.portable.files import open_anonymous_file
 from protocol.auth.identity import Identity
+from protocol.constants import JobState, JobStateFlag
 from protocol.directory_cleanup import Reply, Request
 from protocol.messages import ForwardData
+from protocol.messages.job_info import JobStateInfo, JobStateResponse
 from tests.support.code_snapshots import write_tree
 
 ALICE, BOB, DAY_S = 1001, 1002, 86400
@@ -32,6 +34,7 @@ ALICE, BOB, DAY_S = 1001, 1002, 86400
 class Lab:
     def __init__(self, root):
         self.root, self.phases, self.active_ids, self.faults, self.acted_as = root, {}, set(), {}, set()
+        self.listed_phases = {}
 
     def add(self, job, node="n1", *, uid=ALICE, job_id=None, days=None, home=None, token="abcdef"):
         """Create a job's directory, and the record that release 0.3.0 also wrote."""
@@ -50,10 +53,15 @@ class Lab:
 
     def cleaner(self, node, uid):
         caller = Identity(uid, uid)
-        return Cleaner(self.root / node, uid, self.active_ids, self._query_phase, self._run_as_user, caller)
+        return Cleaner(
+            self.root / node, uid, self.active_ids, self._query_phase, self._list_phases, self._run_as_user, caller
+        )
 
     def _query_phase(self, job_id):
         return self.phases.get(job_id, JobPhase.FINISHED)
+
+    def _list_phases(self, job_ids):
+        return {job_id: phase for job_id in job_ids if (phase := self.listed_phases.get(job_id))}
 
     def _run_as_user(self, request, block):
         self.acted_as.add(request["uid"])
@@ -97,6 +105,23 @@ def test_listing_has_the_users_directories_on_all_nodes_and_deletes_nothing(lab)
     assert lab.jobs() == [("9", "n2"), ("10", "n1"), ("10", "n2")] and lab.status == 0
     assert "not yet" in lab.clean().splitlines()[1] and "found 3 directories" in lab.notices
     assert all(path.exists() for path in paths) and lab.acted_as == {ALICE}
+
+
+def test_listing_asks_for_all_jobs_at_once_and_deletion_asks_again(lab):
+    path = lab.add(1)
+    lab.listed_phases[1], lab.phases[1] = JobPhase.FINISHED, JobPhase.ACTIVE
+    cleaner = lab.cleaner("n1", ALICE)
+    assert cleaner.answer(Request()).directories[0].ended_s is not None
+    assert cleaner.answer(Request(delete=[path.name])).directories[0].error == "the job has not finished"
+    assert path.exists()
+
+
+def test_phases_of_many_jobs_take_one_request():
+    states = {1: JobState.PENDING, 2: JobState.SUSPENDED, 3: JobState.FAILED | JobStateFlag.COMPLETING}
+    replies = [JobStateResponse([JobStateInfo(job_id, state=state) for job_id, state in states.items()])]
+    controllers = SimpleNamespace(is_slurmctld=False, call=lambda *_: SimpleNamespace(body=replies.pop()))
+    phases = list_job_phases([1, 2, 3, 4], SimpleNamespace(env=SimpleNamespace(controllers=controllers)))
+    assert phases == {1: JobPhase.ACTIVE, 2: JobPhase.ACTIVE, 3: JobPhase.FINISHED, 4: JobPhase.PURGED}
 
 
 def test_size_counts_a_hard_link_once_and_follows_no_symbolic_link(lab):
