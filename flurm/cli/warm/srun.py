@@ -27,6 +27,7 @@ from flurm.client.options import UsageError
 from flurm.client.srun_proxy import DECLINED, EXIT, READ_INPUT, STARTED
 from flurm.config.discovery import discover_config
 from flurm.config.errors import ConfigError
+from flurm.nesting import runtime_module_name
 from flurm.net import gateway_connections
 from flurm.net.transport import switched_cluster
 from flurm.util.deferred_imports import load_deferred_modules
@@ -37,7 +38,7 @@ from protocol.versions import Version
 
 _MODULES = (
     "flurm.client.munge_socket", "flurm.client.sack_socket", "flurm.client.srun.command", "flurm.config.plugstack",
-    "protocol.container_images",
+    runtime_module_name("protocol.container_images"),
 )  # fmt: skip
 _TLS_MODULES = (
     "cryptography.hazmat.backends.openssl", "flurm.net.memory_identity", "flurm.net.tls_client", "flurm.tls.pinned",

@@ -79,8 +79,7 @@ def test_link_created_by_log_directory_owner_is_rejected(tmp_path, make_link):
 def test_sighup_and_sigusr2_reopen_log(tmp_path, monkeypatch, daemon, name):
     log, actions = LogFile(tmp_path / "log"), {}
     monkeypatch.setattr(serving, "install_signal_handlers", actions.update)
-    monkeypatch.setattr(serving, "tune_malloc", lambda: None)
-    monkeypatch.setattr(serving, "tune_malloc", lambda: None)
+    monkeypatch.setattr(serving, "tune_malloc", lambda *_, **__: None)
     if daemon == "slurmd":
         serving.serve_node(mock.Mock(), log, lambda: None)
     else:
@@ -95,7 +94,7 @@ def test_sighup_and_sigusr2_reopen_log(tmp_path, monkeypatch, daemon, name):
 def test_controller_reopens_log_on_reconfigure(tmp_path, monkeypatch):
     log, path = LogFile(tmp_path / "daemon.log"), write_config(tmp_path)
     monkeypatch.setattr(serving, "install_signal_handlers", lambda _: None)
-    monkeypatch.setattr(serving, "tune_malloc", lambda: None)
+    monkeypatch.setattr(serving, "tune_malloc", lambda *_, **__: None)
     application = Application(load(path), path)
     serving.start_controller(application, log)
     try:
@@ -111,7 +110,7 @@ def test_controller_reopens_log_on_reconfigure(tmp_path, monkeypatch):
 def test_node_daemon_reopens_log_even_if_reconfigure_fails(tmp_path, monkeypatch):
     log, daemon = LogFile(tmp_path / "daemon.log"), NodeDaemon(mock.Mock(side_effect=OSError))
     monkeypatch.setattr(serving, "install_signal_handlers", lambda _: None)
-    monkeypatch.setattr(serving, "tune_malloc", lambda: None)
+    monkeypatch.setattr(serving, "tune_malloc", lambda *_, **__: None)
     log.path.rename(tmp_path / "daemon.log.1")
     with mock.patch.multiple(daemon, **dict.fromkeys(("system", "upgrades", "start", "wait", "stop"), mock.DEFAULT)):
         serving.serve_node(daemon, log, daemon.reconfigure)

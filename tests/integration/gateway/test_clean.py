@@ -6,8 +6,9 @@ import pytest
 
 from tests.support.hosts import laptop_lab
 from tests.support.hosts.laptop import USER, needs_firewall
-from tests.support.hosts.network import needs_hosts
+from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.project import Project
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
@@ -36,10 +37,15 @@ def nodes_with_directory(lab, job, user="alice"):
 
 def test_laptop_lists_and_deletes_a_jobs_directories_on_all_nodes(lab, project):
     job, other = finish(project, "-N2 \"srun sh -c 'head -c 1M /dev/urandom > model'\""), finish(project, "true")
-    rows = [row for row in json.loads(project.check("flurm clean --json")) if row["job"] == job]
-    assert [(row["nodes"], row["size"] >> 20) for row in rows] == [(["node1"], 1), (["node2"], 1)]
+
+    def list_directories():
+        rows = [row for row in json.loads(project.check("flurm clean --json")) if row["job"] == job]
+        return sorted((row["is_copy"], *row["nodes"], row["size"] >> 20) for row in rows)
+
+    expected = [(is_copy, node, 1) for is_copy in (False, True) for node in ("node1", "node2")]
+    wait_until(lambda: list_directories() == expected, TIMEOUT_S / 4)
     assert "node1" not in project.check("flurm clean --node node2")
-    assert project.run(f"flurm clean {job}").stderr == "flurm: deleted 2 directories, 2 MiB\n"
+    assert project.run(f"flurm clean {job}").stderr == "flurm: deleted 2 directories, 2 MiB, and 2 copies, 2 MiB\n"
     assert not nodes_with_directory(lab, job) and nodes_with_directory(lab, other)
     assert "it was deleted" in project.run(f"flurm cp {job}:model .").stderr
 

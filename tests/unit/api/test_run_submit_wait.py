@@ -15,6 +15,7 @@ from flurm.client.errors import CommandError, RpcError
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.errno import Errno
+from protocol.job_history import Totals
 
 
 def raise_interrupt(*_, **__):
@@ -77,7 +78,7 @@ def test_wait_option_is_not_treated_as_abbreviation():
 
 
 def test_stats_counts_job_with_two_runs_once():
-    run = SimpleNamespace(job=wire.DbJob(jobid=7, elapsed=5), allocated=lambda _: 1, cpu_us=int)
+    run = SimpleNamespace(job=wire.DbJob(jobid=7), allocated=lambda _: 1), Totals(elapsed_s=5)
     figures = stats._summarize([run, run], {})
     assert (figures["jobs"], figures["cpu_held_s"]) == (1, 10)
 

@@ -25,7 +25,9 @@ from protocol.messages import DbJob, DbStep, StepId
         ("sbatch", 0, False, True),
         ("sbatch", 1, False, False),
         ("sbatch", 0, True, False),
-        ("srun", 0, False, False),
+        ("srun", 0, False, True),
+        ("srun", 0, True, False),
+        ("salloc", 0, False, False),
         ("squeue", 0, False, True),
     ],
 )
