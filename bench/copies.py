@@ -26,7 +26,6 @@ from tests.support.waiting import wait_until
 
 MAX_RSYNC_RATIO, MAX_JOB_SLOWDOWN, MAX_START_SLOWDOWN = 1.0, 1.05, 2.0
 _SSH = "ssh -i /run/key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error"
-_JOB_CPU, *_OTHER_CPUS = sorted(os.sched_getaffinity(0))
 _BUSY = "import time; t = time.time(); sum(i * i for i in range(60_000_000)); print(time.time() - t)"
 
 
@@ -78,17 +77,16 @@ class Bench:
         return sum(int(node.check(command)) for node in self.lab.nodes) >> 10
 
     @contextlib.contextmanager
-    def holder_on_other_cpus(self) -> Iterator[None]:
-        """Keep the holder's daemon, which would run on another machine, off the busy job's CPU."""
-        command = "taskset -acp {} $(pgrep -of flurmd)"
-        self.holder.check(command.format(",".join(map(str, _OTHER_CPUS))))
+    def gigabit_link(self) -> Iterator[None]:
+        """Limit the sender to 1 Gbit/s. Without a limit, the two ends of a copy leave none of two cores to the job."""
+        self.origin.check("tc qdisc replace dev eth0 root tbf rate 1gbit burst 1m latency 200ms")
         yield
-        self.holder.check(command.format(",".join(map(str, [_JOB_CPU, *_OTHER_CPUS]))))
+        self.origin.check("tc qdisc delete dev eth0 root")
 
     def time_busy_job_s(self, *, copies: bool) -> float:
         """Return the time of a computation in a job, during which its large file is copied or not."""
         take, give = ("mv ~/large data; sleep 4;", "mv data ~/large") if copies else ("", "")
-        script = f"""'{take} taskset -c {_JOB_CPU} {sys.executable} -c "{_BUSY}"; {give}'"""
+        script = f"""'{take} {sys.executable} -c "{_BUSY}"; {give}'"""
         seconds = float(self.controller.check(f"cd project; flurm run --sync -w node1 {script} | tail -n 1", "alice"))
         wait_until(lambda: not self.controller.run("flurm clean --older-than 1s", "alice").exit, TIMEOUT_S)
         return seconds
@@ -109,14 +107,15 @@ for n in range({files}):
         )
         bench.time_copy_s("medium")
         memory_mib = bench.peak_memory_mib()
+        bench.time_copy_s("large")
+        print(f"daemons' peak memory: {memory_mib} MiB after {mib // 8} MiB, {bench.peak_memory_mib()} MiB after {mib}")
         for name, label in (("large", f"one file of {mib} MiB"), ("small", f"{files} files of 1 to 8 kB")):
             pairs = [(bench.time_copy_s(name), bench.time_rsync_s(name)) for _ in range(runs)]
             own_s, rsync_s = (statistics.median(times) for times in zip(*pairs, strict=True))
             print(f"{label}: {own_s:.1f} s, rsync {rsync_s:.1f} s, ratio {own_s / rsync_s:.2f} (target: 1, aim: 0.5)")
             is_met &= own_s <= MAX_RSYNC_RATIO * rsync_s
-        print(f"daemons' peak memory: {memory_mib} MiB after {mib // 8} MiB, {bench.peak_memory_mib()} MiB at the end")
 
-        with bench.holder_on_other_cpus():
+        with bench.gigabit_link():
             pairs = [(bench.time_busy_job_s(copies=False), bench.time_busy_job_s(copies=True)) for _ in range(runs)]
         alone_s, copying_s = (statistics.median(times) for times in zip(*pairs, strict=True))
         print(f"busy job: {alone_s:.2f} s, copying {copying_s:.2f} s, ratio {copying_s / alone_s:.2f} (target: 1.05)")

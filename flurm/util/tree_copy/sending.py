@@ -11,6 +11,7 @@ import contextlib
 import errno
 import fcntl
 import hashlib
+import json
 import os
 import re
 import time
@@ -122,6 +123,23 @@ class _Choice(NamedTuple):
     needs_content: bool = False
 
 
+class _Pack:
+    """Small files that are to become one blob. Their entries share the list that gets its name."""
+
+    def __init__(self) -> None:
+        self.size, self._contents, self._versions, self._blobs = 0, list[bytes](), list[object](), list[str]()
+
+    def add(self, entry: Entry, content: bytes) -> Entry:
+        offset, self.size = self.size, self.size + len(content)
+        self._contents.append(content)
+        self._versions.append(entry[:7])
+        return Entry(*entry[:8], self._blobs, offset, zlib.crc32(content) if _is_text(content) else -1)
+
+    def finish(self) -> tuple[str, bytes]:
+        self._blobs.append(name := _name(json.dumps(self._versions).encode(), self.size))
+        return name, b"".join(self._contents)
+
+
 class _Sender:
     def __init__(
         self, root: str, call: Call, moment: Moment, originals: Mapping[str, Sequence[int]],
@@ -186,16 +204,7 @@ class _Sender:
     def send_page(self, choices: list[_Choice]) -> str:
         """Send the small files of a page and the page itself, and return its name."""
         entries: list[Entry] = []
-        pack, packed, sparse = bytearray(), list[int](), self._find_sparse_packs(choices)
-
-        def send_pack() -> None:
-            name = _name(repr([entries[index][:7] for index in packed]).encode(), len(pack))
-            self._put(name, bytes(pack))
-            for index in packed:
-                entries[index] = entries[index]._replace(blobs=(name,))
-            pack.clear()
-            packed.clear()
-
+        pack, sparse = _Pack(), self._find_sparse_packs(choices)
         for entry, previous, needs_content in choices:
             if not needs_content:
                 content = self._try_to_repack(entry) if entry.blobs and entry.blobs[0] in sparse else None
@@ -210,14 +219,13 @@ class _Sender:
                     entries += filter(None, [self._previous_version(entry, previous)])
                     continue
             if content:
-                if len(pack) + len(content) > BLOB_BYTES:
-                    send_pack()
-                packed.append(len(entries))
-                entry = Entry(*entry[:9], len(pack), zlib.crc32(content) if _is_text(content) else -1)
-                pack += content
+                if pack.size + len(content) > BLOB_BYTES:
+                    self._put(*pack.finish())
+                    pack = _Pack()
+                entry = pack.add(entry, content)
             entries.append(entry)
-        if packed:
-            send_pack()
+        if pack.size:
+            self._put(*pack.finish())
         page = listing.encode_page(entries)
         self._put(name := _name(page), page)
         return name
