@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import errno
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -58,6 +60,10 @@ class Copy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ending: Ending | None = None
     is_done: bool = False
     problem: str = ""
+
+    def describe_problem(self) -> str:
+        """Return why the copy is not current, or ""."""
+        return self.problem
 
 
 class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
@@ -165,6 +171,10 @@ class Ledger:
         }
         self._reported: dict[str, tuple[wire.DirectoryReport, float]] = {}
         self._unreported = set(self._directory_keys.values())
+        # Finished copies stay until their directories are deleted, so a contact must not have to visit them all.
+        self._job_counts, self._holder_counts, self._troubled = Counter[int](), Counter[str](), set[str]()
+        for key, copy in self.copies.items():
+            self._count(key, copy, 1)
 
     @property
     def has_work(self) -> bool:
@@ -214,16 +224,19 @@ class Ledger:
         """Take in the controller's list, and copy again what was on a holder that is gone or has stayed away."""
         self.holders = {holder.name: holder for holder in holders}
         self._away_since_s = {item.name: self._away_since_s.get(item.name, now_s) for item in holders if not item.is_up}
-        for key, copy in list(self.copies.items()):
-            is_lost = copy.holder not in self.holders or now_s - self._away_since_s.get(copy.holder, now_s) >= AWAY_S
+        lost = {
+            name for name in self._holder_counts
+            if name not in self.holders or now_s - self._away_since_s.get(name, now_s) >= AWAY_S
+        }  # fmt: skip
+        for key, copy in list(self.copies.items()) if lost or not holders else ():
             if not holders and copy.ending and not copy.holder:
                 self._put(None, key)
-            elif holders and copy.is_done and copy.holder and is_lost:
+            elif holders and copy.is_done and copy.holder in lost:
                 self._put(replace(copy, is_done=False))
 
     def holders_in_use(self) -> list[str]:
         """Return the nodes that have copies from this one."""
-        return sorted({copy.holder for copy in self.copies.values() if copy.holder})[: wire.MAX_REPORTED]
+        return sorted(self._holder_counts)[: wire.MAX_REPORTED]
 
     def due(self, now_s: float) -> Iterator[tuple[AnyCopy, wire.Holder | None]]:
         """Yield the copies that need a round, each with its holder if any node can be that."""
@@ -280,22 +293,36 @@ class Ledger:
                 self._unreported.discard(key)
             elif not is_routine or abs(now_s - last_s) >= REPORT_INTERVAL_S:
                 directories.append(report)
-        jobs = {copy.job_id for copy in self.copies.values()}
-        reasons = {copy.job_id: text for copy in self.copies.values() if (text := self._why_single(copy, now_s))}
+        are_all_up = all(map(self._is_up, self._holder_counts))
+        doubtful = (self.copies[key] for key in (sorted({*self._open, *self._troubled}) if are_all_up else self.copies))
+        reasons = {copy.job_id: text for copy in doubtful if (text := self._why_single(copy, now_s))}
         reason = max(reasons.items(), default=(0, ""))[1][: wire.MAX_TEXT_CHARS]
-        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], len(jobs), len(reasons), reason)
+        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], len(self._job_counts), len(reasons), reason)
 
     def note_reported(self, report: wire.CopyReport, now_s: float) -> None:
         """Note that a controller has a report."""
         self._reported |= {item.name: (item, now_s) for item in report.directories if item.name in self.copies}
 
     def _why_single(self, copy: AnyCopy, now_s: float) -> str:
-        if problem := copy.describe_problem() if isinstance(copy, DirectoryCopy) else copy.problem:
+        if problem := copy.describe_problem():
             return problem
-        if copy.holder and not (self.holders and copy.holder in self.holders and self.holders[copy.holder].is_up):
+        if copy.holder and not self._is_up(copy.holder):
             return f"the copy is on {copy.holder}, which is down"
         is_late = not (copy.holder or copy.is_done) and now_s - copy.started_s > LATE_S
         return "the first copy is not complete" if is_late and getattr(copy, "is_filled", True) else ""
+
+    def _is_up(self, holder: str) -> bool:
+        return bool(self.holders and holder in self.holders and self.holders[holder].is_up)
+
+    def _count(self, key: str, copy: AnyCopy, change: int) -> None:
+        """Add a copy to the totals, or with -1 take it out."""
+        _add(self._job_counts, copy.job_id, change)
+        if copy.holder:
+            _add(self._holder_counts, copy.holder, change)
+        if change > 0 and copy.describe_problem():
+            self._troubled.add(key)
+        else:
+            self._troubled.discard(key)
 
     def _choose_holder(self, copy: AnyCopy, progress: _Progress, now_s: float) -> wire.Holder | None:
         up = [holder for holder in (self.holders or {}).values() if holder.is_up]
@@ -306,6 +333,9 @@ class Ledger:
         key = copy.key if copy else key
         if copy == (known := self.copies.get(key)):
             return
+        for counted, change in ((known, -1), (copy, 1)):
+            if counted:
+                self._count(key, counted, change)
         if copy is None:
             assert known is not None
             del self.copies[key]
@@ -337,6 +367,12 @@ class Ledger:
         for path in self._directory.glob("[!.]*"):
             with contextlib.suppress(OSError, msgspec.ValidationError):  # A power failure has truncated it.
                 yield msgspec.convert(spool.read_record(self._directory, path.name), AnyCopy)
+
+
+def _add(counts: Counter[Any], key: object, change: int) -> None:
+    counts[key] += change
+    if not counts[key]:
+        del counts[key]
 
 
 def _output_key(job_id: int) -> str:

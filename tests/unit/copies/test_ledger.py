@@ -74,6 +74,30 @@ def test_time_without_power_does_not_put_a_copy_behind(ledger):
     assert lost.with_lag(9000, None).report().problem == ""
 
 
+def test_contact_counts_finished_copies_without_visiting_them(ledger):
+    class Unlisted(dict):
+        __iter__ = items = values = None
+
+    ledger.note_end(7, 0, CLEAN)
+    succeed(ledger)
+    ledger.copies = Unlisted(ledger.copies)
+    ledger.note_holders(holders(n2=True, n3=False), 10)
+    report = ledger.build_report("n1", 10)
+    assert (ledger.holders_in_use(), report.jobs, report.single) == (["n2"], 1, 0)
+
+
+def test_finished_copy_with_a_problem_stays_counted_until_it_is_deleted(ledger, tmp_path):
+    ((copy, _),) = ledger.due(2)
+    ledger.finish(Round(copy, replace(copy, is_done=True, problem="cannot read x")), 2)
+    (restarted := Ledger(tmp_path)).note_holders(holders(n2=True), 3)
+    assert ledger.build_report("n1", 3).reason == restarted.build_report("n1", 3).reason == "cannot read x"
+    launch(ledger, run=1)
+    ((copy, _),) = ledger.due(4)
+    ledger.finish(Round(copy, None), 4)
+    report = ledger.build_report("n1", 4)
+    assert (ledger.holders_in_use(), report.jobs, report.single) == ([], 0, 0)
+
+
 def test_job_that_ends_during_a_round_gets_another(ledger):
     ((copy, _),) = ledger.due(2)
     ledger.begin(copy)
