@@ -66,7 +66,7 @@ class Task(NamedTuple):
 
 
 class Totals(msgspec.Struct, omit_defaults=True):
-    """What a folded record says about its runs. Each `Fold` sets only the fields that its use needs.
+    """The sums over the runs of a folded record. Each `Fold` sets only the fields that its use needs.
 
     Attributes:
         count: The number of runs. Except for `Fold.USAGE`, each is the only run of a job or array task.

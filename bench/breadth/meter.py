@@ -34,7 +34,7 @@ Variables = Mapping[str, object]
 
 
 class Cost(NamedTuple):
-    """What one run took."""
+    """The time and memory that one run took."""
 
     wall_ms: float
     cpu_ms: float

@@ -58,7 +58,7 @@ class Operation(NamedTuple):
     prepare: str = ""
     """Runs before each run. What it prints becomes `$NEW`."""
     note: str = ""
-    """What the code does not show."""
+    """A remark on what the code does not show."""
 
 
 class Case(NamedTuple):

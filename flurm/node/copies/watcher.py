@@ -106,7 +106,7 @@ class Watcher:
         """The generations to make, each with whether it is whole."""
         self._never_closed: dict[str, bool] = {}
         self._gaps = {"unreadable": "", "skipped": ""}
-        """What the latest generation lacks."""
+        """The files that the latest generation lacks."""
 
     def look(self, command: Fields) -> Fields:
         """Decide whether to copy now. Raises OSError."""

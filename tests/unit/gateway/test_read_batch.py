@@ -109,7 +109,7 @@ def output_of(job_id):
     ],
 )
 def test_each_item_is_read_only_for_its_owner_and_as_its_owner(node, caller, errors, users):
-    ids = node.add_task(b"hers"), node.add_task(b"his", BOB)
+    ids = node.add_task(b"alice"), node.add_task(b"bob", BOB)
     answers = node.ask([*map(output_of, ids), *(CopyFiles(job_id, "", FIND) for job_id in ids)], caller)
     assert [(answer.error, bool(answer.data)) for answer in answers] == [(error, not error) for error in errors * 2]
     assert node.users == users
