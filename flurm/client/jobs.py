@@ -181,3 +181,11 @@ def seconds_left(job: JobInfo, now_s: float) -> int | None:
 def includes_any_node(nodes: str | None, names: set[str]) -> bool:
     """Return whether the hostlist `nodes` contains any of `names`."""
     return bool(nodes) and not names.isdisjoint(expand(nodes))
+
+
+Run = tuple[int, int, int]
+
+
+def run_of(job: JobInfo) -> Run:
+    """Return what identifies an ended run of a job."""
+    return job.job_id, job.restart_cnt, job.end_time

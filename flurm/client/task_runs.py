@@ -14,6 +14,7 @@ import time
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.jobs import Run, run_of
 from protocol.errno import Errno
 from protocol.messages import JobInfo
 
@@ -22,13 +23,6 @@ RECORDS_PER_REQUEST = 32
 """So many records of a listing cost about as much as a request for one task."""
 MAX_TASKS = 10_000
 """The listing of a larger array would expire before it is used."""
-
-Run = tuple[int, int, int]
-
-
-def run_of(job: JobInfo) -> Run:
-    """Return what identifies an ended run of a job."""
-    return job.job_id, job.restart_cnt, job.end_time
 
 
 class EndedRuns(threading.local):

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Sequence
 from flurm.client import federation, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
+from flurm.client.jobs import Run, run_of
 from flurm.client.output.copy_source import copy_request
 from flurm.client.output.paths import STREAMS, job_streams
 from flurm.client.read_ahead import FIRST_WINDOW, MIN_WINDOW, ReadAhead
-from flurm.client.task_runs import Run, run_of
 from flurm.util.file_copy import operations
 from protocol.extensions import TO_NODE, CopiedOutput, decode_request, encode_request, find_extension
 from protocol.job_output import JobOutputRequest
