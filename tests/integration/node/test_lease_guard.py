@@ -4,6 +4,7 @@ import os
 import signal
 import time
 
+import psutil
 import pytest
 
 from flurm.node import cgroups, processes, spool
@@ -53,6 +54,9 @@ def frozen_pid(node, lease):
     lease.write(EXPIRED)
     pid = int(path.read_text())
     wait_until(lambda: get_process_info(pid).is_stopped)
+    # A real lease never gets shorter. The stepd relies on this one until the guard has told it, and gone to sleep.
+    guard = psutil.Process(spool.read_record(node.spool / StepKey(1).name, spool.STARTED)["session"])
+    wait_until(lambda: guard.status() == psutil.STATUS_SLEEPING)
     return pid
 
 
