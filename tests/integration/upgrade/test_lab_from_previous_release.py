@@ -68,6 +68,14 @@ done"""
 PROBE = """#!/bin/sh
 scontrol show job $SLURM_JOB_ID | grep -oE ' (TimeLimit|TRES|QOS|Account|Requeue)=[^ ]*'
 """
+LAPTOP_JOBS = """
+mkdir code; cd code; echo synced > input
+flurm run --sync -J finished -w cpu1 sh -c 'cp input result; echo finished'
+flurm submit --sync -J running -w cpu1 sh -c 'cp input result; echo before; until [ -e ~/end ]; do sleep 1; done; echo after'
+echo edited > input
+flurm submit --sync -J held --hold sh -c 'cp input result; echo held'
+echo unsent > input
+"""
 SLACK = "http://127.0.0.1:8099"
 ADD_SLACK = f"echo {SLACK}{notification_services.PATHS['slack']} | flurm notify add slack"
 
@@ -96,6 +104,31 @@ def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
         rotate_keys(lab)
         use_laptop(lab, network)
         finish_old_jobs(lab)
+
+
+def test_upgrade_keeps_laptop_logins_snapshots_and_job_directories(tmp_path):
+    installations = Installations(tmp_path)
+    with Network(tmp_path, programs=installations.programs) as network:
+        lab, laptop = ReleasedLab(network, tmp_path), add_laptop(network)
+        lab.controllers[0].check("flurm remote enable")
+        log_in(laptop, lab.login, "bob")
+        laptop.check(LAPTOP_JOBS, USER)
+        lab.wait_for("flurm logs 2 | grep before", USER, laptop)
+
+        lab.controllers[0].check(f"flurm release make --version {flurm.__version__} {installations.release}")
+        upgrade_all_hosts(lab, installations.release)
+        assert laptop.check("flurm cp 1:result early >&2; cat early", USER) == "synced\n"
+        assert laptop.check("cd code; flurm run --sync cat input", USER) == "unsent\n"  # Still the command of 0.3.0.
+
+        installations.install_current()
+        lab.check("touch end", "bob")
+        laptop.check("flurm scontrol release 3; flurm wait 2 3", USER)
+        fetch = "flurm logs {0}; flurm cp {0}:result {0} >&2; cat {0}"
+        assert [laptop.check(fetch.format(job_id), USER).split() for job_id in (1, 2, 3)] == [
+            ["finished", "synced"],
+            ["before", "after", "synced"],
+            ["held", "edited"],
+        ]
 
 
 def load(lab):
