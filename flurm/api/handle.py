@@ -457,7 +457,8 @@ class JobWaiter:
 
     def next_delay_s(self) -> float:
         """Return how long to sleep before the next poll."""
-        return max(0.0, min(next(self._pauses), self._deadline_s - time.monotonic()))
+        delay_s = max(next(self._pauses), job_monitor.min_poll_delay_s(len(self._job._seen), self._job._controller))
+        return max(0.0, min(delay_s, self._deadline_s - time.monotonic()))
 
 
 class OutputFollower:

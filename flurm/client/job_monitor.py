@@ -6,6 +6,7 @@ it.
 
 from __future__ import annotations
 
+import math
 import signal
 import sys
 import time
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 
 
 INITIAL_POLL_DELAY_S, MAX_POLL_DELAY_S = 0.02, 1.0
+RECORDS_POLLED_PER_S, MAX_ARRAY_POLL_DELAY_S = 1000, 30.0
 PENDING_NOTICE_DELAY_S = 1.0
 """How long to wait before printing why a job is pending."""
 
@@ -97,6 +99,16 @@ def poll_delays(max_delay_s: float = MAX_POLL_DELAY_S) -> Iterator[float]:
     delay_s = INITIAL_POLL_DELAY_S
     while True:
         yield (delay_s := min(delay_s * 1.2, max_delay_s))
+
+
+def min_poll_delay_s(record_count: int, controller: ControllerClient) -> float:
+    """Return the least delay after a poll that fetched this many records.
+
+    Each poll of an array fetches all its started tasks, so at a fixed rate, waiting would cost the square of its size.
+    The next poll must still come before the controller purges the records.
+    """
+    before_purge_s = controller.config.min_job_age / 2 or math.inf
+    return min(record_count / RECORDS_POLLED_PER_S, MAX_ARRAY_POLL_DELAY_S, before_purge_s)
 
 
 def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[[str], None]) -> Iterator[wire.JobInfo]:
@@ -393,7 +405,7 @@ def _poll_jobs(
         if not records_by_name:
             return
         is_first = False
-        time.sleep(delay_s)
+        time.sleep(max(delay_s, min_poll_delay_s(sum(map(len, records_by_name.values())), controller)))
 
 
 _STUCK_REASONS = (

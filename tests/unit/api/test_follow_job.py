@@ -38,7 +38,7 @@ def scripted_controller(monkeypatch):
         def next_response(*_):
             if isinstance(response := next(remaining), RpcError):
                 raise response
-            return [response]
+            return response if isinstance(response, list) else [response]
 
         remaining = iter(responses)
         monkeypatch.setattr(job_monitor, "fetch_with_history", next_response)
@@ -59,6 +59,19 @@ def test_wait_reports_unreachable_controller_once_and_continues(scripted_control
         ),
         len(messages),
     ) == ([COMPLETED], 1)
+
+
+@pytest.mark.parametrize(
+    ("tasks", "min_job_age", "expected_s"),
+    [(5000, 300, 5), (40_000, 0, 30), (5000, 4, 2)],
+    ids=["size", "cap", "purge"],
+)
+def test_wait_polls_a_large_array_less_often(scripted_controller, monkeypatch, tasks, min_job_age, expected_s):
+    monkeypatch.setattr(job_monitor.time, "sleep", (delays := []).append)
+    controller = scripted_controller([RUNNING] * tasks, COMPLETED)
+    controller.config = replace(controller.config, min_job_age=min_job_age)
+    assert list(job_monitor.wait_for_jobs(["7"], controller, print)) == [COMPLETED]
+    assert delays == [expected_s]
 
 
 def test_logs_retries_unreachable_controller_only_when_following(scripted_controller):
