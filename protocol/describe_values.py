@@ -64,14 +64,6 @@ def decode_enum_names(enum_type: type[Enum], value: int) -> tuple[list[str], int
     return names, remaining
 
 
-def is_known_value(enum_type: type[Enum], value: int, width: int) -> bool:
-    """Return whether `value` is a sentinel or is fully covered by the names of `enum_type`."""
-    if sentinel_name(value, width):
-        return True
-    names, unnamed = decode_enum_names(enum_type, value)
-    return not unnamed and (bool(names) or issubclass(enum_type, Flag))
-
-
 def format_enum_value(enum_type: type[Enum], value: int) -> str:
     """Join the names in `value` with "|", adding unnamed bits in hex. Return "" if it has no names."""
     names, unnamed = decode_enum_names(enum_type, value)

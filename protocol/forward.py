@@ -122,14 +122,6 @@ def make_forward_failure(name: str, error: int = Errno.SLURM_COMMUNICATIONS_CONN
     return RetItem(name, MessageType.RESPONSE_FORWARD_FAILED, error)
 
 
-def make_forward_header(nodes: Iterable[str], width: int, message_timeout_ms: int, version: int) -> Forward:
-    """Build the original sender's forwarding header, with all nodes and the tree's width, depth and timeout."""
-    names = list(dict.fromkeys(nodes))
-    timeout_ms = tree_timeout_ms(len(names), width, message_timeout_ms, version)
-    levels = compute_tree_depth(len(names), max(width, 1))
-    return Forward(fold(names), timeout_ms, width, tree_depth=levels, count=len(names))
-
-
 def make_forwarded_frame(frame: Frame, request: BranchRequest, origin: Address) -> Frame:
     """Copy a received frame for one branch, setting its forwarding header and the sender's address."""
     return msgspec.structs.replace(frame, forward=request.forward, ret_list=[], orig_addr=origin)

@@ -157,7 +157,7 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
     if request.has("long") and not request.has("noheader"):
         print(format_ctime(time.time()))
     by_cluster = {item.cluster if members or is_named else None: result for item, result in results}
-    for line in _render_clusters(request, by_cluster, is_federation=bool(members)):
+    for line in render_clusters(request, by_cluster, is_federation=bool(members)):
         print(line)
 
 
@@ -188,12 +188,7 @@ def _load_partitions_and_nodes(
         raise CommandError(f"slurm_load_node: {error}") from error
 
 
-def render_lines(request: SinfoRequest, partitions: Sequence[PartitionInfo], nodes: Sequence[NodeInfo]) -> list[str]:
-    """Return one cluster's output lines, without the date line."""
-    return _render_clusters(request, {None: (partitions, nodes)})
-
-
-def _render_clusters(
+def render_clusters(
     request: SinfoRequest, by_cluster: Mapping[str | None, PartitionsAndNodes], *, is_federation: bool = False
 ) -> list[str]:
     """Return the output lines for several clusters, whose nodes never share a line."""

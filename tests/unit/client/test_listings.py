@@ -46,7 +46,7 @@ def test_sinfo_truncates_names_only_with_explicit_width(args, expected):
         PartitionInfo(name="gpu-a100-test", nodes="n1", state_up=3, flags=1),
         PartitionInfo(name="x", nodes="compute-node-2", state_up=3),
     ]
-    lines = sinfo.render_lines(sinfo.parse_request(args.split()), partitions, nodes)
+    lines = sinfo.render_clusters(sinfo.parse_request(args.split()), {None: (partitions, nodes)})
     assert [line[: len(expected[0])] for line in lines] == expected
 
 

@@ -8,7 +8,7 @@ from protocol import constants, field_constants, versions
 from protocol.codec import decode_body
 from protocol.compiler import resolve_layout
 from protocol.constants import COMPOSED, HealthCheckState, JobState, KillFlag, LogFormat, MailFlag, SpecialStep, Tres
-from protocol.describe_values import decode_enum_names, format_enum_value, format_scalar, is_known_value
+from protocol.describe_values import decode_enum_names, format_enum_value, format_scalar, sentinel_name
 from protocol.errno import Errno
 from protocol.frame import decode_frame
 from protocol.schema import (
@@ -142,10 +142,7 @@ def test_recorded_values_have_names(version):
             continue
         key = (type(record).__name__, field.name)
         allowed = UNNAMED_VALUES.get(key, 0)
-        if (
-            not is_known_value(field.means, value, scalar_of(field).width)
-            and decode_enum_names(field.means, value)[1] & ~allowed
-        ):
+        if not sentinel_name(value, scalar_of(field).width) and decode_enum_names(field.means, value)[1] & ~allowed:
             unknown.add((*key, value))
     assert count > 500 and not unknown
 

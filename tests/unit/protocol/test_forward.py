@@ -15,13 +15,13 @@ from protocol.forward import (
     BranchRequest,
     FanOut,
     compute_tree_depth,
-    make_forward_header,
     make_forwarded_frame,
     max_relay_timeout_ms,
     split_branches,
+    tree_timeout_ms,
 )
 from protocol.frame import Forward, Frame, RetItem, decode_frame, encode_frame
-from protocol.hostlist import expand
+from protocol.hostlist import expand, fold
 from protocol.versions import Version
 from protocol.wire import Address
 
@@ -53,7 +53,9 @@ def branch_sizes(node_count, width, version):
 
 def make_sender(node_count, width=2, version=NEW, timeout_ms=20_000):
     nodes = node_names(node_count)
-    return FanOut(make_forward_header(nodes, width, timeout_ms, version), nodes, version)
+    tree_ms = tree_timeout_ms(node_count, width, timeout_ms, version)
+    depth = compute_tree_depth(node_count, max(width, 1))
+    return FanOut(Forward(fold(nodes), tree_ms, width, tree_depth=depth, count=node_count), nodes, version)
 
 
 def make_relay(nodes, own_name="n0", version=NEW, **header):
