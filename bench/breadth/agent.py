@@ -16,7 +16,7 @@ import time
 import traceback
 from pathlib import Path
 
-TIMEOUT_S = 900
+TIMEOUT_S = 1800
 MAX_REPORTED_BYTES = 1000
 OUT = f"/dev/shm/bench-{os.getuid()}"
 ERR = f"{OUT}.err"
