@@ -16,10 +16,13 @@ from flurm.client.extensions import ask
 from flurm.client.gateways import fetch_location
 from flurm.client.login_selection import logins_directory, overriding_variable
 from flurm.client.remote import codes, log_in, store
+from flurm.net.gateway_client import GatewayClient, GatewayError, trust_only
 from protocol.constants import MessageType
+from protocol.gateway import GatewayLocation
 from protocol.personal_credentials import CODE_LIFETIME_S, ID_LENGTH, RevokeRequest, digest_of
 
 CODE_NOTICE = f"the code works once, for {CODE_LIFETIME_S // 60} minutes; keep it secret"
+PROBE_TIMEOUT_S = 5
 
 
 def build_login_command(controller: ControllerClient, user: str | None) -> str:
@@ -28,10 +31,17 @@ def build_login_command(controller: ControllerClient, user: str | None) -> str:
     if not location.allows_remote_access:
         raise CommandError("remote access is off; an administrator turns it on with `flurm remote enable`")
     code = codes.issue_code(controller.request, location.authority, user)
-    # The list is in the order of the configuration, whose first controller may be down.
-    failed_hosts = {host for host, _ in controller.failed_addresses}
-    endpoint = min(location.endpoints, key=lambda item: urlsplit(f"//{item}").hostname in failed_hosts)
-    return f"flurm login https://{endpoint} --code {code}"
+    return f"flurm login https://{_find_working_gateway(location)} --code {code}"
+
+
+def _find_working_gateway(location: GatewayLocation) -> str:
+    """Return the first gateway that answers, or simply the first if this host reaches none."""
+    try:
+        gateways = GatewayClient(location.endpoints, trust_only(location.authority))
+        gateways.request("GET", "/v1/greeting", timeout_s=PROBE_TIMEOUT_S)
+    except GatewayError:
+        return location.endpoints[0]
+    return gateways.last_endpoint
 
 
 def log_in_to(url: str, code: str | None, name: str | None) -> None:

@@ -52,7 +52,8 @@ def contact_gateway(url: str) -> Contact:
         greeting = msgspec.json.decode(gateway.request("GET", "/v1/greeting"), type=Greeting)
     except GatewayUnreachableError as error:
         raise CommandError(
-            f"{error}; check the address, and that an administrator has run `flurm remote enable` on a controller"
+            f"{error}; check the address, and that an administrator has run `flurm remote enable` on a controller. "
+            "If that machine is off, use the same code with the address of another controller"
         ) from error
     except (GatewayError, msgspec.DecodeError, UnicodeError) as error:
         raise CommandError(f"cannot log in at {url}: {error}") from error

@@ -164,7 +164,7 @@ def test_login_works_only_while_remote_access_is_on(lab, laptop):
 
 
 def test_commands_continue_after_the_loss_of_the_controller_that_they_use(lab, laptop):
-    """This comes last, because the first controller does not return."""
+    """This comes late, because the first controller does not return."""
     for name in ("ctl2", "ctl3"):
         lab.add_controller(name)
     script = "echo before; until [ -e /mnt/alice/go ]; do sleep 0.1; done; echo after"
@@ -175,3 +175,9 @@ def test_commands_continue_after_the_loss_of_the_controller_that_they_use(lab, l
     assert re.search("controllers.*,.*,", laptop.check("flurm status", USER))
     lab.check("touch go", "alice")
     wait_until(lambda: laptop.check("cat run.out", USER) == "before\nafter\ndone\n", TIMEOUT_S)
+
+
+def test_new_login_names_a_controller_that_works(network, laptop):
+    """The previous test has powered off the first controller. A controller's own commands never try that one."""
+    controller = next(host for host in network.hosts if host.name == "ctl2")
+    assert "as bob" in log_in(laptop, controller, "bob", "--name later")
