@@ -19,12 +19,11 @@ import msgspec
 from flurm.core.policy.priority import priority_in
 from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Reason
+from flurm.core.records.enums import NODES_UNAVAILABLE, Reason
 from flurm.core.records.jobs import Allocation, Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import Resources
 from flurm.core.select import licenses
-from flurm.core.select.placement import NODES_UNAVAILABLE
 from flurm.sched import hetjob_placement, job_shapes
 from flurm.sched.backfill_table import HOLDERS, UNPLANNED, BackfillTable, Claim, Queue
 from flurm.sched.cache.cycle_cache import CycleCache

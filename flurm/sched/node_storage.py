@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Reason
+from flurm.core.records.enums import DISK_FULL_TEXT, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.select.node_names import compress
 from flurm.core.select.placement import NodeLayout, fits_when_idle
@@ -13,7 +13,6 @@ from flurm.sched.job_shapes import JobShape
 from flurm.sched.results import PendingReason
 from protocol.sizes import format_size
 
-DISK_FULL_TEXT = f"{Reason.NODE_NOT_AVAIL}, DiskFullOn:"
 OLD_DAEMON_TEXT = f"{Reason.NODE_NOT_AVAIL}, NoInputsOn:"
 MAX_DESCRIBED = 3
 

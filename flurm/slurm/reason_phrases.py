@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, Limit, Measure, reason_names
-from flurm.core.records.enums import Reason
+from flurm.core.records.enums import DISK_FULL_TEXT, NODES_UNAVAILABLE, Reason
 
 _RESOURCES = {"cpu": "CPU", "mem": "memory", "gres": "GPU or device", "bb": "burst buffer", "unknown": "resource"}
 _TEMPLATES = {
@@ -41,6 +41,8 @@ _PHRASES: dict[str, str] = {
     Reason.REQUEUED_HELD: "held after too many requeues",
     Reason.JOB_ARRAY_TASK_LIMIT: "the array is at its limit of running tasks",
     Reason.NODE_NOT_AVAIL: "needs a node that is not available",
+    NODES_UNAVAILABLE: "waits for nodes that are down, drained or kept for other jobs",
+    Reason.NODE_DOWN: "its previous run lost a node and may still be running; see `flurm why`",
     Reason.BAD_CONSTRAINTS: "no node meets its constraints",
     Reason.CONSTRAINTS: "waits for nodes that meet its constraints",
     Reason.CLEANING: "its previous run is being cleaned up",
@@ -68,5 +70,7 @@ _PHRASES: dict[str, str] = {
 
 def describe_reason(reason: str) -> str:
     """Return a pending reason such as `QOSMaxGRESPerUser` in plain words. Any other text is returned unchanged."""
+    if (nodes := reason.removeprefix(DISK_FULL_TEXT)) != reason:
+        return f"waits for disk space on {nodes}"
     code, _, nodes = reason.partition(", UnavailableNodes:")
     return _PHRASES.get(code, code) + f": {nodes}" * bool(nodes)

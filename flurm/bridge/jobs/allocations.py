@@ -15,9 +15,8 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.records.burst_buffer import BufferStage
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Reason, Refusal
+from flurm.core.records.enums import NODES_UNAVAILABLE, JobState, Reason, Refusal
 from flurm.core.records.jobs import X11, Job
-from flurm.core.select.placement import NODES_UNAVAILABLE
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno

@@ -173,6 +173,12 @@ class Reason(StrEnum):
     FED_JOB_LOCK = "FedJobLock"
 
 
+NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jobs in higher priority partitions"
+"""The reason text for a job whose nodes exist but are out of service or reserved for other jobs."""
+DISK_FULL_TEXT = f"{Reason.NODE_NOT_AVAIL}, DiskFullOn:"
+"""The start of the pending reason of a job that waits for room. The names of the nodes follow."""
+
+
 class Refusal(StrEnum):
     """The error code of a rejected request. The value is the name of Slurm's error number."""
 

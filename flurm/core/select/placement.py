@@ -25,7 +25,6 @@ from flurm.core.select.packing import fits, fits_when_idle, has_enough_capacity,
 from flurm.core.select.request import ResourceRequest, resource_request_of
 
 __all__ = [
-    "NODES_UNAVAILABLE",
     "NOT_CONNECTED",
     "TOO_FEW_CPUS",
     "Demand",
@@ -46,8 +45,6 @@ __all__ = [
     "select_nodes",
 ]
 
-NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jobs in higher priority partitions"
-"""The reason text for a job whose nodes exist but are out of service or reserved for other jobs."""
 TOO_FEW_CPUS = "CPU count per node can not be satisfied"
 NOT_CONNECTED = "No switch connects the nodes that the job needs (scontrol show topology)"
 NO_BLOCKS = "The nodes or segments that the job needs do not fit the blocks (scontrol show topology)"

@@ -5,11 +5,10 @@ from msgspec.structs import replace
 
 from bench import sched_pass
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import PartitionState, Reason
+from flurm.core.records.enums import NODES_UNAVAILABLE, PartitionState, Reason
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.select.placement import NODES_UNAVAILABLE
 from flurm.sched.cache import equivalence_keys
 from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import BUILT_IN, Backfill, Fairshare, Fifo

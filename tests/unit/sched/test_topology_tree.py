@@ -5,12 +5,11 @@ from __future__ import annotations
 import pytest
 
 from flurm.core import versions
-from flurm.core.records.enums import NodeState, Refusal
+from flurm.core.records.enums import NODES_UNAVAILABLE, NodeState, Refusal
 from flurm.core.records.nodes import Switch
 from flurm.core.select.feasibility_cache import cached_infeasibility
 from flurm.core.select.node_names import compress
 from flurm.core.select.placement import (
-    NODES_UNAVAILABLE,
     NOT_CONNECTED,
     Infeasibility,
     find_infeasibility,
