@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.node_files import NodeFiles
+from flurm.client.cp.node_files import NodeFiles, NodeOffError
 from flurm.client.errors import CommandError
 from flurm.client.extensions import ask
 from flurm.util.terminal_text import sanitize_text
@@ -28,6 +28,9 @@ def describe_fetches(job: JobInfo, controller: ControllerClient) -> Iterator[str
         for node in list(expand(job.nodes))[:MAX_NODES_ASKED]:
             try:
                 state = NodeFiles(controller, node).ask(CacheData(version.id), retry_s=0)
+            except NodeOffError:
+                yield f"Whether {node} has the data set {ref} is unknown, because it is off or unreachable."
+                continue
             except CommandError as error:
                 yield f"Whether {node} has the data set {ref} is unknown: {error}."
                 continue

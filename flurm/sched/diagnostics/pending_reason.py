@@ -33,11 +33,12 @@ from flurm.core.select.placement import resource_request_of
 from flurm.core.select.request import takes_whole_nodes
 from flurm.sched.budget import DEFERRED_REASON
 from flurm.sched.diagnostics.why_accounts import describe_missing_accounts
-from flurm.sched.diagnostics.why_avoidance import describe_avoidance, describe_first_node
+from flurm.sched.diagnostics.why_avoidance import describe_avoidance, describe_awaited_copy, describe_first_node
 from flurm.sched.diagnostics.why_cleanup import (
     describe_lost_run,
     describe_others_cleanup,
     describe_own_cleanup,
+    describe_silent_nodes,
     nodes_in_cleanup,
 )
 from flurm.sched.diagnostics.why_quota import describe_quota
@@ -65,7 +66,9 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
     if text is None:
         pending = reasons.get(job.id) or PendingReason(job.reason, job.reason_text, job.start_s)
         text = _describe_queued(cluster, job, pending, reasons, now_s)
-        if (pending.avoided or job.directories) and (
+        if pending.missing_nodes and (copying := describe_awaited_copy(cluster, job)):
+            text = f"cannot return to {pending.missing_nodes}, and can use other nodes {copying}"
+        elif (pending.avoided or job.directories) and (
             avoided := describe_avoidance(cluster, job, pending.avoided, now_s)
         ):
             lacks_nodes = pending.reason is Reason.RESOURCES and job.spec.code is None
@@ -212,6 +215,8 @@ def _describe_not_pending(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if job.unconfirmed_cause is not None:
         event = "failed" if job.unconfirmed_cause.is_failure else "ended its script"
         return f"has {event}, and the controller is checking whether one of its nodes is dead"
+    if job.state is JobState.RUNNING and (silent := describe_silent_nodes(cluster, job)):
+        return silent
     return None if job.is_pending else f"is not pending: it is {job.state.name}"
 
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from flurm.core.jobs.copies import is_up, node_to_exclude, unmovable_directories
+from flurm.core.jobs.copies import find_holders, is_up, node_to_exclude, unmovable_directories
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.copies import JobDirectory
 from flurm.core.records.jobs import Job
-from flurm.core.select.node_names import compress
+from flurm.core.select.node_names import compress, existing_node_mask
 from flurm.sched.avoidance import avoided_nodes, directory_nodes, nodes_without_restore, surviving_first_node
 from flurm.sched.diagnostics.why_resources import pluralize
 
@@ -14,13 +14,16 @@ from flurm.sched.diagnostics.why_resources import pluralize
 def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) -> str | None:
     """Describe why and for how long a job avoids the nodes in a mask, or return None if it no longer does."""
     if unmovable := unmovable_directories(cluster, job):
+        if copying := describe_awaited_copy(cluster, job):
+            return f"it can use other nodes {copying}"
         names = [name for item in unmovable if (name := node_to_exclude(cluster, item))]
-        return f"{_describe_unmovable(cluster, unmovable[0])}; {_how_to_start_afresh(job, names)}"
+        stuck = next(directory for directory in unmovable if not _is_being_copied(cluster, directory))
+        return f"{_describe_unmovable(cluster, stuck)}; {_how_to_start_afresh(job, names)}"
     if not excluded:
         return None
     if (previous := directory_nodes(cluster, job, now_s)) and not previous & excluded:
-        listed = compress(sorted(job.runs[-1].nodes))
-        return f"it returns to {listed}, where its directory is; {_how_to_move(job, job.runs[-1].nodes)}"
+        nodes = job.runs[-1].nodes
+        return f"it returns to {compress(sorted(nodes))}, where its directory is{_how_to_move(cluster, job, nodes)}"
     for_job, for_user = avoided_nodes(cluster, job, now_s)
     for_user = {name: until_s for name, until_s in for_user.items() if name not in for_job}
     parts = []
@@ -41,12 +44,31 @@ def describe_first_node(cluster: Cluster, job: Job, now_s: int) -> str | None:
     name = surviving_first_node(cluster, job, now_s)
     if name is None or not cluster.nodes[name].jobs:
         return None
-    return f"if it can, it keeps {name} as its first node, where its directory is; {_how_to_move(job, [name])}"
+    return f"if it can, it keeps {name} as its first node, where its directory is{_how_to_move(cluster, job, [name])}"
+
+
+def describe_awaited_copy(cluster: Cluster, job: Job) -> str | None:
+    """Describe the copies that are under way and alone keep a job on its nodes, as a clause, or return None."""
+    unmovable = unmovable_directories(cluster, job)
+    if not unmovable or not all(_is_being_copied(cluster, directory) for directory in unmovable):
+        return None
+    nodes = compress(sorted({directory.node for directory in unmovable}))
+    problem = next((f" (so far: {directory.problem})" for directory in unmovable if directory.problem), "")
+    return f"once its last files on {nodes} have been copied to another machine{problem}"
+
+
+def _is_being_copied(cluster: Cluster, directory: JobDirectory) -> bool:
+    """Return whether a directory's node can be expected to complete a copy. It replaces a holder that is down."""
+    if not is_up(cluster, directory.node):
+        return False
+    has_lost_holder = bool(directory.holder) and not is_up(cluster, directory.holder)
+    has_candidate = any(node.is_up for node in find_holders(cluster, directory.node, limit=1))
+    return has_candidate and (has_lost_holder or not directory.problem)
 
 
 def _describe_unmovable(cluster: Cluster, directory: JobDirectory) -> str:
     if is_up(cluster, directory.node) and is_up(cluster, directory.holder):
-        state = f"its copy is behind ({directory.problem})" if directory.problem else "its last files are being copied"
+        state = "its copy is behind" + f" ({directory.problem})" * bool(directory.problem)
     elif directory.holder:
         state = f"its copy is on {directory.holder}, which cannot be reached"
     else:
@@ -54,10 +76,17 @@ def _describe_unmovable(cluster: Cluster, directory: JobDirectory) -> str:
     return f"it waits for {directory.node}, where its directory is, because {state}"
 
 
-def _how_to_move(job: Job, nodes: Sequence[str]) -> str:
+def _how_to_move(cluster: Cluster, job: Job, nodes: Sequence[str]) -> str:
+    """Return a further clause on how a job stops waiting for these nodes, or "" if too few others would remain."""
+    # The job no longer returns to its nodes as soon as it excludes one of them.
+    name = next((name for name in nodes if not is_up(cluster, name) or cluster.nodes[name].jobs), nodes[0])
+    excluded = existing_node_mask(cluster, job.spec.excluded_nodes) if job.spec.excluded_nodes else 0
+    others = (node for node in cluster.nodes.values() if node.name != name and not excluded >> node.index & 1)
+    if sum(node.is_up and not node.is_out_of_service for node in others) < len(job.runs[-1].nodes):
+        return ""
     if job.directories and all(directory.holder for directory in job.directories):
-        return f"to continue elsewhere from its copy, use {_exclusion_command(job, nodes)}"
-    return _how_to_start_afresh(job, nodes)
+        return f"; to continue elsewhere from its copy, use {_exclusion_command(job, [name])}"
+    return f"; {_how_to_start_afresh(job, [name])}"
 
 
 def _how_to_start_afresh(job: Job, nodes: Sequence[str]) -> str:

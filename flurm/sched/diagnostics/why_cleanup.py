@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from flurm.core.fencing.lost_runs import unconfirmed_nodes
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.state_cache import StateCache
@@ -42,6 +43,17 @@ def describe_lost_run(cluster: Cluster, job: Job, command_line_id: str) -> str |
         f"was requeued, but its previous run may still be running: {_format_subject(nodes)} not confirmed its end. The "
         "job starts again once each such node answers, has rebooted or is deleted. If you know that the run is gone, "
         f"or accept two runs at once, run `flurm retry --force {command_line_id}`"
+    )
+
+
+def describe_silent_nodes(cluster: Cluster, job: Job) -> str | None:
+    """Describe a running job with nodes that do not respond, as a predicate. Return None if all of them do."""
+    nodes = filter(None, map(cluster.nodes.get, job.node_names))
+    if not (silent := [node for node in nodes if node.flags & NodeFlag.NO_RESPOND]):
+        return None
+    return (
+        f"is listed as RUNNING, but {_format_subject(silent)} stopped responding and may be off or cut off. Unless "
+        "that changes soon, the run counts as lost, and `flurm why` then says how the job continues"
     )
 
 

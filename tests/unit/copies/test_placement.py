@@ -8,9 +8,11 @@ from flurm.client.sync.restore import Place, is_newest
 from flurm.core import commands as c
 from flurm.core.jobs import copies
 from flurm.core.records.copies import CopyCount, JobDirectory
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import CodeSnapshot
 from flurm.sched.diagnostics.explain import explain_job
+from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.sched.results import PendingReason
 from protocol.extensions import encode_request
 from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies
 from protocol.job_directory import RESTORING, UNPACKING, marker_text
@@ -78,9 +80,55 @@ def test_job_waits_for_a_copy_until_its_owner_excludes_the_node(directory, down,
 def test_job_leaves_a_drained_node_only_after_the_last_copy():
     (lab := Lab()).set_state("n1", "drain")
     lab.end(lab.id, EXIT_3)
-    assert lab.next_nodes() is None and "its last files are being copied" in lab.why()
+    assert lab.next_nodes() is None and "once its last files on n1 have been copied" in lab.why()
     lab.report(COPIED.with_(generation=2, is_final=True))
     assert lab.next_nodes() == ("n2",)
+
+
+def on_two_nodes():
+    lab = Lab(min_nodes=2, min_cpus=2, num_tasks=2)
+    lab.report(JobDirectory(1, 0, "n2", "n3", generation=1))
+    return lab
+
+
+def test_job_that_lost_the_holder_of_its_copy_is_not_advised_to_start_afresh():
+    (lab := on_two_nodes()).set_state("n2", "down")
+    lab.finish_epilogs(lab.id)
+    assert lab.next_nodes() is None
+    assert "it can use other nodes once its last files on n1 have been copied" in lab.why()
+    assert "ExcNodeList" not in lab.why()
+    missing = {lab.id: PendingReason(Reason.NODE_NOT_AVAIL, missing_nodes="n2")}
+    assert "cannot return to n2, and can use" in explain_pending(lab.cluster, lab.job(lab.id), missing, lab.now_s)
+    lab.report(COPIED.with_(holder="n3", generation=2, is_final=True))
+    assert lab.next_nodes() == ("n1", "n3")
+
+
+def waiting_for_busy_n2():
+    (lab := on_two_nodes()).end(lab.id, EXIT_3)
+    lab.update(lab.id, begin_s=lab.now_s + 5)
+    lab.start(user=BOB, required_nodes="n2")
+    for directory in lab.job(lab.id).directories:
+        lab.report(directory.with_(is_final=True))
+    assert lab.next_nodes() is None
+    return lab
+
+
+def test_job_on_two_of_three_nodes_is_advised_to_exclude_only_the_busy_one():
+    lab = waiting_for_busy_n2()
+    assert "ExcNodeList=n2`" in lab.why()
+    lab.update(lab.id, excluded_nodes="n2")
+    assert lab.next_nodes() == ("n1", "n3")
+
+
+def test_job_is_not_advised_to_exclude_a_node_that_it_cannot_do_without():
+    (lab := waiting_for_busy_n2()).set_state("n3", "drain")
+    assert "ExcNodeList" not in lab.why()
+
+
+def test_running_job_on_a_silent_node_is_not_simply_called_running():
+    (lab := Lab()).do(c.NodesMissing(("n1",), now_s=lab.now_s))
+    assert lab.state(lab.id) is JobState.RUNNING
+    assert "is listed as RUNNING, but n1 has stopped responding" in lab.why()
 
 
 def test_job_with_a_copy_keeps_off_a_node_of_the_previous_release():
