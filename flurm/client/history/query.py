@@ -58,7 +58,8 @@ def job_history(source: HistorySource, job_id: int, task_id: int | None = None, 
         for run in job.runs[-MAX_RUNS:]
     )
     summary = (f"The runs before run {runs[0].number} are not shown.",) if runs[0].number > 1 else ()
-    return JobHistory(summary, runs, (*advice.advise_on_runs(job, runs), *advice.advise_on_nodes(job.runs)))
+    texts = (*advice.advise_on_runs(job, runs), *advice.advise_on_nodes(job.runs))
+    return JobHistory(summary, runs, tuple(dict.fromkeys(texts)))
 
 
 def array_history(source: HistorySource, array_id: int, job_ids: Container[int]) -> JobHistory:

@@ -4,8 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.client.history import query
 from flurm.client.history.query import job_history
 from flurm.client.output.sources import NODE_UNREACHABLE, Sources
+from flurm.core.records.fault_tolerance import JobRun, RunCause
+from flurm.core.records.storage import FullDisk
+from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import DbJob, DbStep, DbStepStats
 
@@ -53,6 +57,15 @@ def history(*records, uid=OWNER):
 def test_advice(records, text):
     (advice,) = history(*records).advice
     assert text in advice
+
+
+def test_runs_that_fail_differently_on_one_full_disk_get_the_advice_once(monkeypatch):
+    disk = FullDisk("n1", "/jobs")
+    causes = (RunCause.EXIT, RunCause.LAUNCH_FAILURE)
+    runs = tuple(JobRun(number, cause, 0, 9, ("n1",), full_disk=disk) for number, cause in enumerate(causes))
+    monkeypatch.setattr(query, "fetch_runs", lambda *_: {7: JobRuns(job_id=7, user_id=OWNER, group_id=1, runs=runs)})
+    (advice,) = job_history(None, 7, output=False).advice
+    assert "A disk on n1 was full" in advice
 
 
 def test_gpu_utilization_is_averaged_over_the_run_and_its_gpus():
