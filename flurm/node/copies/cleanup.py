@@ -58,7 +58,8 @@ class CopyCleaner(NamedTuple):
             if name.startswith("job-") and (head := self.directories.head(name)) and is_owner(head.owner):
                 job_id, is_final = head.labels["job_id"], head.labels.get("is_final", False)
                 remove = partial(self.directories.remove, name)
-                found[name.rpartition(".")[0]].append(_Part(job_id, head.size, head.updated_s, is_final, remove))
+                part = _Part(job_id, head.size, self.directories.changed_s(name, head), is_final, remove)
+                found[name.rpartition(".")[0]].append(part)
         for header in self.outputs.headers():
             if is_owner(header.owner):
                 remove = partial(self.outputs.remove, header)

@@ -81,6 +81,13 @@ class Store:
         except (FileNotFoundError, ValueError):
             return None
 
+    def changed_s(self, name: str, head: Head) -> float:
+        """Return the time of a copy's newest files, or of its opening if none has been committed. Raises OSError."""
+        try:
+            return head.updated_s or (self._directory(name) / "head").stat().st_mtime
+        except FileNotFoundError:
+            return 0
+
     def remove(self, name: str) -> None:
         """Delete a copy if it exists. Raises OSError."""
         with self._lock(name), contextlib.suppress(FileNotFoundError):
