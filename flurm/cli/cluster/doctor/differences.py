@@ -32,9 +32,10 @@ def compare(survey: Survey, local: Report, reports: Reports, config: Config) -> 
     complete = fold_sorted([name for name, report in reports.items() if "done" in report.values])
     by_name, users = directory_host_name(config) is not None, abbreviate_names(survey.users)
     same_users = f"the accounts of {users} exist" if by_name else f"the IDs of {users} match"
+    other_hosts = {name: report for name, report in reports.items() if name != directory_host_name(config)}
     areas = (
         ("users", _compare_users(survey, local, reports, by_name=by_name), same_users),
-        ("shared", _compare_directories(survey, local, reports), ""),
+        ("shared", _compare_directories(survey, local, other_hosts), ""),
         ("clocks", _compare_clocks(reports, config.munge_ttl), "no clock skew was found"),
         ("versions", _compare_versions(local, reports), "FLURM, Python and the operating system match"),
     )
