@@ -99,6 +99,10 @@ class RemoveData(msgspec.Struct, Request[None], tag=True):
 DataRequest = ListData | BeginUpload | PublishUpload | AbandonUpload | RemoveData
 
 
+class ListFullDisks(msgspec.Struct, Request[list[str]]):
+    """A request for the nodes that turn jobs away because a disk is full."""
+
+
 class WatchedDisk(msgspec.Struct, frozen=True):
     """A path that had no room for a user's job, and how much that needs."""
 
@@ -133,6 +137,7 @@ class StorageReport(msgspec.Struct, Request[StorageOrders | None], tag=True):
     cached: list[str] = []
     free: list[tuple[int, str, int]] = []
     """The uid, path and free bytes of each watched disk."""
+    spool_free_bytes: int = 0
 
 
 class FindVersion(msgspec.Struct, Request[VersionInfo | None], tag=True):

@@ -217,6 +217,8 @@ TO_CONTROLLER = _by_address(
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(data_sets.DataRequest, "data", Callers.ANY_USER, "List, add or remove the caller's data sets",
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
+    Extension(data_sets.ListFullDisks, "fulldisks", Callers.NODE_VIEWERS, "List the nodes with a full disk",
+        is_relayed=True),
     Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
         max_json_bytes=16 << 20),
     Extension(LocateGateways, "gateway", Callers.ANY_USER, "Get the gateways' addresses and CA"),

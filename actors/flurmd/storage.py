@@ -28,7 +28,7 @@ from flurm.node.data_sets import disks, holding
 from flurm.node.data_sets.leader import ask_leader
 from flurm.node.data_sets.service import open_cache
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Reply, Sender
-from flurm.util.disk_space import NoRoomError
+from flurm.util.disk_space import NoRoomError, free_bytes
 from flurm.util.linked_pool import LinkedPool
 from flurm.util.tree_copy.calls import CopyError
 from protocol.data_sets import CacheState, StorageOrders, StorageReport, VersionInfo, WatchedDisk, digest_of
@@ -137,7 +137,8 @@ class StorageKeeper(GenServer[NodeEnvironment]):
             heads, cached = holding.list_heads(store), [each for each in cache.ids() if each not in fetching]
             digests = {key: digest_of(head.pages) if head.generation else "" for key, head in heads.items()}
             free, room_bytes = [*disks.measure(watched, cache, self.system)], cache.room_bytes() + cache.size()
-            report = StorageReport(env.settings.node_name, digests, room_bytes, declined, cached, free)
+            spool_bytes = free_bytes(str(env.settings.spool_dir))
+            report = StorageReport(env.settings.node_name, digests, room_bytes, declined, cached, free, spool_bytes)
             if (orders := ask_leader(env.controllers, report)) is None:
                 result = RoundDone(ASK_AGAIN_S)
                 return

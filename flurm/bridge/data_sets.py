@@ -85,6 +85,8 @@ def handle_node_request(request: wire.StorageRequest, context: Context) -> RpcRe
     free_bytes = {(uid, path): free for uid, path, free in request.free}
     if ended := tuple(full_disks.find_ended(cluster, request.node, free_bytes, now_s)):
         return to_job_manager(c.EndShortages(ended, now_s=now_s))
+    if full_disks.has_spool_recovered(node, request.spool_free_bytes, now_s):
+        return to_job_manager(c.UpdateNode(0, node.name, "undrain", now_s=now_s))
     holdings = upkeep.Holdings(request.node, request.digests, request.room_bytes, request.declined)
     if revisions := upkeep.revise(cluster, holdings, now_s):
         return to_job_manager(c.ReviseDataVersions(tuple(revisions), now_s=now_s))
@@ -123,3 +125,8 @@ def _describe(cluster: Cluster, version: DataVersion, *, for_daemon: bool = Fals
 
 def _address_of(node: Node) -> tuple[str, int]:
     return node.address or node.hostname or node.name, node.port
+
+
+def list_full_disks(request: wire.ListFullDisks, context: Context) -> RpcResponse:
+    """Answer with the nodes that have no room for jobs, for `flurm status`."""
+    return encode_reply(full_disks.full_nodes(context.cluster))

@@ -23,7 +23,7 @@ from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol import extensions, job_copies
 from protocol.constants import MessageType
-from protocol.data_sets import DataRequest, StorageRequest
+from protocol.data_sets import DataRequest, ListFullDisks, StorageRequest
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
@@ -62,6 +62,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     extensions.LoginAudit: tokens.audit_login,
     NotifyRequest: notifications.handle_request,
     DataRequest: data_sets.handle_request,
+    ListFullDisks: data_sets.list_full_disks,
     StorageRequest: data_sets.handle_node_request,
     extensions.LocateGateways: gateway_location.handle_request,
     extensions.GetFaultTolerance: fault_tolerance.handle_request,

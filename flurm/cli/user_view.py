@@ -42,6 +42,7 @@ from protocol.constants import (
     NodeStateFlag,
     ShowFlag,
 )
+from protocol.data_sets import ListFullDisks
 from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.job_copies import CountSingleCopies
@@ -84,9 +85,11 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         down = sum(map(_is_down, nodes))
         result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
-        with suppress(CommandError, RpcError):  # The controller makes no copies.
+        with suppress(CommandError, RpcError):  # The controller is Slurm's, or of an earlier release.
             if (single := ask(controller.request, CountSingleCopies())).jobs:
                 result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons}
+            if full := ask(controller.request, ListFullDisks()):
+                result["full_disks"] = full
     if controller.config.host_role or len(result["controllers"]) > 1:
         result["tolerance"] = tolerance.fetch(controller)
     return result

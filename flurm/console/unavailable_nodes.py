@@ -67,16 +67,22 @@ def format_counts(status: dict[str, Any]) -> str:
 
 
 def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield (label, text) for each group of drained or down nodes and for the jobs with one copy, and then advice."""
+    """Yield (label, text) for drained or down nodes, full disks and the jobs with one copy, and then advice."""
     summary = status.get("unavailable_nodes", {})
     for group in summary.get("groups", ()):
-        others = group["count"] - len(group["nodes"])
-        names = compress(group["nodes"]) + (f" and {others} more" if others else "")
+        names = _format_names(group["nodes"], group["count"])
         yield group["state"], sanitize_text(f"node{'s' * (group['count'] > 1)} {names}: {group['reason']}")
     if omitted := summary.get("omitted"):
         yield "note", f"other drained or down nodes: {omitted}; `flurm nodes list` shows their reasons"
+    if full := status.get("full_disks"):
+        names = _format_names(full[:MAX_NAMES], len(full))
+        yield "disk full", sanitize_text(f"jobs find no room on {names}; `flurm clean` lists what you can delete")
     if single := status.get("single_copies"):
         jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
         yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])})")
     if summary.get("drained"):
         yield "note", "after the repair, an administrator runs `flurm scontrol update nodename=NODE state=resume`"
+
+
+def _format_names(names: list[str], count: int) -> str:
+    return compress(names) + (f" and {count - len(names)} more" if count > len(names) else "")

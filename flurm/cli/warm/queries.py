@@ -27,9 +27,9 @@ RPCS = frozenset(MessageType[f"REQUEST_{name}"] for name in (
 ACCOUNTING_RPCS = frozenset(kind for kind in DbdMessageType if kind.name.startswith("DBD_GET_"))
 EXTENSIONS = (
     extensions.GetFaultTolerance, extensions.GetJobRuns, extensions.GetRetainedJob, extensions.ListGpus,
-    extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, job_copies.CountSingleCopies,
-    job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest, JobOutputRequest, ReadJobFiles,
-    ReadBatch,
+    extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, data_sets.ListFullDisks,
+    job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
+    JobOutputRequest, ReadJobFiles, ReadBatch,
 )  # fmt: skip
 ADMIN_REQUESTS = (admin.GetClusterStatus, admin.GetConfig, admin.GetForecast, admin.ListNodes, admin.ListUsers)
 _ADMIN_PATHS = frozenset(admin.PATH + request.call_name() for request in ADMIN_REQUESTS)

@@ -42,6 +42,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.core.records.storage import SPOOL_FULL_REASON
 from flurm.net import rpc
 from flurm.slurm import name_service
 from flurm.slurm.launch import return_codes
@@ -396,8 +397,7 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
             is_stuck=code == return_codes.LAUNCH_TIMED_OUT,
             outcome=LaunchOutcome.NODE_FAULT if code == return_codes.LAUNCH_TIMED_OUT else None,
         )
-    drained = node.name if verdict.drains else None
-    done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error, drain_node=drained)
+    commands = _record_launch(cluster, job, node, verdict, now_s)
     outcome = LaunchOutcome.ACCEPTED
     if verdict.error is not None:
         is_node_fault = verdict.drains or code in _REJECTION_MESSAGES or code == Errno.ESLURMD_INVALID_JOB_CREDENTIAL
@@ -411,8 +411,22 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
     conflict = sanitize_text(getattr(response.body, "err_msg", None) or "")
     notes = (owner.note_unknown_user(job, node.name, now_s, conflict),) if code == Errno.ESLURMD_UID_NOT_FOUND else ()
     return TaskResult(
-        task, attempt, reached=True, done=True, commands=(*notes, done), error=verdict.error or "", outcome=outcome
+        task, attempt, reached=True, done=True, commands=(*notes, *commands), error=verdict.error or "", outcome=outcome
     )
+
+
+def _record_launch(
+    cluster: Cluster, job: Job, node: Node, verdict: return_codes.LaunchResult, now_s: int
+) -> tuple[c.AnyCommand, ...]:
+    """Return the commands that record a node's final response to a batch launch."""
+    done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error)
+    if not verdict.drains:
+        return (done,)
+    if verdict.error != SPOOL_FULL_REASON or not cluster.settings.has_lab_defaults:
+        return (msgspec.structs.replace(done, drain_node=node.name),)
+    # Nobody may be there to release a held job, so it is only requeued. An earlier drain keeps its reason.
+    drain = c.UpdateNode(0, node.name, "drain", SPOOL_FULL_REASON, now_s=now_s)
+    return (done,) if node.is_out_of_service else (drain, done)
 
 
 def _terminate_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:

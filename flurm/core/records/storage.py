@@ -2,6 +2,9 @@
 
 from flurm.core.records.record import Record
 
+SPOOL_FULL_REASON = "SlurmdSpoolDir is full"
+"""The reason with which a node is drained when it has no room to launch a job."""
+
 
 class DataVersion(Record, frozen=True):
     """One immutable version of a data set, or an upload that may become one (`flurm.core.storage.data_sets`)."""

@@ -3,6 +3,8 @@
 Only a node knows where a user's directories are and what it has cached, so it checks for room when a run begins. If
 there is none, the job goes back to the queue without using a retry, and a `Shortage` keeps it off that node. The node
 then measures the disk periodically, until there is room.
+
+A node whose spool is full can start no job at all. It is drained, as in Slurm, but resumes when it reports room.
 """
 
 from __future__ import annotations
@@ -14,16 +16,21 @@ from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs import lifecycle
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, NodeFlag
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
-from flurm.core.records.storage import FullDisk, Shortage
+from flurm.core.records.nodes import Node
+from flurm.core.records.storage import SPOOL_FULL_REASON, FullDisk, Shortage
 from flurm.core.records.tables import put_job
 from flurm.util.disk_space import MIN_FREE_BYTES
 
 MAX_JOBS_PER_NODE = 16
 """If a node has turned away more jobs of a user, it gets none of them for `RETRY_S`."""
 RETRY_S = 600
+SPOOL_ROOM_BYTES = 64 << 20
+"""The free space with which a node that was drained for its spool resumes."""
+MIN_SPOOL_DRAIN_S = 30
+"""This limits the failed launches on a spool that refuses writes although it reports free space."""
 
 
 def record(cluster: Cluster, command: RecordFullDisk) -> Outcome:
@@ -63,6 +70,18 @@ def shortages_of(cluster: Cluster, job: Job) -> list[Shortage]:
 def shortages_on(cluster: Cluster, node: str) -> Iterator[tuple[int, Shortage]]:
     """Yield the shortages of a node, each with its user."""
     return ((uid, each) for uid, known in cluster.shortages.items() for each in known if each.disk.node == node)
+
+
+def full_nodes(cluster: Cluster) -> list[str]:
+    """Return the nodes that take none of some user's jobs with a directory, as opposed to only a large one."""
+    names = {each.disk.node for known in cluster.shortages.values() for each in known if not each.job_id}
+    return sorted(name for name in names if name in cluster.nodes)
+
+
+def has_spool_recovered(node: Node, free_bytes: int, now_s: int) -> bool:
+    """Return whether a node is drained only because of a full spool that has room again."""
+    is_drained = node.reason == SPOOL_FULL_REASON and bool(node.flags & NodeFlag.DRAIN)
+    return is_drained and free_bytes >= SPOOL_ROOM_BYTES and now_s >= node.reason_s + MIN_SPOOL_DRAIN_S
 
 
 def find_ended(

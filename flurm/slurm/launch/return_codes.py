@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from flurm.core.records.storage import SPOOL_FULL_REASON
 from protocol import messages as wire
 from protocol.errno import Errno
 from protocol.schema import Record
 
 NODE_FAULT_REASONS = {
-    int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): "SlurmdSpoolDir is full",
+    int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): SPOOL_FULL_REASON,
     int(Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR): "SlurmdSpoolDir cannot be written",
     int(Errno.ESLURMD_FORK_FAILED): "Out of processes or open files",
 }

@@ -38,9 +38,9 @@ class Lab:
         self.ctl, *nodes = hosts = [network.add(name) for name in ("ctl", "n1", "n2")]
         for host in hosts:
             host.check(_MOUNT_HOMES)
-        join, self.nodes = self.ctl.init(), {node.name: node for node in nodes}
+        self.network, self.join, self.nodes = network, self.ctl.init(), {node.name: node for node in nodes}
         for node in nodes:
-            node.check(join.node)
+            node.check(self.join.node)
         self.ctl.check("flurm remote enable")
         self.laptop = add_laptop(network)
         log_in(self.laptop, self.ctl, "alice")
@@ -203,6 +203,26 @@ def test_job_that_fills_a_disk_is_told_so(lab, project):
         job = project.submit("-w n1 'cat /dev/zero > big 2> /dev/null'")
         assert project.run(f"flurm wait {job}").exit == 1
         assert "on n1 was full" in project.check(f"flurm why {job}")
+
+
+def test_status_names_a_node_without_room(lab, project):
+    with lab.small_home("n1", "512K"):
+        job = project.submit("-w n1 true")
+        wait_for(project, "flurm status", "jobs find no room on n1")
+        assert "jobs find no room on n1" in lab.ctl.check("flurm status")
+        lab.nodes["n1"].check("mount -o remount,size=20M /mnt/alice")
+        project.check(f"flurm wait {job}")
+
+
+def test_job_and_node_recover_from_a_full_spool_without_an_administrator(lab, project):
+    node = lab.network.add("n3")
+    node.check(f"{_MOUNT_HOMES}; mount -t tmpfs -o size=200M,mode=755 tmpfs /var/spool; {lab.join.node}")
+    node.run("cat /dev/zero > /var/spool/filler")
+    job = project.submit("-w n3 true")
+    wait_for(project, "flurm status", "node n3: SlurmdSpoolDir is full")
+    node.check("rm /var/spool/filler")
+    project.check(f"flurm scontrol update JobId={job} StartTime=now; flurm wait {job}")  # Skip the requeue delay.
+    node.check("flurm leave")
 
 
 def test_fetches_survive_a_restart_of_the_node_daemon(lab, project):

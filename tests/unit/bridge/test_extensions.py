@@ -63,6 +63,7 @@ ON_THE_WIRE = [
     (table.LoginAudit(1, "i", "s"), "login", b'{"uid":1,"issuer":"i","subject":"s"}'),
     (ProbeRequest("a"), "notify", b'{"type":"test","name":"a"}'),
     (data_sets.ListData(), "data", b'{"type":"ListData","of_all_users":false}'),
+    (data_sets.ListFullDisks(), "fulldisks", b""),
     (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
     (table.LocateGateways(), "gateway", b""),
     (table.GetFaultTolerance(), "tolerance", b""),
@@ -135,7 +136,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache batch"
+    names += " data cache batch fulldisks"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -153,6 +154,7 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-holders",
         "/dev/null/flurm-copies/",
         "/dev/null/flurm-singlecopies",
+        "/dev/null/flurm-fulldisks",
         "/dev/null/flurm-gpus",
         "/dev/null/flurm-quotas",
         "/dev/null/flurm-notify",

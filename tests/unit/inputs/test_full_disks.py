@@ -4,8 +4,10 @@ import pytest
 
 from flurm.bridge.jobs.run_history import accounting_comment
 from flurm.bridge.nodes.run_reports import handle_run_message
+from flurm.console.unavailable_nodes import list_unavailable
+from flurm.core.commands import UpdateNode
 from flurm.core.records.enums import JobState
-from flurm.core.records.storage import FullDisk
+from flurm.core.records.storage import SPOOL_FULL_REASON, FullDisk
 from flurm.core.storage import full_disks
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.slurm.run_records import decode_comment
@@ -128,3 +130,38 @@ def test_node_is_told_which_data_sets_the_waiting_job_needs():
     world.schedule()
     report_full(world, job_id)
     assert [disk.inputs for disk in world.report("n1").watch] == [[version]]
+
+
+def test_status_names_a_full_disk_until_it_has_room():
+    world = DataWorld(nodes=1)
+    turn_away(world, free=0)
+    assert list(list_unavailable({"full_disks": full_disks.full_nodes(world.cluster)})) == [
+        ("disk full", "jobs find no room on n1; `flurm clean` lists what you can delete")
+    ]
+    world.report("n1", free=[(ALICE, "/jobs", 2 * GIB)])
+    assert full_disks.full_nodes(world.cluster) == []
+
+
+def test_disk_that_is_too_small_for_one_job_is_not_called_full():
+    world = DataWorld(nodes=1)
+    turn_away(world)
+    assert full_disks.full_nodes(world.cluster) == []
+
+
+@pytest.mark.parametrize(
+    ("reason", "free", "elapsed_s", "resumes"),
+    [
+        (SPOOL_FULL_REASON, GIB, 60, True),
+        (SPOOL_FULL_REASON, 1 << 20, 60, False),
+        (SPOOL_FULL_REASON, GIB, 1, False),
+        ("new fan", GIB, 60, False),
+    ],
+)
+def test_node_that_was_drained_for_its_spool_resumes_when_it_has_room(reason, free, elapsed_s, resumes):
+    world = DataWorld(nodes=1)
+    world.do(UpdateNode(0, "n1", "drain", reason, now_s=world.now_s))
+    job_id = submit(world)
+    world.now_s += elapsed_s
+    world.report("n1", spool_free_bytes=free)
+    assert world.schedule() == [job_id] * resumes
+    assert world.node("n1").reason == (None if resumes else reason)
