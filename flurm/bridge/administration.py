@@ -39,6 +39,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.select import extra_constraints
 from flurm.core.select.demand import features_of
 from flurm.core.select.node_names import known_nodes
+from flurm.core.storage import full_disks
 from flurm.util.comma_lists import split_commas
 from protocol import messages as wire
 from protocol.constants import (
@@ -85,6 +86,8 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Action:
         return Rejected(Refusal.INVALID_NODE_NAME)
     if refusal := unsupported.check_supported(record, context.cluster.settings):
         return refusal
+    if full_disks.keeps_earlier_reason(context.cluster, names, record.reason):
+        return Done()
     state: str | None = None
     if record.node_state != NO_VAL:
         state = _NODE_STATE_ACTIONS.get(record.node_state)  # type: ignore[call-overload]

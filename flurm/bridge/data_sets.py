@@ -85,7 +85,7 @@ def handle_node_request(request: wire.StorageRequest, context: Context) -> RpcRe
     free_bytes = {(uid, path): free for uid, path, free in request.free}
     if ended := tuple(full_disks.find_ended(cluster, request.node, free_bytes, now_s)):
         return to_job_manager(c.EndShortages(ended, now_s=now_s))
-    if full_disks.has_spool_recovered(node, request.spool_free_bytes, now_s):
+    if full_disks.has_spool_recovered(cluster, node, request.spool_free_bytes, now_s):
         return to_job_manager(c.UpdateNode(0, node.name, "undrain", now_s=now_s))
     holdings = upkeep.Holdings(request.node, request.digests, request.room_bytes, request.declined)
     if revisions := upkeep.revise(cluster, holdings, now_s):

@@ -43,6 +43,7 @@ from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.storage import SPOOL_FULL_REASON
+from flurm.core.storage.full_disks import keeps_earlier_reason
 from flurm.net import rpc
 from flurm.slurm import name_service
 from flurm.slurm.launch import return_codes
@@ -424,9 +425,9 @@ def _record_launch(
         return (done,)
     if verdict.error != SPOOL_FULL_REASON or not cluster.settings.has_lab_defaults:
         return (msgspec.structs.replace(done, drain_node=node.name),)
-    # Nobody may be there to release a held job, so it is only requeued. An earlier drain keeps its reason.
+    # Nobody may be there to release a held job, so it is only requeued.
     drain = c.UpdateNode(0, node.name, "drain", SPOOL_FULL_REASON, now_s=now_s)
-    return (done,) if node.is_out_of_service else (drain, done)
+    return (done,) if keeps_earlier_reason(cluster, node.name, verdict.error) else (drain, done)
 
 
 def _terminate_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:

@@ -4,7 +4,8 @@ Only a node knows where a user's directories are and what it has cached, so it c
 there is none, the job goes back to the queue without using a retry, and a `Shortage` keeps it off that node. The node
 then measures the disk periodically, until there is room.
 
-A node whose spool is full can start no job at all. It is drained, as in Slurm, but resumes when it reports room.
+A node whose spool is full can start no job at all. It is drained, as in Slurm. Without a slurm.conf, it resumes
+when it reports room.
 """
 
 from __future__ import annotations
@@ -78,10 +79,17 @@ def full_nodes(cluster: Cluster) -> list[str]:
     return sorted(name for name in names if name in cluster.nodes)
 
 
-def has_spool_recovered(node: Node, free_bytes: int, now_s: int) -> bool:
+def keeps_earlier_reason(cluster: Cluster, name: str, reason: str | None) -> bool:
+    """Return whether a drain for a full spool is ignored, because its end would also undo an earlier drain."""
+    node = cluster.nodes.get(name)
+    return reason == SPOOL_FULL_REASON and cluster.settings.has_lab_defaults and bool(node and node.is_out_of_service)
+
+
+def has_spool_recovered(cluster: Cluster, node: Node, free_bytes: int, now_s: int) -> bool:
     """Return whether a node is drained only because of a full spool that has room again."""
     is_drained = node.reason == SPOOL_FULL_REASON and bool(node.flags & NodeFlag.DRAIN)
-    return is_drained and free_bytes >= SPOOL_ROOM_BYTES and now_s >= node.reason_s + MIN_SPOOL_DRAIN_S
+    is_due = cluster.settings.has_lab_defaults and now_s >= node.reason_s + MIN_SPOOL_DRAIN_S
+    return is_drained and is_due and free_bytes >= SPOOL_ROOM_BYTES
 
 
 def find_ended(

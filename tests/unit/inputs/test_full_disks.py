@@ -2,19 +2,22 @@
 
 import pytest
 
+from flurm.bridge.administration import update_node
 from flurm.bridge.jobs.run_history import accounting_comment
 from flurm.bridge.nodes.run_reports import handle_run_message
 from flurm.console.unavailable_nodes import list_unavailable
 from flurm.core.commands import UpdateNode
+from flurm.core.effects import Done
 from flurm.core.records.enums import JobState
 from flurm.core.records.storage import SPOOL_FULL_REASON, FullDisk
 from flurm.core.storage import full_disks
+from flurm.node.daemon import reports
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.slurm.run_records import decode_comment
 from protocol.code_snapshots import SPANK_PREFIX
 from protocol.run_messages import DiskFull
 from tests.support.core.world import ALICE
-from tests.support.data_sets import DataWorld
+from tests.support.data_sets import LAB, DataWorld
 
 GIB = 1 << 30
 
@@ -165,3 +168,16 @@ def test_node_that_was_drained_for_its_spool_resumes_when_it_has_room(reason, fr
     world.report("n1", spool_free_bytes=free)
     assert world.schedule() == [job_id] * resumes
     assert world.node("n1").reason == (None if resumes else reason)
+
+
+def test_under_a_slurm_conf_the_node_stays_drained():
+    world = DataWorld(nodes=1, settings=LAB.with_(has_lab_defaults=False))
+    world.do(UpdateNode(0, "n1", "drain", SPOOL_FULL_REASON, now_s=world.now_s))
+    assert not full_disks.has_spool_recovered(world.cluster, world.node("n1"), GIB, world.now_s + 60)
+
+
+def test_step_that_finds_the_spool_full_does_not_replace_an_earlier_drain():
+    world, report = DataWorld(nodes=1), reports.drain(1, "n1", SPOOL_FULL_REASON)
+    assert update_node(report.record, world.context("root")).command.reason == SPOOL_FULL_REASON
+    world.do(UpdateNode(0, "n1", "drain", "new fan", now_s=world.now_s))
+    assert update_node(report.record, world.context("root")) == Done()
