@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from flurm.slurm.provenance import abbreviate_array_command
 from flurm.client import cluster_selection, fault_tolerance, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
@@ -144,6 +145,8 @@ def build_submission(
     options = {name: value for name, value in options.items() if (name, value) not in _STD_STREAM_REDIRECTS}
     if remote := cluster_selection.first_remote_name(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{remote}' is another cluster; use sbatch to submit to it")
+    if options.get("array"):
+        submit_line = abbreviate_array_command(submit_line)
     if controller.session is not None:
         job = build_remote_description(options, script, submit_line, controller.session.login.account)
     else:

@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from flurm.node import spool
+from flurm.node import output_records, spool
 from flurm.node.venvs.store import Store
 from flurm.portable.files import list_mount_points
 from flurm.unpacking import cache_files
@@ -120,6 +120,7 @@ def save(spool_dir: Path, entry: dict[str, Any]) -> None:
 
 def forget(spool_dir: Path, entry: dict[str, Any]) -> None:
     """Delete the record of a job directory. Raises OSError."""
+    output_records.forget_paths(spool_dir, entry["job_id"])
     (spool_dir / RECORDS_DIR / Path(entry["path"]).name).unlink(missing_ok=True)
 
 

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 
 RECORDS_DIR = "outputs"
 MAX_RECORDS = 10_000
-"""Records are stored by job ID modulo this number, so newer ones replace older ones."""
+"""Records are stored by job ID modulo this number, so newer ones replace older ones.
+
+A job with a directory has another record, which lasts as long as that directory.
+"""
 OPEN_GRACE_S = 5.0
 """This long after its start, a script is assumed to have opened its files, regardless of the file server's clock."""
 
@@ -37,6 +40,17 @@ def record_paths(spool_dir: Path, plan: BatchPlan) -> None:
     record = {name: plan[name] for name in ("name", "job_id", "uid", "user", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
     _write_record(spool_dir, str(plan["job_id"] % MAX_RECORDS), record)
+    if "code" in plan.get("run", {}):
+        _write_record(spool_dir, _lasting_name(plan["job_id"]), record)
+
+
+def forget_paths(spool_dir: Path, job_id: int) -> None:
+    """Delete the record that a job has because of its directory. Raises OSError."""
+    (spool_dir / RECORDS_DIR / _lasting_name(job_id)).unlink(missing_ok=True)
+
+
+def _lasting_name(job_id: int) -> str:
+    return f"job-{job_id}"
 
 
 def record_opened(spool_dir: Path, plan: StepPlan, files: dict[str, list[int]]) -> None:
@@ -70,10 +84,9 @@ def _write_record(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
 
 def load_paths(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
     """Return the record of a job's owner and output paths, or None if it has not run here recently."""
-    record = (
-        spool.read_record(spool_dir / RECORDS_DIR, str(job_id % MAX_RECORDS)) if _owns_records_dir(spool_dir) else None
-    )
-    return record if record is not None and record["job_id"] == job_id else None
+    names = (str(job_id % MAX_RECORDS), _lasting_name(job_id)) if _owns_records_dir(spool_dir) else ()
+    records = (spool.read_record(spool_dir / RECORDS_DIR, name) for name in names)
+    return next((record for record in records if record and record["job_id"] == job_id), None)
 
 
 def stale_before_ns(spool_dir: Path, paths: dict[str, Any]) -> int:

@@ -13,8 +13,15 @@ import re
 from typing import NamedTuple
 
 COMMIT_VARIABLE = "FLURM_GIT_COMMIT"
+MAX_ARRAY_COMMAND_CHARS = 500
 _COMMENT = re.compile(r"  # commit=([0-9a-f]{40,64}) branch=([^ ]*) modified=(yes|no)\Z")
 """An argument cannot imitate this, because it would end with a quote."""
+
+
+def abbreviate_array_command(command: str) -> str:
+    """Cut the middle out of a long command, such as a sweep with all its values. Every task's record has a copy."""
+    half = MAX_ARRAY_COMMAND_CHARS // 2
+    return command if len(command) <= MAX_ARRAY_COMMAND_CHARS else f"{command[:half]} [...] {command[-half:]}"
 
 
 class GitState(NamedTuple):

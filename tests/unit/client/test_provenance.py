@@ -15,6 +15,8 @@ from protocol.messages import JobDescription
 from protocol.venvs import requested_venv
 from tests.support.code_snapshots import LIMITS, git, needs_git, write_tree
 
+LONG_COMMAND = f"flurm sweep --grid s={','.join(map(str, range(3000)))} python train.py {{s}}"
+
 pytestmark = needs_git
 
 
@@ -110,3 +112,11 @@ def test_requirements_need_a_snapshot():
     given = [("requirements", "a"), ("no_sync", None)]
     with pytest.raises(CommandError, match="needs a snapshot"):
         build_submission(wrap_command(["true"], is_shell_line=False), given, "", SimpleNamespace(session=None))
+
+
+@pytest.mark.parametrize(("given", "length"), [([("array", "1-3000")], 507), ([], len(LONG_COMMAND))], ids=["array", "job"])
+def test_only_an_array_abbreviates_its_long_command(given, length):
+    script, controller = wrap_command(["true"], is_shell_line=False), SimpleNamespace(session=None)
+    recorded = build_submission(script, given, LONG_COMMAND, controller).submit_line
+    assert len(recorded) == length
+    assert recorded.startswith("flurm sweep --grid s=0,1,") and recorded.endswith(",2999 python train.py {s}")
