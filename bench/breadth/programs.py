@@ -31,7 +31,7 @@ QUERIES = [
     ),
     *through(
         PYTHON,
-        Op("print(flurm.jobs(name='running'))", "has $RUNNING"),
+        Op("print(flurm.jobs(name='running'))", "has $RUNNING", QUEUE, note="searches all jobs"),
         Op("import asyncio, flurm.aio; assert len(asyncio.run(flurm.aio.jobs())) >= QUEUE", ":", QUEUE),
     ),
     *through(
@@ -61,7 +61,7 @@ QUERIES = [
         Op("GET /jobs/$BIG/files?path=file", "bytes $BYTES", BYTES),
         Op("GET /jobs/$BIG/files?path=many", "bytes $((FILES * 1000))", FILES),
         Op("GET /arrays/$ARRAY", "has 0.5", TASKS),
-        Op("GET /history", "has /jobs/"),
+        Op("GET /history", "has /jobs/", TASKS, note="counts the tasks of ARRAY"),
         Op("GET /nodes", "has node2"),
         Op("GET /nodes/node2", "has $RUNNING"),
         Op("GET /gpus", "has node2"),
@@ -69,8 +69,8 @@ QUERIES = [
         Op("GET /partitions", "has Partitions"),
         Op("GET /reservations", "has Reservations"),
         Op("GET /timetable", "has $RUNNING"),
-        Op("GET /usage", "has alice"),
-        Op("GET /usage.csv", "has alice"),
+        Op("GET /usage", "has alice", HISTORY, note="sums all jobs"),
+        Op("GET /usage.csv", "has alice", HISTORY, note="sums all jobs"),
         Op("GET /utilization", "has 'Usage over time'"),
         Op("GET /accounts", "has root"),
         Op("GET /qos", "has normal"),

@@ -32,6 +32,7 @@ from flurm.console.views import PlanRow, Use, describe_node, describe_plan, list
 from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from protocol import messages as wire
+from protocol import state_filters
 from protocol.constants import (
     INFINITE,
     NO_VAL,
@@ -121,7 +122,7 @@ def format_status(result: dict[str, Any]) -> str:
 def fetch_node_rows(controller: ControllerClient) -> list[dict[str, Any]]:
     """Return the rows of `flurm nodes list` for the visible nodes, counting only visible jobs."""
     # Fetch jobs first, so that a user with no access at all does not get the PrivateData message.
-    visible_jobs = _visible_jobs(controller)
+    visible_jobs = _visible_jobs(controller, state_filters.ACTIVE)
     if (nodes := _visible_nodes(controller)) is None:
         raise click.ClickException("this cluster shows nodes only to operators (PrivateData=nodes)")
     active = (job for job in visible_jobs if not jobs.is_pending(job) and not jobs.is_finished(job))
@@ -174,9 +175,9 @@ def _job_row(job: wire.JobInfo, is_start_unknown: bool) -> PlanRow:
     return PlanRow(job.start_time, end, jobs.format_job_id(job), job.name, user_name(job.user_id), nodes or "", unknown)
 
 
-def _visible_jobs(controller: ControllerClient) -> Iterator[wire.JobInfo]:
-    """Fetch the jobs that the controller lets this user see."""
-    return stream_jobs(controller, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest())
+def _visible_jobs(controller: ControllerClient, state_flags: int = state_filters.UNFINISHED) -> Iterator[wire.JobInfo]:
+    """Fetch the jobs that the controller lets this user see. It may ignore `state_flags`."""
+    return stream_jobs(controller, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(show_flags=state_flags))
 
 
 def _visible_nodes(controller: ControllerClient) -> list[wire.NodeInfo] | None:

@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from flurm.slurm.provenance import abbreviate_array_command
 from flurm.client import cluster_selection, fault_tolerance, submit_retry
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
@@ -31,6 +30,7 @@ from flurm.client.sbatch.options import (
     select_flurm_options,
 )
 from flurm.client.sbatch.request import Script, build_job_description
+from flurm.slurm.provenance import abbreviate_array_command
 from protocol.constants import MessageType
 from protocol.fault_tolerance import requested_options
 from protocol.job_inputs import input_paths

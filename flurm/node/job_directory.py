@@ -133,7 +133,11 @@ def load_record(spool_dir: Path, name: str) -> dict[str, Any] | None:
 
 def list_records(spool_dir: Path) -> list[str]:
     """Return the names of this node's job directories in order."""
-    return sorted(path.name for path in (spool_dir / RECORDS_DIR).glob("[!.]*"))
+    try:
+        names = os.listdir(spool_dir / RECORDS_DIR)  # noqa: PTH208 - each page of a listing would build all paths.
+    except FileNotFoundError:
+        return []
+    return sorted(name for name in names if not name.startswith("."))
 
 
 def load_records(spool_dir: Path) -> Iterator[dict[str, Any]]:

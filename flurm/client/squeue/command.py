@@ -60,6 +60,7 @@ from protocol.hostlist import expand, sort_hostnames
 from protocol.messages.common import StepId
 from protocol.messages.job_info import JobInfo, JobInfoRequest, UserJobsRequest
 from protocol.messages.steps import StepInfo, StepInfoRequest, StepInfoResponse
+from protocol.state_filters import flags_for
 
 _HELP_LISTS = (
     HelpList("helpformat", [f"%{letter}" for letter in JOB_FIELDS_BY_LETTER], 8, 5),
@@ -446,16 +447,19 @@ def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_na
         return federation.fetch_federated_job(
             selectors[0].job_id, members[0], flags, is_local=is_local, all_copies=all_copies
         )
-    if len(members) == 1:
-        return _fetch_cluster_jobs(request, members[0])
+    if len(members) == 1:  # The state of a federated job is known only after its copies have been merged.
+        states = request.filter.states or ()
+        return _fetch_cluster_jobs(request, members[0], 0 if ALL_STATES in states else flags_for(states))
     return federation.load_federated_jobs(
         members, lambda member: list(_fetch_cluster_jobs(request, member)), all_copies=all_copies
     )
 
 
-def _fetch_cluster_jobs(request: SqueueRequest, controller: ControllerClient) -> Iterator[JobInfo]:
+def _fetch_cluster_jobs(
+    request: SqueueRequest, controller: ControllerClient, state_flags: int = 0
+) -> Iterator[JobInfo]:
     """Fetch one cluster's jobs, only those of one user if squeue's filter names exactly one."""
-    flags, users = _show_flags(request), request.filter.users
+    flags, users = _show_flags(request) | state_flags, request.filter.users
     if users is not None and len(users - {NO_VAL}) == 1:
         (uid,) = users - {NO_VAL}
         query = UserJobsRequest(user_id=uid, show_flags=flags)

@@ -70,10 +70,10 @@ scontrol show job $SLURM_JOB_ID | grep -oE ' (TimeLimit|TRES|QOS|Account|Requeue
 """
 LAPTOP_JOBS = """
 mkdir code; cd code; echo synced > input
-flurm run --sync -J finished -w cpu1 sh -c 'cp input result; echo finished'
-flurm submit --sync -J running -w cpu1 sh -c 'cp input result; echo before; until [ -e ~/end ]; do sleep 1; done; echo after'
+flurm run --sync -w cpu1 sh -c 'cp input result; echo finished'
+flurm submit --sync -w cpu1 sh -c 'cp input result; echo before; until [ -e ~/end ]; do sleep 1; done; echo after'
 echo edited > input
-flurm submit --sync -J held --hold sh -c 'cp input result; echo held'
+flurm submit --sync --hold sh -c 'cp input result; echo held'
 echo unsent > input
 """
 SLACK = "http://127.0.0.1:8099"

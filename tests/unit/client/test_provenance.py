@@ -114,7 +114,9 @@ def test_requirements_need_a_snapshot():
         build_submission(wrap_command(["true"], is_shell_line=False), given, "", SimpleNamespace(session=None))
 
 
-@pytest.mark.parametrize(("given", "length"), [([("array", "1-3000")], 507), ([], len(LONG_COMMAND))], ids=["array", "job"])
+@pytest.mark.parametrize(
+    ("given", "length"), [([("array", "1-3000")], 507), ([], len(LONG_COMMAND))], ids=["array", "job"]
+)
 def test_only_an_array_abbreviates_its_long_command(given, length):
     script, controller = wrap_command(["true"], is_shell_line=False), SimpleNamespace(session=None)
     recorded = build_submission(script, given, LONG_COMMAND, controller).submit_line
