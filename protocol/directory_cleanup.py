@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 
 MAX_DIRECTORIES = 500
-"""The limit on the directories in one request or reply."""
+"""The limit on the directories in one request, and in a reply about a node's own."""
 
 
 class Request(msgspec.Struct, frozen=True):

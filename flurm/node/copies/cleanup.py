@@ -5,6 +5,7 @@ A copy is deleted only after the leader has confirmed that its job has finished.
 
 from __future__ import annotations
 
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Collection
@@ -14,10 +15,12 @@ from typing import NamedTuple
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.daemon.allocation_check import JobPhase
 from flurm.util.tree_copy.store import Store
-from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request
+from protocol.directory_cleanup import Directory, Reply, Request
 from protocol.job_directory import job_of_directory
 
 TIME_LIMIT_S = 10.0
+PAGE_COPIES = 5000
+"""Each page of a listing has to read the headers of all output files, whose names do not show their jobs."""
 _NO_CONTROLLER = Reply(error="no controller tells it which jobs have finished")
 
 
@@ -41,27 +44,35 @@ class CopyCleaner(NamedTuple):
 
     def answer(self, request: Request, is_owner: Callable[[str], bool]) -> Reply:
         """Do as much of a request as the time allows, on the copies for whose owners `is_owner` is true."""
-        found = self._find(is_owner)
-        return self._delete(request.delete, found) if request.delete else self._list(request, found)
+        if request.delete:
+            return self._delete(request.delete, self._find(is_owner, set(request.delete).__contains__))
+        limit = math.inf if request.job_ids else PAGE_COPIES + 1
+        return self._list(request, self._find(is_owner, lambda name: name > request.after, limit))
 
     def remove_expired(self, keep_s: int, now_s: float) -> None:
         """Delete the copies that have not changed for `keep_s`, if the controllers have purged their jobs."""
-        for parts in self._find(lambda owner: True).values():
+        for parts in self._find(lambda owner: True, lambda name: True).values():
             has_expired = now_s - max(part.updated_s for part in parts) >= keep_s
             if has_expired and self.query_phase(parts[0].job_id) is JobPhase.PURGED:
                 for part in parts:
                     part.remove()
 
-    def _find(self, is_owner: Callable[[str], bool]) -> dict[str, list[_Part]]:
+    def _find(
+        self, is_owner: Callable[[str], bool], is_wanted: Callable[[str], bool], limit: float = math.inf
+    ) -> dict[str, list[_Part]]:
+        """Return the copies with the wanted names, but of the directories only the first `limit`."""
         found = defaultdict[str, list[_Part]](list)
         for name in self.directories.names():
-            if name.startswith("job-") and (head := self.directories.head(name)) and is_owner(head.owner):
+            if len(found) >= limit:
+                break
+            is_read = name.startswith("job-") and is_wanted(name.rpartition(".")[0])
+            if is_read and (head := self.directories.head(name)) and is_owner(head.owner):
                 job_id, is_final = head.labels["job_id"], head.labels.get("is_final", False)
                 remove = partial(self.directories.remove, name)
                 part = _Part(job_id, head.size, self.directories.changed_s(name, head), is_final, remove)
                 found[name.rpartition(".")[0]].append(part)
         for header in self.outputs.headers():
-            if is_owner(header.owner):
+            if is_wanted(header.name) and is_owner(header.owner):
                 remove = partial(self.outputs.remove, header)
                 found[header.name].append(_Part(header.job_id, header.size, header.updated_s, header.is_final, remove))
         return found
@@ -71,10 +82,9 @@ class CopyCleaner(NamedTuple):
         names = sorted(
             name
             for name, parts in found.items()
-            if name > request.after
-            and (not job_ids or job_ids & {str(parts[0].job_id), job_of_directory(name).partition("_")[0]})
+            if not job_ids or job_ids & {str(parts[0].job_id), job_of_directory(name).partition("_")[0]}
         )
-        page = {name: found[name] for name in names[:MAX_DIRECTORIES]}
+        page = {name: found[name] for name in names[:PAGE_COPIES]}
         # A job with a directory may be waiting for its next run, which must show.
         final = {name for name in page if name.endswith("-output") and all(part.is_final for part in page[name])}
         phases = self.list_phases({parts[0].job_id for name, parts in page.items() if name not in final})
