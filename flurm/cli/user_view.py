@@ -175,7 +175,7 @@ def _job_row(job: wire.JobInfo, is_start_unknown: bool) -> PlanRow:
     return PlanRow(job.start_time, end, jobs.format_job_id(job), job.name, user_name(job.user_id), nodes or "", unknown)
 
 
-def _visible_jobs(controller: ControllerClient, state_flags: int = state_filters.UNFINISHED) -> Iterator[wire.JobInfo]:
+def _visible_jobs(controller: ControllerClient, state_flags: int = 0) -> Iterator[wire.JobInfo]:
     """Fetch the jobs that the controller lets this user see. It may ignore `state_flags`."""
     return stream_jobs(controller, MessageType.REQUEST_JOB_INFO, wire.JobInfoRequest(show_flags=state_flags))
 
