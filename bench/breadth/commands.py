@@ -9,6 +9,8 @@ QUEUE, HISTORY, TASKS, FILES, BYTES = Size
 HOST, LAPTOP, ADMIN = (Interface.HOST,), (Interface.LAPTOP,), (Interface.ADMIN,)
 BOTH = HOST + LAPTOP
 
+_RECONSIDERS = "the scheduler checks every job again"
+
 QUERIES = [
     *through(
         BOTH,
@@ -158,9 +160,9 @@ CHANGES = [
         ADMIN,
         Op("flurm users add erin", "flurm users remove -y erin"),
         Op("flurm users remove -y erin", "has erin", prepare="flurm users add erin"),
-        Op("flurm quota set --user bob gpu=1", "flurm quota unset --user bob gpu"),
-        Op("flurm quota unset --user bob gpu", "has bob", prepare="flurm quota set --user bob gpu=1"),
-        Op("flurm config set kill_wait=31", "flurm config unset kill_wait"),
+        Op("flurm quota set --user bob gpu=1", "flurm quota unset --user bob gpu", QUEUE, note=_RECONSIDERS),
+        Op("flurm quota unset --user bob gpu", "has bob", QUEUE, "flurm quota set --user bob gpu=1", _RECONSIDERS),
+        Op("flurm config set kill_wait=31", "flurm config unset kill_wait", QUEUE, note=_RECONSIDERS),
         Op("flurm backup create ~/tmp/backup", "files 1", HISTORY),
     ),
 ]

@@ -13,7 +13,7 @@ import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node import spool
 from flurm.node.stepd.task_files import enter_directory, output_open_flags, write_task_error
@@ -27,30 +27,43 @@ if TYPE_CHECKING:
 
 RECORDS_DIR = "outputs"
 MAX_RECORDS = 10_000
-"""Records are stored by job ID modulo this number, so newer ones replace older ones.
-
-A job with a directory has another record, which lasts as long as that directory.
-"""
+"""Records are stored by job ID modulo this number, so newer ones replace older ones."""
+OUTPUT_SUFFIX = "-output"
+"""The end of the label under which `flurm clean` lists the copied output of a job without a directory."""
 OPEN_GRACE_S = 5.0
 """This long after its start, a script is assumed to have opened its files, regardless of the file server's clock."""
+
+
+class RecordNames(NamedTuple):
+    """The names under which a job's output is recorded, or copied."""
+
+    recent: str
+    """The name that a later job takes over."""
+    lasting: str
+    """The name for a job with a directory, which is in use until that is deleted."""
+
+    def choose(self, label: str) -> str:
+        """Return the one for a copy that `flurm clean` lists under this label."""
+        return self.recent if label.endswith(OUTPUT_SUFFIX) else self.lasting
+
+
+def record_names(job_id: int) -> RecordNames:
+    """Return the names of a job's records."""
+    return RecordNames(str(job_id % MAX_RECORDS), f"{job_id}-lasting")
 
 
 def record_paths(spool_dir: Path, plan: BatchPlan) -> None:
     """Record a batch step's owner and output paths in the spool, ignoring errors."""
     record = {name: plan[name] for name in ("name", "job_id", "uid", "user", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
-    _write_record(spool_dir, str(plan["job_id"] % MAX_RECORDS), record)
-    if "code" in plan.get("run", {}):
-        _write_record(spool_dir, _lasting_name(plan["job_id"]), record)
+    names = record_names(plan["job_id"])
+    for name in names if "code" in plan.get("run", {}) else [names.recent]:
+        _write_record(spool_dir, name, record)
 
 
 def forget_paths(spool_dir: Path, job_id: int) -> None:
     """Delete the record that a job has because of its directory. Raises OSError."""
-    (spool_dir / RECORDS_DIR / _lasting_name(job_id)).unlink(missing_ok=True)
-
-
-def _lasting_name(job_id: int) -> str:
-    return f"job-{job_id}"
+    (spool_dir / RECORDS_DIR / record_names(job_id).lasting).unlink(missing_ok=True)
 
 
 def record_opened(spool_dir: Path, plan: StepPlan, files: dict[str, list[int]]) -> None:
@@ -84,7 +97,7 @@ def _write_record(spool_dir: Path, name: str, record: dict[str, Any]) -> None:
 
 def load_paths(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
     """Return the record of a job's owner and output paths, or None if it has not run here recently."""
-    names = (str(job_id % MAX_RECORDS), _lasting_name(job_id)) if _owns_records_dir(spool_dir) else ()
+    names = record_names(job_id) if _owns_records_dir(spool_dir) else ()
     records = (spool.read_record(spool_dir / RECORDS_DIR, name) for name in names)
     return next((record for record in records if record and record["job_id"] == job_id), None)
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.daemon.allocation_check import JobPhase
+from flurm.node.output_records import OUTPUT_SUFFIX
 from flurm.util.tree_copy.store import Store
 from protocol.directory_cleanup import Directory, Reply, Request
 from protocol.job_directory import job_of_directory
@@ -86,7 +87,7 @@ class CopyCleaner(NamedTuple):
         )
         page = {name: found[name] for name in names[:PAGE_COPIES]}
         # A job with a directory may be waiting for its next run, which must show.
-        final = {name for name in page if name.endswith("-output") and all(part.is_final for part in page[name])}
+        final = {name for name in page if name.endswith(OUTPUT_SUFFIX) and all(part.is_final for part in page[name])}
         phases = self.list_phases({parts[0].job_id for name, parts in page.items() if name not in final})
         for name, parts in page.items():
             if listed and time.monotonic() > deadline_s:

@@ -17,8 +17,9 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from flurm.node import output_records, spool
+from flurm.node import spool
 from flurm.node.daemon.messages import StepLaunched
+from flurm.node.output_records import OUTPUT_SUFFIX, record_names
 from protocol import job_copies as wire
 from protocol.job_directory import is_array_task
 
@@ -130,8 +131,8 @@ class OutputCopy(Copy, frozen=True, kw_only=True, tag="output"):
 
     @property
     def key(self) -> str:
-        """The name of the record. As in `output_records`, a newer job's replaces it."""
-        return _output_key(self.job_id)
+        """The name of the record."""
+        return record_names(self.job_id).choose(self.name)
 
 
 AnyCopy = DirectoryCopy | OutputCopy
@@ -185,7 +186,7 @@ class Ledger:
         """Start or continue the copies of a job whose step has been launched."""
         job_id, run, name = launch.job_id, launch.run, launch.directory_name
         if launch.is_batch:
-            label = name or f"job-{launch.display_id}-output"
+            label = name or f"job-{launch.display_id}{OUTPUT_SUFFIX}"
             output = OutputCopy(job_id=job_id, run=run, name=label, started_s=now_s, uid=launch.uid)
             if isinstance(before := self.copies.get(output.key), OutputCopy) and before.job_id == job_id:
                 output = replace(output, holder=before.holder, positions=before.positions)
@@ -209,7 +210,7 @@ class Ledger:
 
     def note_end(self, job_id: int, run: int | None, ending: Ending) -> None:
         """Make the last copies of a job that has no step left. `run` is its restart count as Slurm sends it."""
-        for key in (_output_key(job_id), self._directory_keys.get(job_id, "")):
+        for key in (*record_names(job_id), self._directory_keys.get(job_id, "")):
             copy = self.copies.get(key)
             if copy and copy.job_id == job_id and copy.ending is None and run in (None, copy.run & 0xFFFF):
                 self._put(None if self.holders == {} else replace(copy, ending=ending), key)
@@ -373,7 +374,3 @@ def _add(counts: Counter[Any], key: object, change: int) -> None:
     counts[key] += change
     if not counts[key]:
         del counts[key]
-
-
-def _output_key(job_id: int) -> str:
-    return str(job_id % output_records.MAX_RECORDS)

@@ -1,7 +1,7 @@
 """The copies of other nodes' output files. Each is a plain file beside its header.
 
-Like a node's record of an output file, a copy is replaced by that of a job whose ID is `MAX_RECORDS` higher. The files
-are not synced: that would slow down a stream of short jobs, and their own node has them too.
+As with a node's `output_records`, a later job replaces the copy of one that has no directory. The files are not synced:
+that would slow down a stream of short jobs, and their own node has them too.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.node import spool
-from flurm.node.output_records import MAX_RECORDS
+from flurm.node.output_records import record_names
 from flurm.util.file_copy.operations import Fields
 from flurm.util.output_errors import write_all
 from flurm.util.tree_copy.store import make_private, require_room
@@ -54,12 +54,13 @@ class OutputStore:
 
     def header(self, job_id: int, node: str, stream: str) -> OutputHeader | None:
         """Return the header of a copy, or None if there is none."""
-        header = self._load(self._path(job_id, node, stream).name + _HEADER_SUFFIX)
-        return header if header and header.job_id == job_id else None
+        headers = (self._load(_file_name(name, node, stream) + _HEADER_SUFFIX) for name in record_names(job_id))
+        found = (header for header in headers if header and header.job_id == job_id)
+        return max(found, key=lambda header: header.updated_s, default=None)  # A new cluster repeats job IDs.
 
     def read(self, header: OutputHeader, offset: int) -> bytes:
         """Return a chunk of a copy."""
-        with self._path(header.job_id, header.node, header.stream).open("rb") as file:
+        with self._path(header).open("rb") as file:
             return os.pread(file.fileno(), max(0, min(CHUNK_BYTES, header.size - offset)), offset)
 
     def headers(self) -> Iterator[OutputHeader]:
@@ -68,14 +69,14 @@ class OutputStore:
 
     def remove(self, header: OutputHeader) -> None:
         """Delete a copy, unless that of another job has replaced it."""
-        path = self._path(header.job_id, header.node, header.stream)
+        path = self._path(header)
         with _lock:
             if self.header(header.job_id, header.node, header.stream):
                 path.unlink(missing_ok=True)
                 path.with_name(path.name + _HEADER_SUFFIX).unlink()
 
     def _write(self, header: OutputHeader, offset: int, piece: memoryview) -> bool:
-        path = self._path(header.job_id, header.node, header.stream)
+        path = self._path(header)
         with _lock, contextlib.suppress(FileNotFoundError):
             known = self.header(header.job_id, header.node, header.stream)
             if offset and (known is None or known.owner != header.owner or path.stat().st_size < offset):
@@ -94,7 +95,11 @@ class OutputStore:
         record = spool.read_record(self._root, name)
         return msgspec.convert(record, OutputHeader) if record else None
 
-    def _path(self, job_id: int, node: str, stream: str) -> Path:
-        if not re.fullmatch(NODE_PATTERN, node) or stream not in ("stdout", "stderr"):
-            raise OSError(errno.EINVAL, "the node or stream is invalid")
-        return self._root / f"{job_id % MAX_RECORDS}.{node}.{stream}"
+    def _path(self, header: OutputHeader) -> Path:
+        return self._root / _file_name(record_names(header.job_id).choose(header.name), header.node, header.stream)
+
+
+def _file_name(record_name: str, node: str, stream: str) -> str:
+    if not re.fullmatch(NODE_PATTERN, node) or stream not in ("stdout", "stderr"):
+        raise OSError(errno.EINVAL, "the node or stream is invalid")
+    return f"{record_name}.{node}.{stream}"

@@ -71,7 +71,7 @@ def wait_for_copy(lab, job, after):
 
 def wait_until_final(lab, job, has_directory=True):
     """Wait until node2 has the last output and files of a job."""
-    header = lab.node("node2").path(f"{STORE}/_output/{job}.node1.stdout.json")
+    header = lab.node("node2").path(f"{STORE}/_output/{job}{'-lasting' * has_directory}.node1.stdout.json")
     wait_until(lambda: header.exists() and json.loads(header.read_text())["is_final"], TIMEOUT_S / 4)
     wait_until(
         lambda: not has_directory or any(head["labels"].get("is_final") for head in heads_of(lab, job)), TIMEOUT_S / 4
@@ -266,7 +266,7 @@ def test_clean_deletes_the_copies_of_finished_jobs_only(lab, project):
     assert re.search(f"(?m)^{done} .* node2 \\(copy\\) ", project.check("flurm clean"))
     assert project.run(f"flurm clean {done} {plain} {running}").exit == 1
     assert listed(done, plain, running) == [(running, "node2", False), (running, "node3", True)]
-    assert lab.node("node2").run(f"ls -d {STORE}/{{job-{done}-*,_output/{{{done},{plain}}}.*}}").stdout == ""
+    assert lab.node("node2").run(f"ls -d {STORE}/{{job-{done}-*,_output/{{{done}-lasting,{plain}}}.*}}").stdout == ""
 
 
 def test_results_come_from_the_copies_of_a_node_that_is_off(lab, project):

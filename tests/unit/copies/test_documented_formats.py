@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from flurm.node.copies.output_store import OutputStore
 from flurm.util.tree_copy.calls import BLOB_BYTES
@@ -32,10 +33,11 @@ def test_documented_program_recovers_a_copy(tree, holder, tmp_path):
     assert contents(recovered) == contents(tree)
 
 
-def test_copy_of_output_is_a_plain_file_beside_its_header(tmp_path):
-    header = OutputHeader(10_012, "gpu1", "stdout", "alice", "job-10012", 0, "/home/alice/out", 0, 6, is_final=True)
+@pytest.mark.parametrize(("label", "name"), [("job-10012-output", "12"), ("job-10012-abcdef", "10012-lasting")])
+def test_copy_of_output_is_a_plain_file_beside_its_header(tmp_path, label, name):
+    header = OutputHeader(10_012, "gpu1", "stdout", "alice", label, 0, "/home/alice/out", 0, 6, is_final=True)
     OutputStore(tmp_path / "_output").append([(msgspec.to_builtins(header), 0)], b"hello\n")
 
-    assert (tmp_path / "_output/12.gpu1.stdout").read_bytes() == b"hello\n"
-    stored = json.loads((tmp_path / "_output/12.gpu1.stdout.json").read_text())
+    assert (tmp_path / f"_output/{name}.gpu1.stdout").read_bytes() == b"hello\n"
+    stored = json.loads((tmp_path / f"_output/{name}.gpu1.stdout.json").read_text())
     assert {"job_id", "owner", "run", "path", "size", "is_final"} <= stored.keys()

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from flurm.node.copies.ledger import AWAY_S, BEHIND_S, UNREACHABLE_S, Ending, Ledger, Round
 from flurm.node.daemon.messages import StepLaunched
+from flurm.node.output_records import MAX_RECORDS
 from protocol.job_copies import BEHIND, Holder
 
 NAME, CLEAN = "job-7-abcdef", Ending(5, is_clean=True)
@@ -134,3 +135,11 @@ def test_single_machine_keeps_no_record(tmp_path):
     launch(ledger)
     ledger.note_end(7, 0, CLEAN)
     assert (ledger.copies, list(tmp_path.iterdir())) == ({}, [])
+
+
+def test_output_of_a_job_with_a_directory_is_still_copied_when_a_later_job_takes_its_slot(tmp_path):
+    (ledger := Ledger(tmp_path)).note_holders(holders(n2=True), 0)
+    for job_id, name in ((7, NAME), (7 + MAX_RECORDS, "")):
+        ledger.note_launch(StepLaunched(job_id, 0, True, 1000, str(job_id), name, "", rank=None), 0)
+    ledger.note_end(7, 0, CLEAN)
+    assert {copy.job_id: copy.ending for copy, _ in ledger.due(1)} == {7: CLEAN, 7 + MAX_RECORDS: None}

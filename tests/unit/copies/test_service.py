@@ -66,8 +66,8 @@ def output_call_as(tmp_path):
     return call_as
 
 
-def append(offset, size, job_id=7):
-    header = OutputHeader(job_id, "n1", "stdout", "alice", "job-7-output", 0, "out", 0, size, False)
+def append(offset, size, job_id=7, name="job-7-output"):
+    header = OutputHeader(job_id, "n1", "stdout", "alice", name, 0, "out", 0, size, False)
     return {"do": "append", "files": [(msgspec.to_builtins(header), offset)]}
 
 
@@ -81,6 +81,13 @@ def test_output_of_a_job_that_has_taken_the_place_is_not_served_as_the_earlier_o
     output_call_as(ROOT, append(0, 3, job_id=7 + MAX_RECORDS), b"new")
     with pytest.raises(CopyError, match="no such copy"):
         output_call_as(ALICE, READ)
+
+
+def test_output_of_a_job_with_a_directory_keeps_its_place(output_call_as):
+    output_call_as(ROOT, append(0, 4, name="job-7-abcdef"), b"kept")
+    for name in ("job-10007-output", "job-10007-abcdef"):
+        output_call_as(ROOT, append(0, 3, job_id=7 + MAX_RECORDS, name=name), b"new")
+    assert output_call_as(ALICE, READ)[1] == b"kept"
 
 
 def test_only_the_owner_reads_output_and_only_a_daemon_writes_it(output_call_as):
