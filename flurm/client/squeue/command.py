@@ -60,7 +60,6 @@ from protocol.hostlist import expand, sort_hostnames
 from protocol.messages.common import StepId
 from protocol.messages.job_info import JobInfo, JobInfoRequest, UserJobsRequest
 from protocol.messages.steps import StepInfo, StepInfoRequest, StepInfoResponse
-from protocol.state_filters import flags_for
 
 _HELP_LISTS = (
     HelpList("helpformat", [f"%{letter}" for letter in JOB_FIELDS_BY_LETTER], 8, 5),
@@ -448,11 +447,19 @@ def _load_jobs(request: SqueueRequest, members: list[ControllerClient], *, is_na
             selectors[0].job_id, members[0], flags, is_local=is_local, all_copies=all_copies
         )
     if len(members) == 1:  # The state of a federated job is known only after its copies have been merged.
-        states = request.filter.states or ()
-        return _fetch_cluster_jobs(request, members[0], 0 if ALL_STATES in states else flags_for(states))
+        return _fetch_cluster_jobs(request, members[0], _state_flags(request.filter.states))
     return federation.load_federated_jobs(
         members, lambda member: list(_fetch_cluster_jobs(request, member)), all_copies=all_copies
     )
+
+
+def _state_flags(states: list[int] | None) -> int:
+    """Return the show flags with which the controller leaves out the jobs in other states."""
+    if not states or ALL_STATES in states:
+        return 0
+    from protocol.state_filters import flags_for  # Most listings name no state.
+
+    return flags_for(states)
 
 
 def _fetch_cluster_jobs(

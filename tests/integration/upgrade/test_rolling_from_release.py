@@ -94,6 +94,7 @@ class UpgradingCluster(HaCluster):
 
 
 @pytest.mark.timeout(900)
+@thorough_only
 def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path):
     old, old_version, newest = unpack_release(tmp_path, RELEASE_0_3_0), 7, versions.NEWEST_VERSION
     with UpgradingCluster(old) as cluster:
