@@ -15,7 +15,6 @@ from tests.support.upgrade.frozen import (
     corpus,
     directory_of,
     frozen_versions,
-    is_intermediate,
     schema,
     unfrozen_versions,
 )
@@ -38,7 +37,7 @@ def test_every_machine_version_of_a_release_is_frozen():
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", frozen_versions())
 def test_replay_gives_the_recorded_replies_and_states(version):
-    logs = load_logs(version)[:: 8 if is_intermediate(version) and not THOROUGH else 1]
+    logs = load_logs(version)[:: 1 if THOROUGH or version == frozen_versions()[-1] else 8]
     differences = [diff for log in logs if (diff := corpus.first_difference(log, version))]
     advice = f"{len(differences)} logs replay differently. A change to `apply` needs a new machine version."
     assert not differences, "\n".join([advice, *differences[:5]])

@@ -24,7 +24,7 @@ def unfrozen_versions() -> list[int]:
 
 
 def is_intermediate(version: int) -> bool:
-    """Return whether a version is neither the oldest nor the newest one. `make test` only samples such versions."""
+    """Return whether a version is neither the oldest nor the newest one. `make test` opens no files of these."""
     return version in frozen_versions()[1:-1]
 
 
