@@ -98,7 +98,7 @@ def test_job_resumes_after_each_loss_and_an_old_directory_is_set_aside(lab, proj
     wait_for_copy(lab, job, "run 0")
     (first,) = nodes_of(lab, job)
     lab.power_off(first)
-    wait_for_copy(lab, job, "run 1")
+    wait_for_copy(lab, job, "finds step0")  # Not "run 1", which FLURM's notice about the first run says.
     (second,) = nodes_of(lab, job)
     lab.power_on()
     lab.power_off(second)
