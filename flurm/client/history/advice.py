@@ -122,10 +122,16 @@ def failures_by_node(runs: Sequence[JobRun]) -> Counter[str]:
     return Counter(name for run in runs if run.cause.is_failure for name in run.failed_nodes or run.nodes)
 
 
+def _is_one_outage(runs: Sequence[JobRun]) -> bool:
+    """Return whether these runs were all active when they lost a node, as the tasks of an array are."""
+    overlap = max(run.start_s for run in runs) < min(run.end_s for run in runs)
+    return overlap and all(run.cause is RunCause.NODE_FAILURE for run in runs)
+
+
 def advise_on_nodes(runs: Sequence[JobRun]) -> Iterator[str]:
     """Yield advice on whether repeated failures follow a node or the job."""
     failed = [run for run in runs if run.cause.is_failure and not run.full_disk]
-    if len(failed) <= 1:
+    if len(failed) <= 1 or _is_one_outage(failed):
         return
     good_nodes = {name for run in runs if run.cause is RunCause.COMPLETED for name in run.nodes}
     common = [name for name, count in failures_by_node(runs).items() if count == len(failed)]

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.history import query
+from flurm.client.history.advice import advise_on_nodes
 from flurm.client.history.query import job_history
 from flurm.client.output.sources import NODE_UNREACHABLE, Sources
 from flurm.core.records.fault_tolerance import JobRun, RunCause
@@ -57,6 +58,12 @@ def history(*records, uid=OWNER):
 def test_advice(records, text):
     (advice,) = history(*records).advice
     assert text in advice
+
+
+@pytest.mark.parametrize(("second_start_s", "is_blamed"), [(5, False), (9, True)])
+def test_node_is_blamed_for_two_outages_but_not_for_one_that_ends_two_tasks(second_start_s, is_blamed):
+    runs = [JobRun(0, RunCause.NODE_FAILURE, start_s, start_s + 9, ("n1",)) for start_s in (0, second_start_s)]
+    assert ("--exclude=n1" in "".join(advise_on_nodes(runs))) == is_blamed
 
 
 def test_runs_that_fail_differently_on_one_full_disk_get_the_advice_once(monkeypatch):
