@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 COMMANDS = tuple(COMMAND_INFO)
 _NO_CONTROLLER_HINT = "No controller is responding at {}. {}Run `flurm doctor` to diagnose the problem."
+_NO_GATEWAY_HINT = "No gateway is responding at {}. Check your network, and that most of these machines are on."
 _REMOTE_COMMANDS = ("sacct", "scancel", "scontrol", "sinfo", "sprio", "squeue", "sshare")
 """The commands that work through a gateway."""
 _START_HINT = "Start one with `flurm start`, or connect to another cluster with `flurm login URL`. "
@@ -50,7 +51,7 @@ def run(name: str, argv: list[str], **keywords: bool) -> int:
     controller = _LazyController()
     status = _run(name, argv, controller, keywords)
     if status and controller.client is not None and controller.client.session and controller.client.is_unreachable:
-        silence = f"No gateway is responding at {', '.join(controller.client.gateway().endpoints)}."
+        silence = _NO_GATEWAY_HINT.format(", ".join(controller.client.gateway().endpoints))
         print(controller.client.session.certificate_problem or silence, file=sys.stderr)
     elif (
         status

@@ -151,6 +151,16 @@ def test_queue_says_to_log_in_again_after_the_ca_was_replaced(alice, tmp_path, m
     assert "if the cluster's CA was replaced, run `flurm login" in capsys.readouterr().err
 
 
+def test_queue_says_what_to_check_when_no_gateway_responds(alice, monkeypatch, capsys):
+    def refuse(*_):
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr("flurm.net.gateway_client.Connection", refuse)
+    monkeypatch.setattr(connection, "client_from_config", lambda _: client_for_login(alice))
+    assert main.run("squeue", []) == 1
+    assert "Check your network, and that most of these machines are on." in capsys.readouterr().err
+
+
 def test_job_belongs_to_the_user_of_the_credential(application, alice):
     client = client_for_login(alice)
     job_id = client.request(MessageType.REQUEST_SUBMIT_BATCH_JOB, JOB).job_id
