@@ -77,13 +77,24 @@ ATTEMPTS = {
 }
 """For each route, a function that returns whether a client has reached something of alice's."""
 FOR_EVERY_USER = {("GET", "/v1/users"), ("GET", code.LIMITS_PATH)}
+ADD_ACCOUNTS = f"""
+import pwd
+entries = [pwd.struct_passwd((name, "x", uid, uid, "", "/", "/bin/sh")) for name, uid in {USERS}.items()]
+known = {{key: entry for entry in entries for key in (entry.pw_name, entry.pw_uid)}}
+pwd.getpwnam = lambda name, real=pwd.getpwnam: known.get(name) or real(name)
+pwd.getpwuid = lambda uid, real=pwd.getpwuid: known.get(uid) or real(uid)
+"""
+"""Gives the node's process the accounts, without which alice would own nothing there."""
 
 
 @pytest.fixture(scope="module")
 def application(tmp_path_factory):
     directory, private = tmp_path_factory.mktemp("others"), {"PrivateData": "jobs"}
-    with controller_with_remote_access(directory, has_node=True, slurm=private) as running:
-        yield running
+    (directory / "sitecustomize.py").write_text(ADD_ACCOUNTS)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(directory))
+        with controller_with_remote_access(directory, has_node=True, slurm=private) as running:
+            yield running
 
 
 @pytest.fixture(scope="module")

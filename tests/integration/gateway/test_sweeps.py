@@ -81,7 +81,7 @@ def test_tasks_from_a_host_have_their_own_directories_which_others_cannot_read(l
     job = sweep(project, "-w node1 --csv runs.csv sh train.sh {x}")
     assert [row["metrics"]["loss"] for row in json.loads(project.check(f"flurm results {job} --json"))] == [1, 2]
     assert "belongs to another user" in project.host.run(f"flurm results {job}", "bob").stderr
-    name = project.check(f"flurm clean | grep -o 'job-{job}_1-.*'").strip()
+    name = project.check(f"flurm clean | grep -o -m1 'job-{job}_1-.*'").strip()
     errors = [project.host.check(f"python - {name} <<'END'{ASK_NODE}END", user) for user in ("alice", "bob")]
     assert errors == ["0\n", "-1\n"]
 

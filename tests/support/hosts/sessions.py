@@ -15,7 +15,7 @@ import pytest
 from tests.support.conda import ensure_conda_env
 from tests.support.hosts.network import TIMEOUT_S, Host
 from tests.support.pam_adopt.ssh_packages import ensure_unpacked
-from tests.support.waiting import wait_until
+from tests.support.waiting import poll
 
 needs_ssh = pytest.mark.skipif(not all(map(shutil.which, ("ssh", "rsync"))), reason="needs ssh and rsync")
 _RUN_CELL = """
@@ -78,7 +78,7 @@ class Background:
 
     def wait_for(self, pattern: str) -> str:
         """Wait until the output matches, and return the match."""
-        wait_until(lambda: self.process.poll() is not None or re.search(pattern, self.output), TIMEOUT_S / 2)
+        poll(lambda: self.process.poll() is not None or re.search(pattern, self.output), TIMEOUT_S / 2)
         match = re.search(pattern, self.output)
         assert match, self.output
         return match[0]
