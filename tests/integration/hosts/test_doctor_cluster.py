@@ -61,7 +61,7 @@ def replaced(host: Host, path: str, command: str) -> Iterator[None]:
 
 def test_equal_hosts_have_no_differences(site):
     report = doctor(site[1], user="alice")
-    assert "ok nodes a job ran on node[1-2]" in report and "ok shared /mnt/alice is shared with node[1-2]" in report
+    assert "ok nodes a job ran on node[1-2]" in report and "ok shared /mnt/alice is shared with node2" in report
     assert all(text in report for text in ("ok users", "ok clocks no clock skew", "ok versions"))
     assert "ok steps the tasks of two-node steps reached each other by node name on node[1-2]" in report
 

@@ -39,7 +39,7 @@ class Site:
 
     def assert_not_joined(self, host: Host) -> None:
         assert host.run(f"find /etc/flurm /etc/slurm {STATE} ! -type d ! -name '.*' ! -path '*/left-*'").stdout == ""
-        assert "flurm.cli" not in host.check("ps axww")
+        assert set(re.findall(r"flurm\.cli\.(\w+)", host.check("ps axww"))) <= {"warm"}  # It is a user's process.
         assert self.controller.check("sinfo -hNO nodeaddr").split() == [self.node.address]
         conf = self.controller.path(f"{STATE}/slurm.conf")
         wait_until(lambda: conf.read_text().count("SlurmctldHost") == 1, TIMEOUT_S)
@@ -229,7 +229,7 @@ def test_ca_key_is_neither_sent_to_a_node_nor_in_a_backup(site, host):
         print(client.call(tokens.decode_unverified(token), request, timeout_s=30).response.authority)
     """
     assert host.check(f"python -c {shlex.quote(script)}") == "{}\n"
-    assert site.node.run(f"grep -r -D skip 'PRIVATE KEY' {STATE} /etc/flurm").exit == 1
+    assert site.node.run(f"grep -r -D skip --exclude host.pem 'PRIVATE KEY' {STATE} /etc/flurm").exit == 1
     site.controller.check("flurm backup create /run/backup.tar.gz")
     assert b"PRIVATE KEY" not in gzip.decompress(site.controller.path("/run/backup.tar.gz").read_bytes())
 

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.support.hosts import sessions
 from tests.support.hosts.laptop import USER, add_laptop, needs_firewall
 from tests.support.hosts.named_users import MixedLab, check_as, run_as, wait_for
 from tests.support.hosts.network import Network, needs_hosts
@@ -20,7 +21,7 @@ OTHER_HOME = "/var/lib/other-homes/alice"
 
 @pytest.fixture(scope="module")
 def lab():
-    with Network() as network:
+    with Network(sessions.find_openssh()) as network:
         yield MixedLab(network)
 
 
@@ -119,6 +120,7 @@ def test_code_snapshot_copy_and_clean_follow_the_user_to_another_home(lab):
 
 
 def test_tunnel_enters_the_job_as_its_user(lab):
+    lab.node1.check(sessions.show_openssh(sessions.find_openssh()))
     job = submit(lab.one, "alice", "-w node1 sleep 300")
     wait_for(lab.one, "alice", f"squeue -h -j {job} -o %T", "RUNNING")
     assert check_as(lab.one, "alice", f"flurm ssh {job} id -u") == "1002\n"

@@ -36,7 +36,7 @@ class Channel:
         """Wait for the next message, and return its text."""
         wait_until(lambda: self.has_news, TIMEOUT_S)
         body, self._seen = json.loads(self._path.read_text().splitlines()[self._seen]), self._seen + 1
-        return "\n".join(block["text"]["text"] for block in body["attachments"][0]["blocks"])
+        return "\n".join([body["text"], *(block["text"]["text"] for block in body["attachments"][0]["blocks"])])
 
 
 @pytest.fixture(scope="module")

@@ -10,6 +10,7 @@ import pytest
 from tests.support.hosts.gpu_lab import NODES, GpuLab
 from tests.support.hosts.laptop import USER, add_laptop, log_in
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -93,7 +94,7 @@ def test_identical_runs_are_each_printed_once(lab, directory):
 def test_silent_first_run_on_a_shared_file_system_gets_no_output(lab):
     job_id = finish(lab, f"{RETRIES} 1 '[ \"$SLURM_RESTART_COUNT\" ] && echo second; exit 1'", "/mnt/alice")
     result = alice(lab, f"flurm logs {job_id}")
-    assert (result.stdout, result.stderr) == ("second\n", "")
+    assert result.stdout == "second\n" and re.findall(r"flurm: run (\d)", result.stderr) == ["2"]
 
 
 @pytest.mark.parametrize("directory", [PRIVATE, "/mnt/alice"])
@@ -218,12 +219,14 @@ def test_laptop_gets_the_results_of_a_purged_job(lab, network):
     assert laptop.check(f"flurm logs --follow {again}", USER) == lines_of(2)
 
 
-def test_node_that_is_off_is_named(lab):
+def test_node_that_is_off_is_named_if_its_output_has_no_copy(lab):
     """This test is the last, because the node stays off."""
     retried = finish(lab, f"{RETRIES} 1 {TWO_LINES}")
     first, second = announced_nodes(alice(lab, f"flurm logs {retried}"))
     single = finish(lab, f"--nodelist {first} echo lost")
     lab.nodes[first].power_off()
+    assert alice(lab, f"flurm logs {retried}").stdout == lines_of(2)
+    lab.nodes[second].check(f"rm -r {STORE}/_output")
     place = f"{PRIVATE}/slurm-{{}}.out on node {first}, which is off or unreachable"
     result = alice(lab, f"flurm logs {retried}")
     assert (result.stdout, announced_nodes(result), result.exit) == ("start 1\nend 1\n", [first, second], 0)

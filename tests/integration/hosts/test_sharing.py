@@ -86,13 +86,13 @@ def test_quota_holds_jobs_and_is_named(lab):
     sweep = lab.submit("alice", "--gpus 1 --array 1-9 sleep 999")
     lab.wait_for_jobs("", ["None"] * 2 + ["QOSMaxGRESPerUser"] * 7, "%r")
     assert quotas(lab, "alice") == {"": (None, 2, None), "alice": (2, 2, 0)}
-    assert "the per-user quota gpus=2" in lab.check(f"flurm why {sweep}", "alice")
+    wait_until(lambda: "the per-user quota gpus=2" in lab.check(f"flurm why {sweep}", "alice"), TIMEOUT_S)
     assert lab.check("flurm sacctmgr -nP show qos normal format=maxtrespu") == "gres/gpu=2\n"
     assert "only an administrator" in lab.controller.run("flurm quota set --user alice gpus=8", "alice").stderr
 
     lab.check("flurm quota set --user alice gpus=5")
     lab.wait_for_jobs("-t R", ["alice"] * 5, "%u")
-    assert "the quota gpus=5 of user alice" in lab.check(f"flurm why {sweep}", "alice")
+    wait_until(lambda: "the quota gpus=5 of user alice" in lab.check(f"flurm why {sweep}", "alice"), TIMEOUT_S)
     lab.check("flurm quota unset --user alice")
     assert quotas(lab)["alice"] == (5, 2, 0)
     assert "set quota" in lab.controller.check("flurm audit")

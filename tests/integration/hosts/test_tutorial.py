@@ -114,9 +114,9 @@ def test_dedicated_controllers_outlive_the_first_one():
             conf = host.path("/var/lib/flurm/slurm.conf")
             wait_until(lambda conf=conf: "ctl4" in conf.read_text() and "ctl1" not in conf.read_text(), TIMEOUT_S)
             check_slurm_clients(host)
-        job = hosts["ctl4"].check("mkdir new; cd new; sbatch -W --parsable -N2 --wrap 'srun pwd'", "alice")
-        assert {"/mnt/alice/new", "/tmp"} <= set(hosts["ctl4"].check(f"flurm logs {job}", "alice").splitlines())
-        assert hosts["ctl4"].check("ls new", "alice") == ""
+        job = hosts["ctl4"].check("sbatch -W --parsable -N2 --wrap 'srun pwd'", "alice")
+        assert hosts["ctl4"].check(f"flurm logs {job}", "alice").splitlines() == ["/mnt/alice"] * 2
+        assert hosts["ctl4"].check("ls", "alice") == ""
 
         # One certificate is about to expire, and another expires while its controller is stopped.
         running, stopped = hosts["ctl2"], hosts["ctl3"]

@@ -1,11 +1,13 @@
 """The web UI's notes on the safety of work, in a lab of three machines of which one loses power."""
 
+import json
 import re
 
 import pytest
 
 from tests.support.hosts.machines import Machines
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 from tests.support.web.harness import PageResponse
 from tests.thorough import thorough_only
@@ -32,6 +34,11 @@ class Curl:
         return wait_until(lambda: re.search(pattern, PageResponse(200, None, self.get(path)).text), TIMEOUT_S)
 
 
+def has_files(holder):
+    """Return whether a host has more of job 1 than the first generation of a copy, which is empty."""
+    return any(json.loads(head.read_text())["pages"] for head in holder.path(STORE).glob("job-1-*/head"))
+
+
 def test_pages_follow_the_loss_of_a_machine_and_results_come_from_the_copy():
     with Network(has_slurm=False) as network:
         lab = Machines(network, "one", "two", "three")
@@ -46,6 +53,7 @@ def test_pages_follow_the_loss_of_a_machine_and_results_come_from_the_copy():
         root.wait_for("/users", "alice 1 ")
         assert alice.status("/users") == 404
 
+        wait_until(lambda: has_files(lab["one"]) or has_files(lab["two"]), TIMEOUT_S)
         lab["three"].power_off()
         alice.wait_for("/", "no machine may fail: 2 of 3 .* Only one copy: 1 train")
         assert "Only one copy" not in bob.get("/")

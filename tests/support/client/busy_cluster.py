@@ -28,6 +28,7 @@ from protocol.constants import (
     MessageType,
     NodeState,
     NodeStateFlag,
+    ShowFlag,
 )
 from protocol.messages import (
     JobInfo,
@@ -133,7 +134,11 @@ class BusyCluster:
         if request.msg_type not in QUERIES:
             return MessageType.RESPONSE_SLURM_RC, ReturnCode()
         context = Context(self._cluster, VERSION, ROOT, ROOT, self.now_s, _CONFIG, read_blob=lambda digest: SCRIPT)
-        msg_type, body = dispatch_request(request.msg_type, request.record, context)
+        query = request.record
+        if request.msg_type in (MessageType.REQUEST_JOB_INFO, MessageType.REQUEST_JOB_USER_INFO):
+            # A filter by state would apply before the overrides.
+            query = msgspec.structs.replace(query, show_flags=query.show_flags & ~ShowFlag.STATES)
+        msg_type, body = dispatch_request(request.msg_type, query, context)
         record = decode_body(msg_type, body, VERSION) if isinstance(body, bytes) else body
         match record:
             case JobInfoResponse():

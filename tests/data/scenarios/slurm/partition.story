@@ -63,7 +63,8 @@ B = alice: sbatch -p one -w n1 --wrap 'sleep 300'
 C = alice: sbatch -p debug -w n1 --wrap 'sleep 300'
 wait $C RUNNING
 wait $B PENDING Resources
-alice: sbatch -p one -n 5 --wrap 'sleep 300'
+D = alice: sbatch -p one -n 5 --wrap 'sleep 300'
+wait $D PENDING PartitionConfig
 alice: squeue -h -S i -o '%i|%P|%T|%r|%N'
 root: scancel $A
 wait $B RUNNING
