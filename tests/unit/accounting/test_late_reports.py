@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from flurm.core import commands as c
+from flurm.core.jobs.run_reports import late_end_s
 from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.enums import JobState
 from flurm.core.records.fault_tolerance import FaultTolerance
@@ -92,6 +93,14 @@ def test_job_of_srun_is_charged_until_its_step_ended(lab, is_released_first):
         [RUN_S] * 2,
         [RUN_S] * 2,
     )
+
+
+def test_job_of_srun_remembers_the_late_end_of_its_step_until_it_is_released(lab):
+    job_id = start_with_step(lab, response_host="10.0.0.7")
+    lab.now_s += RUN_S + STOPPED_S
+    report_end(lab, job_id, 0)
+    job = lab.job(job_id)
+    assert (job.state, late_end_s(lab.cluster, job)) == (JobState.RUNNING, job.start_s + RUN_S)
 
 
 def test_late_step_does_not_shorten_a_job_that_goes_on(lab):

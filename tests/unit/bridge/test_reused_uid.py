@@ -11,7 +11,6 @@ from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core import destinations
 from flurm.core.effects import Rejected
-from flurm.core.jobs import fair_sharing
 from flurm.core.jobs.targets import Target
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import Job, JobSpec, Script
@@ -115,8 +114,16 @@ def test_new_destination_replaces_those_of_the_earlier_user(world):
 
 
 def test_new_user_gets_an_accounting_user_of_their_own():
-    cluster = fair_sharing.with_user(fair_sharing.with_user(SharedLab().cluster, UID, "bob"), UID, "erin")
-    assert {"bob", "erin"} <= set(cluster.registry.users) and cluster.registry.user_by_uid(UID).name == "erin"
+    lab = SharedLab()
+    for name in ("bob", "erin"):
+        lab.submit(user=UID, user_name=name)
+    assert {"bob", "erin"} <= set(lab.cluster.registry.users) and lab.cluster.registry.user_by_uid(UID).name == "erin"
+
+
+def test_crontab_keeps_the_name_of_its_owner():
+    world = World()
+    world.do(c.SetCrontab(UID, UID, "# no entries\n", owner_name="bob", now_s=world.now_s))
+    assert world.cluster.crontabs[UID].user_name == "bob"
 
 
 @pytest.mark.parametrize(

@@ -50,6 +50,12 @@ def test_step_with_gpus_per_socket_sees_all_gpus_of_an_exclusive_job(request_fie
     assert gres_totals(grants)["gpu"] == gpus
 
 
+def test_step_that_repeats_gpus_per_socket_and_gres_sees_all_gpus_of_an_exclusive_job():
+    site, request = GpuSite(), {"tres_per_socket": "gres/gpu:1", "tres_per_node": "gres/gpu:2"}
+    job = site.run(1, sockets_per_node=1, max_nodes=1, exclusive=0, **request)
+    assert gres_totals(site.create_step(job, **request).shares[0].gres)["gpu"] == 4
+
+
 def test_exclusive_job_gets_only_the_requested_amount_of_explicit_gres():
     site = GpuSite(detected=tuple(e.with_(is_explicit=e.name == "scratch") for e in DETECTED))
     totals = gres_totals(site.job(site.run_gres("scratch:5", exclusive=0)).allocation.gres)

@@ -9,7 +9,7 @@ from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.personal_credentials import PersonalCredential
 from flurm.core.records.users import UserDirectory
-from flurm.core.users.rules import FIRST_SPARE_ID
+from flurm.core.users.rules import FIRST_SPARE_ID, MAX_HOSTS
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from tests.support.core.directory import account, cluster_uids, report
 from tests.support.core.world import ALICE, BOB, ROOT, World, rejection_code
@@ -126,3 +126,12 @@ def test_removed_user_who_is_added_again_has_the_same_uid_but_not_the_old_keys(w
     world.do(c.AddUser(ROOT, "alice", ("new",), now_s=1000))
     alice = user(world, "alice")
     assert (alice.uid, alice.is_removed, alice.ssh_keys, alice.revision) == (ALICE, False, ("new",), 3)
+
+
+def test_full_directory_takes_reports_only_from_known_hosts(world):
+    directory = world.cluster.directory
+    hosts = directory.hosts.update({f"h{number}": directory.hosts["ctl"] for number in range(1, MAX_HOSTS)})
+    world.cluster = world.cluster.with_(directory=directory.with_(hosts=hosts))
+    assert rejection_code(report(world, "new", alice=ALICE)) is Refusal.UNSPECIFIED
+    report(world, "h1", carol=1003)
+    assert "carol" in cluster_uids(world)

@@ -100,3 +100,8 @@ def test_promotion_keeps_a_restored_backup(tmp_path):
         (tmp_path / name).mkdir()
     spare_host.promote(str(tmp_path))
     assert sorted(path.name for path in tmp_path.iterdir()) == ["raft", "snapshots"]
+
+
+def test_enrolment_records_that_a_host_cannot_replace_its_keys(cluster):
+    host = cluster.hosts["controller/spare"].with_(has_fixed_keys=True)
+    assert commit(cluster, c.EnrolHost(now_s=NOW_S, host=host)).hosts[host.id].has_fixed_keys

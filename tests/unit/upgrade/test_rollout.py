@@ -106,3 +106,8 @@ def test_host_gets_the_package_but_no_other_blob():
     responses = [service.handle(host, UpgradeReport(chunk=digest), [host], "1.0") for digest in blobs]
 
     assert [(response.chunk, bool(response.error)) for response in responses] == [(b"package", False), (b"", True)]
+
+
+def test_chunk_of_a_package_stays_out_of_the_replicated_state():
+    outcome = apply(EMPTY_CLUSTER, commands.StorePackageChunk({"1" * 64: b"contents of the wheel"}, now_s=0))
+    assert not isinstance(outcome.reply, Rejected) and b"contents" not in bytes(snapshot.dump(outcome.cluster))
