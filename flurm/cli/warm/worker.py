@@ -69,6 +69,7 @@ class Worker:
     def run(self) -> None:
         """Run commands until the server closes its socket or this process should not be reused."""
         sys.addaudithook(effects.watch)
+        threading.excepthook = exit_if_declined
         while fds := socket.recv_fds(self._server, 1, 1)[1]:
             if not self._serve(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fds[0])):
                 return
@@ -141,6 +142,16 @@ class Worker:
             and usage.ru_maxrss < self._max_rss_kib
             and usage.ru_utime + usage.ru_stime < MAX_CPU_S
         )
+
+
+def exit_if_declined(failure: threading.ExceptHookArgs) -> None:
+    """End the worker if one of a command's threads has declined it, because the others may wait for that one forever.
+
+    The command has not committed, so the launcher runs it again in a fresh process.
+    """
+    if failure.exc_type is Declined:
+        os._exit(0)
+    threading.__excepthook__(failure)
 
 
 def _dispatch(arguments: list[str]) -> int:

@@ -42,6 +42,16 @@ while os.WIFSTOPPED(os.waitpid(pid, 0)[1]):
     ptrace(7, pid, 0, 0)
 """
 """A debugger that only lets its program continue."""
+SQUEUE_WITH_A_THREAD = """
+import queue, subprocess, threading
+from flurm.client import main
+def run(*arguments, original=main.run):
+    results = queue.SimpleQueue()
+    threading.Thread(target=lambda: results.put(subprocess.run(["true"])), daemon=True).start()
+    results.get()
+    return original(*arguments)
+main.run = run
+"""
 
 
 class Site(Launchers):
@@ -257,6 +267,12 @@ def test_query_is_repeated_if_the_worker_dies(site):
 
 
 @thorough_only
+def test_query_moves_to_a_fresh_process_if_one_of_its_threads_must_leave(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(SQUEUE_WITH_A_THREAD)
+    with Site(tmp_path, "-PXutf8") as site:
+        assert site.compare(f"PYTHONPATH={tmp_path} {ONE_JOB}", fallbacks=1) == ("70000\n", "", 0)
+
+
 def test_site_plugin_runs_in_a_fresh_process(site):
     (site.directory / "plugstack.conf").write_text("# No plugin.\n")
     assert site.compare("sbatch --wrap true")[0] == SUBMITTED

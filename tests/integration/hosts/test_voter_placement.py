@@ -106,6 +106,7 @@ def test_spare_is_administered_and_restarted_like_any_host(network):
     lab = Machines(network, "one", "two")
     spare = lab["two"]
     assert "and a controller when one is needed" in spare.check("flurm status")
+    assert "spares: two" in spare.check("flurm cluster status")
     assert "Saved revision" in spare.check("flurm config set kill_wait=7")
     assert "requires root" in spare.run("flurm config set kill_wait=8", "alice").stderr
     assert "run it on one of: one" in spare.run("flurm cluster force-election").stderr
