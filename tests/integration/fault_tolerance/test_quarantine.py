@@ -161,8 +161,10 @@ def test_controller_refuses_health_reports_of_users_and_invalid_ones(tmp_path):
             (ALICE, encode_request(HealthReport("n1", ("bad",))), Errno.ESLURM_USER_ID_MISSING),
             (ALICE, encode_request(HealthReport("n1")), Errno.ESLURM_USER_ID_MISSING),
             (0, encode_request(HealthReport("unknown", ())), Errno.ESLURM_INVALID_NODE_NAME),
-            (0, ForwardData("/dev/null/flurm-health", 2, b"[]"), errno.EBADMSG),
         ):
             with pytest.raises(RpcRejectedError) as refusal:
                 client_of(application, uid).request(MessageType.REQUEST_FORWARD_DATA, request)
             assert refusal.value.code == code
+        malformed = ForwardData("/dev/null/flurm-health", 2, b"[]")
+        reply = client_of(application, 0).request(MessageType.REQUEST_FORWARD_DATA, malformed)
+        assert reply.return_code == errno.EBADMSG

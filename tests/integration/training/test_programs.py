@@ -117,7 +117,7 @@ srun --overlap --nodes=1 --ntasks=1 -w "${{nodes[0]}}" python -u driver.py
 @needs_programs
 def test_ray_head_and_worker(lab):
     write(lab, "driver.py", RAY_DRIVER)
-    assert re.findall("result (.*)", lab.run_batch(RAY)) == ["node1 node2 8.0"]
+    assert re.findall("result (.*)", lab.run_batch(RAY)) == ["node1 node2 6.0"]  # One core of each stays free.
 
 
 SNAKEFILE = """\
