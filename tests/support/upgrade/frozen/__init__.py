@@ -1,7 +1,8 @@
 """Recorded behaviour and stored formats of each frozen machine version, and the tools that record them.
 
 `python -m tests.support.upgrade.frozen` writes `tests/data/frozen/vN`; see docs/internals/contributing.md. `corpus`
-defines the recorded logs, `schema` the stored types, and `installation` the files that running daemons leave on disk.
+defines the recorded logs, `schema` the stored types, `installation` the files that running daemons leave on disk, and
+`copies` those that a node keeps for other nodes.
 """
 
 from pathlib import Path

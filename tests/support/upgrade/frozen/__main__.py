@@ -8,14 +8,17 @@ import tempfile
 from pathlib import Path
 
 from flurm.core import versions
-from tests.support.upgrade.frozen import capture, corpus, directory_of, installation, schema
+from tests.support.upgrade.frozen import capture, copies, corpus, directory_of, installation, schema
 
 SOURCES = (
     "core", "sched", "scheduling", "bridge", "federation", "power", "burst_buffer", "resources",
     "accounting/test_events.py", "accounting/test_raw_usage_reset.py", "accounting/test_sacct_pending_jobs.py",
     "web/test_login.py", "accounting/test_retained_jobs.py", "controller/test_notification_events.py",
     "gateway/test_code_directories.py", "gateway/test_personal_credentials.py", "hosts/test_keys.py",
-    "images/test_placement.py",
+    "images/test_placement.py", "copies/test_placement.py", "inputs/test_data_sets.py", "inputs/test_full_disks.py",
+    "inputs/test_submission.py", "gateway/test_code_store.py", "controller/test_cluster_users.py",
+    "hosts/test_automatic_hosts.py", "upgrade/test_rollout.py", "accounting/test_coordinator_quotas.py",
+    "accounting/test_late_reports.py", "api/test_cancelled_array_tasks.py", "node/test_venvs.py",
 )  # fmt: skip
 """The tests whose commands become the corpus, in any of the `SUITES`."""
 SUITES = ("unit", "integration", "compat", "simulation")
@@ -40,6 +43,7 @@ def main() -> None:
         recorded.mkdir()
         schema.record(recorded)
         installation.record(recorded)
+        copies.record(recorded)
         pytest = [sys.executable, "-m", "pytest", "-q", "-p", capture.__name__, "-m", "not slurm"]
         environment = os.environ | {capture.OUTPUT_VARIABLE: str(captured), "CI": "true"}
         subprocess.run([*pytest, *source_paths()], env=environment, check=True)
