@@ -22,5 +22,7 @@ def test_only_the_controller_starts_the_checks_and_they_cover_the_spool(cluster)
     assert user.call_rc(FORWARD_DATA, encode_request(HealthChecks())) == Errno.ESLURM_USER_ID_MISSING
     assert cluster.node.call_rc(FORWARD_DATA, ForwardData("/dev/null/flurm-health", 1, b"{")) == errno.EINVAL
     assert cluster.node.call_rc(FORWARD_DATA, encode_request(HealthChecks(min_free_mib=1 << 50))) == 0
-    [problem] = msgspec.json.decode(cluster.controller.wait_for(FORWARD_DATA).record.data, type=HealthReport).problems
+    records = iter(lambda: cluster.controller.wait_for(FORWARD_DATA).record, None)
+    report = next(record for record in records if record.address == "/dev/null/flurm-health")
+    [problem] = msgspec.json.decode(report.data, type=HealthReport).problems
     assert "spool" in problem and problem.endswith("MiB required")

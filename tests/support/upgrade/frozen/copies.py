@@ -1,4 +1,4 @@
-"""What a node stores for others: a copy of a directory, which is also the format of a data set, and a copy of output."""
+"""What a node stores for others: a copy of a directory, in the format that data sets share, and one of output."""
 
 import shutil
 import tempfile
