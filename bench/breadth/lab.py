@@ -20,6 +20,7 @@ from bench.breadth.operation import Case, Interface, Size, Sizes
 from tests.support.hosts.laptop import USER, add_laptop, log_in
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
 from tests.support.hosts.separate_homes import SeparateHomes
+from tests.support.hosts.sessions import find_openssh, show_openssh
 from tests.support.venvs import UV_BUILD, pyproject, write_wheel
 from tests.support.waiting import until_loop
 
@@ -54,6 +55,8 @@ class Lab:
         self.directory, self._load_program = directory, load_program
         self._cluster = SeparateHomes(network, controllers=1, disk=directory, gpus=2)
         self.controller = self._cluster.controllers[0]
+        for node in self._cluster.nodes:
+            node.check(show_openssh(find_openssh()))
         self.controller.check("flurm remote enable")
         self.laptop = add_laptop(network)
         log_in(self.laptop, self.controller, "alice")
@@ -69,7 +72,7 @@ class Lab:
     def start(cls, counter: CpuCounter, directory: Path, load_program: Path, checkout: Path) -> Iterator[Lab]:
         """Run a cluster in a new subdirectory, with the FLURM of `checkout`, which has a .venv."""
         (directory := Path(tempfile.mkdtemp(dir=directory))).chmod(0o755)
-        network = Network(directory, checkout, has_slurm=False, programs=checkout / ".venv" / "bin")
+        network = Network(directory, checkout, find_openssh(), has_slurm=False, programs=checkout / ".venv" / "bin")
         with contextlib.ExitStack() as stack:
             stack.enter_context(network.sandbox)
             lab = cls(network, counter, directory, load_program)

@@ -7,8 +7,8 @@ Membership requests go to `flurm.controller.ha.membership`.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from pathlib import Path
+from typing import Protocol
 
 import structlog
 
@@ -53,6 +53,11 @@ NOT_READY_INTERVAL_S = 0.02
 """Check more often while clients are not being served, so that service starts promptly."""
 
 log = structlog.get_logger(__name__)
+
+
+class _Monitor(Protocol):
+    def tick(self) -> None:
+        """Do one periodic check."""
 
 
 def peer_tls_files(config: Config) -> TlsFiles | None:
@@ -120,16 +125,16 @@ class Peering:
         readiness.tick()
         ServiceThread(
             "monitors whether this controller is ready for clients",
-            lambda: self._run_monitors([monitor.tick for monitor in monitors]),
+            lambda: self._run_monitors(monitors),
         ).start()
         if self._config.host_role is not None and (server := system.env.join_server) is not None:
             ServiceThread("places the voters", lambda: server.placement.run(self._closed)).start()
 
-    def _run_monitors(self, ticks: list[Callable[[], None]]) -> None:
+    def _run_monitors(self, monitors: tuple[_Monitor, ...]) -> None:
         """Poll each monitor periodically until `close` is called."""
         while not self._closed.wait(MONITOR_INTERVAL_S if self._listener.is_open else NOT_READY_INTERVAL_S):
-            for tick in ticks:
-                tick()
+            for monitor in monitors:
+                monitor.tick()
 
     def close(self) -> None:
         """Stop the monitors and close the peer connections."""

@@ -233,14 +233,14 @@ def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp
         flurm upgrade --rollback > /dev/null
         flurm eval 'scheduler.debug_job(77)'; flurm run echo back
         flurm reload actors.tracer
-        flurm eval 'log.set_module_level("actors.net", "debug")'
+        flurm eval 'log.set_module_level("actors.jobs", "debug")'
     """
     output = installed.run_script(script, tmp_path / "work")
     expected = ["No job has the number 77", "upgraded", "There is no job 77", "back", "tracer has not changed"]
     assert [fragment in line for fragment, line in zip(expected, output.splitlines(), strict=False)] == [True] * 5, (
         output
     )
-    assert "\nflurm.actors.net " in output
+    assert "\nflurm.actors.jobs " in output
 
 
 @pytest.mark.skipif(sys.executable != PYTHON, reason="the wheel was built for another Python than the checkout's")

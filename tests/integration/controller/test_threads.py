@@ -103,6 +103,6 @@ def test_daemons_start_no_unnamed_threads():
             calls = [node.func for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)]
             if any(ast.unparse(callee) in THREAD_CONSTRUCTORS for callee in calls):
                 paths.add(str(path.relative_to(SOURCE)))
-    assert {
-        path for path in paths if not path.startswith("flurm/cli/cluster/doctor/")
-    } <= allowed  # That is not a daemon.
+    short_programs = ("flurm/cli/cluster/doctor/", "flurm/cli/upgrades/", "flurm/node/venvs/build.py")
+    short_programs += ("flurm/node/directory_cleanup.py",)
+    assert {path for path in paths if not path.startswith(short_programs)} <= allowed

@@ -41,12 +41,12 @@ class FaultInjectingCluster(HaCluster):
         super().start(name, release_dir or Path(__file__).parents[2] / "support/faults/raising")
 
     def pids(self, name: str) -> dict[str, str]:
-        """Return the PIDs of a controller's running actors, by name."""
+        """Return the PIDs of a controller's running actors by name, except the read replica, which comes and goes."""
         pid_by_name, rows = {}, json.loads(self.flurm(f"tree --json --config {self.config_path(name)}"))
         while rows:
             row: dict[str, Any] = rows.pop()
             rows += row["children"]
-            if row["name"] and row["status"] == "running":
+            if row["name"] not in (None, "", "flurm_read_replica") and row["status"] == "running":
                 pid_by_name[row["name"]] = row["pid"]
         return pid_by_name
 

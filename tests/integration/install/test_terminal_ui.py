@@ -61,7 +61,8 @@ def test_tree_watch_fits_on_one_screen(config, tmp_path):
     terminal = run_in_terminal(config, tmp_path, "tree", "--watch")
     try:
         lines = terminal.expect("PROCESS", "flurm_sup", "flurm_replica_checker").strip().splitlines()
-        assert all(line.endswith(("MEMORY", "B")) for line in lines)
+        assert lines[0].startswith("PROCESS") and lines[0].endswith("MEMORY  DESCRIPTION")
+        assert all(line[: lines[0].index("  DESCRIPTION")].endswith("B") for line in lines[1:])
         terminal.press("C-c")
         wait_until(terminal.has_exited, 100)
     finally:
