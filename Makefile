@@ -28,11 +28,11 @@ CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
 
-$(READY): pyproject.toml .ci/setup-python
+$(READY): pyproject.toml .python-version .ci/setup-python
 	@.ci/setup-python $(VENV)
 	@touch $@ $(RUNS) $(NATIVE)
 
-$(RUNS): pyproject.toml .ci/setup-python
+$(RUNS): pyproject.toml .python-version .ci/setup-python
 	@.ci/setup-python $(VENV) observer
 	@touch $@ $(NATIVE)
 
@@ -67,8 +67,8 @@ unit: compiled ## run the unit tests, which need neither root nor system package
 test: compiled slurm ## run the standard test suite in parallel (WORKERS=4)
 	$(PY) -m pytest $(TOGETHER)
 
-$(PROGRAMS): tests/support/steps/programs.txt | $(READY)
-	$(PY) -m venv $(@D)
+$(PROGRAMS): tests/support/steps/programs.txt | $(READY)  # Ray has no build for Python 3.15
+	$(VENV)/bin/uv venv -q --clear --seed --python 3.14 $(@D)
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
@@ -84,13 +84,13 @@ $(PROVIDER): tests/support/web/provider/package.json | $(READY)
 	npm install --prefix $(@D) --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-$(TORCH): tests/support/faults/torch.txt | $(READY)  # PyPI has no CPU build, but pip's own configuration may offer one
+$(TORCH): tests/support/faults/torch.txt | $(READY)  # several gigabytes, with PyTorch's CUDA libraries
 	$(PY) -m venv $(@D)
-	$(@D)/bin/pip install -q -r $< || $(@D)/bin/pip install -q -r $< --index-url https://download.pytorch.org/whl/cpu
+	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
 $(WHEELS): tests/support/faults/wheels.txt | $(READY)
-	$(VENV)/bin/pip download -q -d $(@D) -r $< || $(VENV)/bin/pip download -q -d $(@D) -r $< --extra-index-url https://download.pytorch.org/whl/cpu
+	$(VENV)/bin/pip download -q -d $(@D) -r $<
 	@touch $@
 
 compose: | $(READY)  # Podman and Docker Compose

@@ -7,7 +7,7 @@ Errors: a rejection is a return value. An exception caused by a request is logge
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import Any
 
 import structlog
 
@@ -21,7 +21,7 @@ from flurm.core.outcome import is_administrator
 from flurm.core.records.enums import Refusal
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
-PartitionCommand: TypeAlias = c.CreatePartition | c.UpdatePartition | c.DeletePartition
+type PartitionCommand = c.CreatePartition | c.UpdatePartition | c.DeletePartition
 
 log = structlog.get_logger(__name__)
 

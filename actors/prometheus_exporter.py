@@ -18,7 +18,7 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import structlog
@@ -52,7 +52,6 @@ APP_MODULES = (
 )
 """A running application holds functions of these modules, so it must be recreated when they are upgraded."""
 DEFAULT_HOST = "127.0.0.1"
-_Opened = TypeVar("_Opened")
 
 log = structlog.get_logger(__name__)
 
@@ -160,7 +159,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         return {"addresses": state.addresses}
 
 
-def _try_listen(address: str, listen: Callable[[], _Opened]) -> _Opened | str:
+def _try_listen[Opened](address: str, listen: Callable[[], Opened]) -> Opened | str:
     """Return the result of `listen()`. On OSError, log it and return the reason as a string."""
     try:
         return listen()

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import structlog
@@ -80,7 +80,6 @@ A restart repeats that work, and one entry can cost a thousand times as much as 
 REPLAY_FACTOR_IN_COOLDOWN = 3
 """During a cooldown, the entries must also have taken this multiple of the last snapshot's cost."""
 
-T = TypeVar("T")
 log = structlog.get_logger(__name__)
 
 
@@ -226,7 +225,7 @@ class StateManager(GenServer[ControllerEnvironment]):
 
         return self._read_or_stop(build_and_check)
 
-    def _read_or_stop(self, read: Callable[[], T]) -> T:
+    def _read_or_stop[T](self, read: Callable[[], T]) -> T:
         """Return `read()`. Stop the controller and re-raise if the data needs a newer release.
 
         The controller could not apply any later entry either.

@@ -19,7 +19,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from flurm import api
 from flurm.api.handle import JobWaiter, OutputFollower, Stream
@@ -27,31 +27,29 @@ from flurm.api.job_refs import JobRef
 from flurm.client.job_monitor import poll_delays
 from flurm.util.threads import create_thread_pool
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _LINE_BATCH_SIZE = 10_000
 
 
-def _async_method(
-    method: Callable[Concatenate[Any, _P], _T],
-) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]]:
+def _async_method[**P, T](
+    method: Callable[Concatenate[Any, P], T],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Wrap a synchronous API method as a coroutine method that runs it on `self.blocking` in a thread."""
 
     @wraps(method)
-    async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Run the synchronous method in a thread, on the object in `self.blocking`, and return its result."""
         return await asyncio.to_thread(method, self.blocking, *args, **kwargs)
 
     return call
 
 
-def _async_submit(
-    method: Callable[Concatenate[Any, _P], api.Job],
-) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, Job]]:
+def _async_submit[**P](
+    method: Callable[Concatenate[Any, P], api.Job],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, Job]]:
     """Wrap a blocking submit method as a coroutine whose cancellation also cancels the job."""
 
     @wraps(method)
-    async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Job:
+    async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Job:
         """Submit a job from a thread and return its asyncio handle; if cancelled, cancel the job too."""
         future: Future[api.Job] = Future()
         try:
@@ -66,7 +64,7 @@ def _async_submit(
     return call
 
 
-def _run_into_future(future: Future[_T], work: Callable[[], _T]) -> None:
+def _run_into_future[T](future: Future[T], work: Callable[[], T]) -> None:
     """Run `work` and store its result or exception in `future`, unless that has been cancelled."""
     if future.set_running_or_notify_cancel():
         try:
@@ -213,15 +211,15 @@ class Cluster:
         """
         return Job(self.blocking.job(named))
 
-    async def map(
+    async def map[T](
         self,
-        function: Callable[..., _T],
+        function: Callable[..., T],
         /,
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int | None = 1,
         **options: Any,
-    ) -> list[_T]:
+    ) -> list[T]:
         """Call a function on the cluster for each input value, in parallel, and wait for the results.
 
         The arguments, result and exceptions are those of `flurm.map`. Cancelling this coroutine cancels the remote

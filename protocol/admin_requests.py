@@ -9,7 +9,7 @@ from typing import Any, ClassVar, TypedDict
 
 import msgspec
 
-from protocol.request import Reply, Request
+from protocol.request import Request
 
 PATH = "/control/request/"
 MAX_REQUEST_BYTES = 4 << 20
@@ -21,7 +21,7 @@ Report = dict[str, Any]
 """A JSON object that a command prints, as text or unchanged with --json."""
 
 
-class AdminRequest(msgspec.Struct, Request[Reply], forbid_unknown_fields=True):
+class AdminRequest[Reply](msgspec.Struct, Request[Reply], forbid_unknown_fields=True):
     """A request on the control socket. Its tag is its name, and the controller interrupts it after `time_limit_s`."""
 
     time_limit_s: ClassVar[float] = 10

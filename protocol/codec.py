@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from struct import error as StructError
-from typing import TypeVar
 
 import protocol.messages.empty_bodies  # noqa: F401  (registers the empty bodies)
 from protocol import compiler, messages, versions
@@ -21,7 +20,6 @@ from protocol.message_types import FORMER_NAMES
 from protocol.native_compiler import get_native_program
 from protocol.schema import BODIES, Record
 
-_R = TypeVar("_R", bound=Record)
 _MESSAGE_NAMES: dict[int, str] = {int(number): number.name for enum in (DbdMessageType, MessageType) for number in enum}
 _DECODE_ERRORS = (StructError, ValueError, IndexError, TypeError, OverflowError, MemoryError, RecursionError)
 _ENCODE_ERRORS = (StructError, ValueError, AttributeError, TypeError, OverflowError)
@@ -83,7 +81,7 @@ def pack(record: Record, version: int) -> bytes:
     return _pack(None, record, version)
 
 
-def unpack(record: type[_R], data: bytes | memoryview, version: int) -> _R:
+def unpack[R: Record](record: type[R], data: bytes | memoryview, version: int) -> R:
     """Decode a standalone record that must span all of `data`. Raises DecodeError."""
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
@@ -93,14 +91,14 @@ def unpack(record: type[_R], data: bytes | memoryview, version: int) -> _R:
     return value
 
 
-def unpack_at(record: type[_R], data: bytes, offset: int, version: int) -> tuple[_R, int]:
+def unpack_at[R: Record](record: type[R], data: bytes, offset: int, version: int) -> tuple[R, int]:
     """Decode the record at `offset` and return (record, end offset). Raises DecodeError."""
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
     return _unpack(None, record, data, offset, version)
 
 
-def iter_records(record: type[_R], data: bytes, offset: int, count: int, version: int) -> Iterator[_R]:
+def iter_records[R: Record](record: type[R], data: bytes, offset: int, count: int, version: int) -> Iterator[R]:
     """Decode `count` consecutive records one by one, starting at `offset`. Raises DecodeError."""
     program = get_native_program(record, version) if versions.is_supported(version) else None
     for _ in range(count):
@@ -130,7 +128,7 @@ def _pack(msg_type: int | None, record: Record, version: int) -> bytes:
     return bytes(out)
 
 
-def _unpack(msg_type: int | None, record: type[_R], data: bytes, offset: int, version: int) -> tuple[_R, int]:
+def _unpack[R: Record](msg_type: int | None, record: type[R], data: bytes, offset: int, version: int) -> tuple[R, int]:
     """Decode a record with the C extension, falling back to Python. Return (record, end offset)."""
     program = get_native_program(record, version)
     if program is not None and (result := program.unpack(data, offset)) is not None:

@@ -182,10 +182,7 @@ class CodecWriter:
 
     def translate_expression(self, text: str) -> str:
         """Rewrite a layout expression so that its field names refer to the generated code's variables."""
-        try:
-            tree = ast.parse(text, mode="eval")
-        except SystemError:  # Python 3.11 can fail if another thread is parsing, as a hot upgrade does.
-            tree = ast.parse(text, mode="eval")
+        tree = ast.parse(text, mode="eval")
         for node in ast.walk(tree):
             if not isinstance(node, ast.Name):
                 continue

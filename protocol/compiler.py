@@ -14,7 +14,7 @@ elements as bytes already encoded in the same version, so that cached encodings 
 from __future__ import annotations
 
 import linecache
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from struct import Struct
 from typing import Any, NamedTuple
 
@@ -100,7 +100,7 @@ def recover_partial_records(error: BaseException) -> list[tuple[type[Record], di
     return records
 
 
-def _decode_partial_run(label: Any, variables: dict[str, Any]) -> dict[str, Any]:
+def _decode_partial_run(label: Any, variables: Mapping[str, Any]) -> dict[str, Any]:
     """Decode the fields that still fit when a message ends within a run of fixed-width fields.
 
     `label` is the tuple of fields of the generated decoder's failed line, and `variables` holds that decoder's locals.
@@ -117,7 +117,7 @@ def _decode_partial_run(label: Any, variables: dict[str, Any]) -> dict[str, Any]
     return values
 
 
-def _find_failed_field(run: tuple[Field, ...], variables: dict[str, Any], offset: int | None) -> tuple[str, Any]:
+def _find_failed_field(run: tuple[Field, ...], variables: Mapping[str, Any], offset: int | None) -> tuple[str, Any]:
     """Return (name, offset) of the field at fault when coding several adjacent fields at once failed.
 
     `variables` holds the locals of the generated encoder or decoder.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import groupby
-from typing import TypeVar
 
 import msgspec
 
@@ -16,8 +15,6 @@ from protocol.constants import NO_VAL16
 from protocol.messages.common import StepId, UserIdentity
 from protocol.messages.credentials import CredentialBody
 from protocol.wire import Bits
-
-_T = TypeVar("_T")
 
 
 class NodeCores(msgspec.Struct, frozen=True):
@@ -104,7 +101,7 @@ def _copy_identity_fields(body: CredentialBody, identity: UserIdentity) -> None:
         setattr(body, name, getattr(identity, name))
 
 
-def _run_length_encode(values: Iterable[_T]) -> list[tuple[_T, int]]:
+def _run_length_encode[T](values: Iterable[T]) -> list[tuple[T, int]]:
     """Return (value, count) for each run of equal values."""
     return [(value, len(list(group))) for value, group in groupby(values)]
 

@@ -31,7 +31,7 @@ from protocol.messages.replies import ReturnCodeText
 from protocol.node_health import HealthChecks, HealthReport
 from protocol.quotas import QuotaRequest, QuotaStatus
 from protocol.read_batch import ReadBatch
-from protocol.request import Reply, Request, reply_type
+from protocol.request import Request, reply_type
 from protocol.run_messages import RunReport, TimeLeft
 from protocol.schema import Record
 
@@ -297,7 +297,7 @@ def decode_request(row: Extension, record: ForwardData) -> Any:
     return row.request(**fields)
 
 
-def encode_node_reply(request: Request[Reply], reply: Reply) -> tuple[MessageType, ForwardData]:
+def encode_node_reply[Reply](request: Request[Reply], reply: Reply) -> tuple[MessageType, ForwardData]:
     """Return the controller's reply to a node's request about leases or a run, which repeats its address."""
     data = msgspec.json.encode(reply)
     return MessageType.REQUEST_FORWARD_DATA, ForwardData(_BY_CLASS[type(request)].address, len(data), data)
@@ -308,7 +308,7 @@ def encode_reply(reply: object) -> tuple[MessageType, BatchScript]:
     return MessageType.RESPONSE_BATCH_SCRIPT, BatchScript(msgspec.json.encode(reply).decode())
 
 
-def decode_reply(request: Request[Reply], body: object) -> Reply:
+def decode_reply[Reply](request: Request[Reply], body: object) -> Reply:
     """Return the reply to a request from the body of a successful response. Raises DecodeError."""
     kind: Any = reply_type(type(request))
     reply: Any

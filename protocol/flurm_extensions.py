@@ -78,7 +78,7 @@ class BatchCompletionInfo(NamedTuple):
         )
 
     @classmethod
-    def from_wire(cls, value: int) -> "BatchCompletionInfo":
+    def from_wire(cls, value: int) -> BatchCompletionInfo:
         """Decode a `user_id` field. An ordinary uid gives the default values."""
         if (magic := value & ~(_CLEANED_UP | _RUN_MASK)) not in _CAUSE_BY_MAGIC:
             return cls()

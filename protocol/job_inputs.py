@@ -6,7 +6,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Sequence
 from itertools import permutations
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 NAME_PATTERN = "[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}"
 NAME_RULE = "a name has up to 64 letters, digits, dots, dashes and underscores, and starts with no dot or dash"
@@ -43,9 +43,6 @@ class _Version(Protocol):
     def name(self) -> str: ...
     @property
     def number(self) -> int: ...
-
-
-_V = TypeVar("_V", bound=_Version)
 
 
 def parse_data_ref(text: str) -> DataRef:
@@ -88,7 +85,7 @@ def input_paths(data: Sequence[DataRef], files: Sequence[JobPath]) -> list[str]:
     return paths
 
 
-def choose_version(visible: Iterable[_V], ref: DataRef, user: str) -> _V:
+def choose_version[V: _Version](visible: Iterable[V], ref: DataRef, user: str) -> V:
     """Return the version that a user means. The user's own data set hides shared ones. Raises ValueError."""
     named = [each for each in visible if each.name == ref.name and ref.owner in ("", each.owner)]
     # An own upload that is incomplete must not give way to someone else's files.

@@ -85,7 +85,7 @@ def _compile_program(record: type[Record], version: int) -> Program | None:
             record, fields, tuple(_ProgramBuilder(record, version).compile_block(entries, set())), _yield_gil
         )
         return program
-    except (_UnsupportedLayoutError, ValueError):
+    except _UnsupportedLayoutError, ValueError:
         return None
 
 

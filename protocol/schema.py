@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from enum import Enum
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -235,13 +235,11 @@ EXPRESSION_NAMES: dict[str, Any] = {
 BODIES: dict[int, type[Record] | None] = {}
 """Body class by message type. None means that the body is empty."""
 
-_R = TypeVar("_R", bound=type[Record])
 
-
-def message(*msg_types: MessageType | DbdMessageType) -> Callable[[_R], _R]:
+def message[R: type[Record]](*msg_types: MessageType | DbdMessageType) -> Callable[[R], R]:
     """Return a class decorator that registers a record as the body of the given message types."""
 
-    def register(record: _R) -> _R:
+    def register(record: R) -> R:
         """Register `record` as the body class of each of the message types, and return it."""
         for msg_type in msg_types:
             assert msg_type not in BODIES, f"message type {msg_type!r} has two bodies defined"

@@ -103,7 +103,7 @@ def pytest_runtest_setup() -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Fail an unmarked test if it, or one of its fixtures, used an old machine version."""
     yield
     if version_guard.uses and not item.get_closest_marker(version_guard.MARKER):

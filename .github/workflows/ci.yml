@@ -17,16 +17,13 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: debian:12
+      image: python:3.15-bookworm
       # The tests create namespaces, mounts and cgroups, and need a PID 1 that reaps orphaned processes.
       # Their overlay mounts need directories that are not on the container's own overlay file system.
       options: --privileged --init --volume /tmp --volume /var/tmp
     steps:
-      - name: Install Git and Python
-        run: |
-          apt-get -qq update
-          apt-get -qq install -y --no-install-recommends ca-certificates git python3
-          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Trust the checkout
+        run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # The upgrade tests run earlier commits.

@@ -48,7 +48,7 @@ def run_python(code: str, variables: dict[str, object]) -> tuple[int, int]:
     with open(OUT, "w") as out, open(ERR, "w") as err, contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         try:
             exec(code, {"flurm": flurm, **variables})
-        except (Exception, KeyboardInterrupt):
+        except Exception, KeyboardInterrupt:
             traceback.print_exc()
             return 1, 0
     return 0, 0

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from bench.load import BenchError
 from bench.node_faults.cluster import Cluster
@@ -19,7 +18,6 @@ from bench.node_faults.scoring import Line, Recovery, Result, find_start, score_
 from bench.node_faults.sides import SIDES
 
 START_TIMEOUT_S = 180
-T = TypeVar("T")
 
 
 async def measure(plan: Plan, sides: Sequence[str], output: Path | None = None) -> dict[str, Result]:
@@ -103,7 +101,7 @@ async def _wait_for_start(cluster: Cluster, job: Job, after_run: int, end_s: flo
     return await _poll(lambda: find_start(cluster.read_log(job.name), after_run), end_s)
 
 
-async def _poll(check: Callable[[], T], end_s: float) -> T | None:
+async def _poll[T](check: Callable[[], T], end_s: float) -> T | None:
     while time.time() < end_s:
         if value := await asyncio.to_thread(check):
             return value

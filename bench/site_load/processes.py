@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import select
 import shlex
 import subprocess
@@ -18,6 +17,7 @@ from typing import NamedTuple
 import psutil
 
 from bench.site_load.site import FIRST_UID, USERS_GID
+from flurm.portable import syscalls
 
 _THREADS = ThreadPoolExecutor(1024)  # One for each running command, so that a slow command delays no other.
 
@@ -63,7 +63,7 @@ def _run(command: str, timeout_s: float, env: dict[str, str] | None, capture: bo
 
 def _wait_for_exit(pid: int, timeout_s: float) -> bool:
     # Popen.wait polls if it has a timeout, which would add up to 50 ms.
-    with open(os.pidfd_open(pid), "rb", buffering=0) as pidfd:
+    with open(syscalls.pidfd_open(pid), "rb", buffering=0) as pidfd:
         poller = select.poll()
         poller.register(pidfd, select.POLLIN)
         return bool(poller.poll(timeout_s * 1000))

@@ -259,7 +259,7 @@ class Outbox:
         """Load the Raft index up to which accounting events were delivered, or 0 if it is unreadable."""
         try:
             return int(zlib.decompress(self._delivered_file.read_bytes()))
-        except (OSError, zlib.error, ValueError):
+        except OSError, zlib.error, ValueError:
             return 0  # an index that is too low only means that more members must be asked about a gap
 
     def _save_delivered_index(self) -> None:

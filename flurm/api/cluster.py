@@ -6,7 +6,7 @@ import os
 import pwd
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.api.connecting import connected
 from flurm.api.errors import Error, Unreachable, translate_errors
@@ -27,8 +27,6 @@ from protocol import state_filters
 from protocol.constants import ShowFlag
 
 __all__ = ["Cluster"]
-
-_T = TypeVar("_T")
 
 
 class Cluster:
@@ -261,15 +259,15 @@ class Cluster:
         if failures:
             raise failures[0]
 
-    def map(
+    def map[T](
         self,
-        function: Callable[..., _T],
+        function: Callable[..., T],
         /,
         *iterables: Iterable[Any],
         timeout: float | None = None,
         chunksize: int | None = 1,
         **options: Any,
-    ) -> list[_T]:
+    ) -> list[T]:
         """Call a function on the cluster for each input value, in parallel, and wait for the results.
 
         If a call raises an exception, `map` cancels the remaining calls and raises that exception, with the remote

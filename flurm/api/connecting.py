@@ -6,7 +6,7 @@ import os
 import socket
 import time
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from flurm.api.errors import Error, Unreachable
 from flurm.client.connection import VERSION, client_from_config
@@ -24,7 +24,6 @@ CACHE_TTL_S = 5.0
 """How long a configuration is reused before it is read again."""
 MAX_CACHED_CONNECTIONS = 16
 _CACHE_KEY_VARIABLES = ("FLURM_CONF", "SLURM_CONF", "SLURM_JWT", "XDG_STATE_HOME", "HOME", "FLURM_CLUSTER")
-_R = TypeVar("_R", bound=Record)
 
 _cache: dict[tuple[object, ...], Connection] = {}
 
@@ -57,9 +56,9 @@ class Connection(NegotiatingClient):
         """Pickle only the file path, with no key or token. The loading process uses its own credentials."""
         return connected, (self.file,)
 
-    def fetch(
-        self, expected: type[_R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
-    ) -> _R:
+    def fetch[R: Record](
+        self, expected: type[R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
+    ) -> R:
         """Send a request and return its reply body, leaving strings unchanged even on a terminal.
 
         Raises Error if the reply does not have the expected type.

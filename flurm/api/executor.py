@@ -15,7 +15,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -46,8 +46,6 @@ _SINGLE_JOB_OPTIONS = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
 _state_dirs: weakref.WeakKeyDictionary[WorkerPool, Path] = weakref.WeakKeyDictionary()
 """The state directory of the cluster of each worker pool in this process."""
 os.register_at_fork(after_in_child=_state_dirs.clear)
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class AnyCluster(Protocol):
@@ -165,7 +163,7 @@ class Executor(concurrent.futures.Executor):
         """The executor's pending and running worker jobs. Their output contains anything that the calls print."""
         return self._pool.jobs
 
-    def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queue one function call. The function and arguments are pickled now, so pickling errors are raised here.
 
         Args:
@@ -187,9 +185,14 @@ class Executor(concurrent.futures.Executor):
         self._pool.add(call)
         return call.future
 
-    def map(
-        self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = 1
-    ) -> Iterator[_T]:
+    def map[T](
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int | None = 1,
+        buffersize: int | None = None,
+    ) -> Iterator[T]:
         """Queue one function call for each input value.
 
         Args:
@@ -197,6 +200,7 @@ class Executor(concurrent.futures.Executor):
             *iterables: One iterable of values for each argument of the function.
             timeout: The maximum number of seconds to wait for all results, or `None` for no limit.
             chunksize: The number of calls to send to a worker at a time.
+            buffersize: The number of chunks to queue ahead of the results that have been read, or `None` for all.
 
         Returns:
             An iterator over the results in input order. It raises a call's exception on reaching that call, and
@@ -206,11 +210,10 @@ class Executor(concurrent.futures.Executor):
             raise TypeError("map() requires at least one iterable of arguments")
         check_timeout(timeout)
         if (size := 1 if chunksize is None else require_int("chunksize", chunksize, 1)) == 1:
-            return super().map(_pickle_function(fn), *iterables, timeout=timeout)
-        values = zip(*iterables, strict=False)
-        chunks = iter(lambda: list(itertools.islice(values, size)), [])
+            return super().map(_pickle_function(fn), *iterables, timeout=timeout, buffersize=buffersize)
+        chunks = itertools.batched(zip(*iterables, strict=False), size, strict=False)
         run_chunk = _pickle_function(lambda chunk: [fn(*args) for args in chunk])
-        return itertools.chain.from_iterable(super().map(run_chunk, chunks, timeout=timeout))
+        return itertools.chain.from_iterable(super().map(run_chunk, chunks, timeout=timeout, buffersize=buffersize))
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Stop accepting calls, and end the worker jobs once the queued calls have finished.

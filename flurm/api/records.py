@@ -76,15 +76,10 @@ class JobInfo:
         """Return the job ID in Slurm's notation, such as `12` or `12_3`."""
         return str(self.id) if self.task_id is None else f"{self.id}_{self.task_id}"
 
-
-def _restore_job_info(info: JobInfo, state: list[object]) -> None:
-    """Unpickle a JobInfo, using the defaults of fields that its release did not have."""
-    for index, field in enumerate(fields(info)):
-        object.__setattr__(info, field.name, state[index] if index < len(state) else field.default)
-
-
-# In early versions of Python 3.11, `dataclass` overwrites a method that is defined in the class.
-JobInfo.__setstate__ = _restore_job_info  # type: ignore[attr-defined]
+    def __setstate__(self, state: list[object]) -> None:
+        """Unpickle a JobInfo, using the defaults of fields that its release did not have."""
+        for index, field in enumerate(fields(self)):
+            object.__setattr__(self, field.name, state[index] if index < len(state) else field.default)
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,7 +87,7 @@ class WorkerListener:
                 background_thread(
                     "sends calls to a worker", partial(self._handle_connection, self._listener.accept()[0])
                 ).start()
-            except (OSError, RuntimeError):  # Out of descriptors or threads until a connection ends.
+            except OSError, RuntimeError:  # Out of descriptors or threads until a connection ends.
                 self._handshake_slots.release()
                 time.sleep(0.1 * self._is_open)
 

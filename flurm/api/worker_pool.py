@@ -178,7 +178,7 @@ class WorkerPool:
                 function = b"" if call.function is sent_function else call.function
                 channel.send(b"" if path == sent_path else path, function, call.arguments)
                 reply = channel.receive(), channel.receive()
-            except (OSError, MemoryError):
+            except OSError, MemoryError:
                 self._handle_lost_call(call, worker_job)
                 return
             finally:

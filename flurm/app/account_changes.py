@@ -12,7 +12,7 @@ import pwd
 import subprocess
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import structlog
@@ -33,7 +33,6 @@ _REMOVE_KEY = """umask 077; [ -f .ssh/authorized_keys ] || exit 0; cd .ssh
 grep -vxF -- "$1" authorized_keys > authorized_keys.$$ || [ $? = 1 ]
 mv authorized_keys.$$ authorized_keys"""
 
-_T = TypeVar("_T")
 
 log = structlog.get_logger(__name__)
 
@@ -161,7 +160,7 @@ class AccountChanges:
         write_atomically(self._path, [msgspec.json.encode(self._records), b"\n"], 0o600)
 
 
-def _find(look_up: Callable[[Any], _T], key: str | int) -> _T | None:
+def _find[T](look_up: Callable[[Any], T], key: str | int) -> T | None:
     try:
         return look_up(key)
     except KeyError:

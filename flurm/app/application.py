@@ -68,7 +68,7 @@ from flurm.slurm.name_service import set_lifetimes
 from flurm.storage.layout import Store
 from flurm.upgrade.catalog import running_version
 from flurm.util import inherited_fds
-from flurm.util.threads import rename_current_thread
+from flurm.util.threads import adopt_current_thread
 from protocol.auth import Authenticator, Signer, sack
 from supervisors import stall_rules
 
@@ -373,7 +373,7 @@ class Application:
 
     def wait(self) -> str:
         """Run the watchdog until a stop is requested or the controller fails, and return the reason."""
-        rename_current_thread("waits for a shutdown request")
+        adopt_current_thread("waits for a shutdown request")
         assert self.system is not None
         watchdog = self.system.env.watchdog = create_watchdog(self.system, stall_rules.CONTROLLER)
         while not watchdog.wait(self._stop):

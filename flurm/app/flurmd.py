@@ -53,7 +53,7 @@ from flurm.slurm.name_service import current_user_name, uid_and_gid
 from flurm.util import inherited_fds
 from flurm.util.log_levels import LEVELS
 from flurm.util.os_errors import describe_error, is_resource_exhausted
-from flurm.util.threads import background_thread, rename_current_thread
+from flurm.util.threads import adopt_current_thread, background_thread
 from flurm.watchdog.monitor import Watchdog
 from protocol.auth import Authenticator, MungeKey, Signer, sack
 from protocol.messages import ConfigResponse
@@ -227,7 +227,7 @@ class NodeDaemon:
 
         A tree that failed from a resource shortage is restarted instead.
         """
-        rename_current_thread("waits for a shutdown request")
+        adopt_current_thread("waits for a shutdown request")
         assert self.system is not None
         watchdog = Watchdog(self.system, stall_rules.FLURMD)
         while not watchdog.wait(self._stop, 0.5):

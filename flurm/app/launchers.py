@@ -91,7 +91,7 @@ def is_foreign_program(path: Path) -> bool:
     try:
         with path.open("rb") as file:
             return b"flurm.cli." not in file.read(4096)
-    except (PermissionError, IsADirectoryError):
+    except PermissionError, IsADirectoryError:
         return True
 
 

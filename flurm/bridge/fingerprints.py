@@ -70,15 +70,25 @@ def compute_fingerprint(command: Configure, config: Config) -> Fingerprint:
     return Fingerprint(portable, portable, definitions, _digest(settings), shared_digest(config), _release_id())
 
 
-def portable_digest(settings: Settings, config: Config) -> str:
+def portable_digest(settings: Settings, config: Config, never_omitted: tuple[str, ...] = ()) -> str:
     """Hash the settings, nodes and partitions exactly as FLURM release 95a7e4d2 does.
 
     Every field added since is ignored. The result must never change: a leader of that release discards run-time changes
     if it computes another value.
     """
     partitions = tuple(_with_old_default_time(config, partition) for partition in config.partitions)
-    v2_fields = as_encoded_by_version_2((settings, config.nodes, partitions))
+    v2_fields = as_encoded_by_version_2((settings, config.nodes, partitions), never_omitted)
     return hashlib.sha256(msgspec.json.encode(v2_fields)).hexdigest()
+
+
+def has_portable_digest(settings: Settings, config: Config, digest: str) -> bool:
+    """Return whether `digest` is the portable digest of this configuration, as any version of Python computed it.
+
+    The encoder omits a field that holds the very same object as its default. Python shares the integers from 257 to
+    1,024 only since 3.15, so two defaults used to be part of the digest.
+    """
+    variants = ((), ("max_array_size", "min_job_age_s"))
+    return any(portable_digest(settings, config, never_omitted) == digest for never_omitted in variants)
 
 
 def _with_old_default_time(config: Config, partition: PartitionConfig) -> PartitionConfig:

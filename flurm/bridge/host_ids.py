@@ -8,7 +8,7 @@ the client, so the node translates those (`flurm.node.daemon.job_user`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -24,7 +24,6 @@ from protocol.constants import MessageType
 from protocol.job_listing import HEADER
 from protocol.schema import Record
 
-_R = TypeVar("_R")
 _Convert = Callable[[int], int]
 _CHUNK_RECORDS = 128
 
@@ -95,12 +94,12 @@ def view_of(sender: Identity) -> HostView:
     return directory.index.view(origin.host, (sender.uid, origin.uid), (sender.gid, origin.gid))
 
 
-def to_cluster(record: _R, view: HostView) -> _R:
+def to_cluster[R](record: R, view: HostView) -> R:
     """Return a request with cluster ids in place of its host's."""
     return record if view is SAME_IDS else _translate(record, view.uids.to_cluster, view.gids.to_cluster)
 
 
-def to_host(record: _R, view: HostView) -> _R:
+def to_host[R](record: R, view: HostView) -> R:
     """Return a reply with the ids of the client's host. The record itself may be cached, and stays as it is."""
     return _translate(record, view.uids.to_host, view.gids.to_host) if view.differs else record
 

@@ -6,6 +6,7 @@ newer fields out of `Configure` during a rolling upgrade. Adding a machine versi
 
 from __future__ import annotations
 
+from itertools import repeat
 from typing import Any
 
 import msgspec
@@ -134,9 +135,9 @@ def newer_fields_in(records: tuple[Node, ...] | tuple[Partition, ...]) -> set[st
     return {field.name for field in newer if any(getattr(record, field.name) != field.default for record in records)}
 
 
-def as_encoded_by_version_2(value: Any) -> Any:
+def as_encoded_by_version_2(value: Any, never_omitted: tuple[str, ...] = ()) -> Any:
     """Convert records to the lists and dictionaries that FLURM release 95a7e4d2 would encode."""
-    return _keep_version_2_fields(value, msgspec.to_builtins(value))
+    return _keep_version_2_fields(value, msgspec.to_builtins(value), never_omitted)
 
 
 def _without_later_fields(value: Any, known: dict[type, dict[str, str]]) -> Any:
@@ -146,15 +147,16 @@ def _without_later_fields(value: Any, known: dict[type, dict[str, str]]) -> Any:
     return tuple([_without_later_fields(item, known) for item in value]) if record is tuple else value
 
 
-def _keep_version_2_fields(value: Any, encoded: Any) -> Any:
+def _keep_version_2_fields(value: Any, encoded: Any, never_omitted: tuple[str, ...]) -> Any:
     """Return `encoded` with only the configuration fields that state machine version 2 knows.
 
     `encoded` is `value` converted to lists and dictionaries. Fields come out in version 2's order.
     """
     if (record := type(value)) in _VERSION_2:
+        fields = ((stored, getattr(value, name)) for stored, name in _VERSION_2_FIELDS[record].items())
         return {
-            stored: _keep_version_2_fields(getattr(value, name), encoded[stored])
-            for stored, name in _VERSION_2_FIELDS[record].items()
-            if stored in encoded
+            stored: _keep_version_2_fields(field, encoded.get(stored, field), never_omitted)
+            for stored, field in fields
+            if stored in encoded or stored in never_omitted
         }
-    return list(map(_keep_version_2_fields, value, encoded)) if record is tuple else encoded
+    return list(map(_keep_version_2_fields, value, encoded, repeat(never_omitted))) if record is tuple else encoded

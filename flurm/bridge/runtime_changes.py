@@ -7,12 +7,11 @@ fingerprints, the generation, so the leader decides here and proposes a command 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from flurm.bridge import configure
-from flurm.bridge.fingerprints import Fingerprint, portable_digest
+from flurm.bridge.fingerprints import Fingerprint, has_portable_digest
 from flurm.config.reconfigure import config_mtime_s
 from flurm.config.records import Config, PartitionConfig
 from flurm.core.commands import Configure
@@ -20,8 +19,6 @@ from flurm.core.configuration import CONFIGURED_NODE_FIELDS
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
-
-R = TypeVar("R", Node, Partition)
 
 _IGNORED_BY_FIRST_RELEASE = frozenset({
     "bcast_address", "cpu_bind", "system_cores", "system_memory_mib", "max_cpus_per_socket", "node_sets",
@@ -77,10 +74,10 @@ def _is_edited(command: Configure, config: Config, cluster: Cluster) -> bool:
         return new.definitions != stored.definitions or (
             new.settings != stored.settings and new.shared != stored.shared
         )
-    if new.definitions == stored.definitions or new.portable == stored.portable:
+    if new.definitions == stored.definitions or has_portable_digest(command.settings, config, stored.portable):
         return False
     # Another release may derive other settings from the same files, so hash the settings that it has stored.
-    return portable_digest(_stored_settings(command, cluster), config) != stored.portable
+    return not has_portable_digest(_stored_settings(command, cluster), config, stored.portable)
 
 
 def _stored_settings(command: Configure, cluster: Cluster) -> Settings:
@@ -100,7 +97,7 @@ def _from_first_release(command: Configure, config: Config, cluster: Cluster) ->
     stored = Fingerprint.parse(cluster.fingerprint)
     variants = _first_release_variants(config)
     old_config = next(
-        (variant for variant in variants if portable_digest(cluster.settings, variant) == stored.portable), None
+        (variant for variant in variants if has_portable_digest(cluster.settings, variant, stored.portable)), None
     )
     node_fields: Iterable[str] = CONFIGURED_NODE_FIELDS
     if old_config is None:
@@ -122,7 +119,7 @@ def _from_first_release(command: Configure, config: Config, cluster: Cluster) ->
     return command.with_(nodes=nodes, partitions=tuple(partitions.values()), keep_changes=is_new_generation)
 
 
-def _merge(before: R, now: R, stored: R, fields: Iterable[str]) -> R:
+def _merge[R: (Node, Partition)](before: R, now: R, stored: R, fields: Iterable[str]) -> R:
     """Return a node or partition as it is configured `now`, keeping its run-time changes.
 
     One of `fields` was changed at run time if its `stored` value differs from the one configured `before`. Fields that

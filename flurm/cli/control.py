@@ -13,13 +13,13 @@ from flurm.cli.common import NotRunningError, UnknownRequestError, control_reque
 from flurm.config import Config
 from flurm.console.formatting import format_value
 from protocol import admin_requests as admin
-from protocol.request import Reply, reply_type
+from protocol.request import reply_type
 
 RESPONSE_MARGIN_S = 5.0
 """How much longer than the controller's time limit a command waits, so that it gets the controller's own error."""
 
 
-def ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
+def ask[Reply](config: Config, request: admin.AdminRequest[Reply]) -> Reply:
     """Send a request to the local controller and return its reply.
 
     An automatic host that runs no controller at present sends it to the leader instead.
@@ -46,7 +46,7 @@ def ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
     return msgspec.convert(response["value"], reply_type(type(request)))
 
 
-def ask_and_print(
+def ask_and_print[Reply](
     config: Config,
     request: admin.AdminRequest[Reply],
     as_json: bool = False,

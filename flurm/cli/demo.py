@@ -61,7 +61,7 @@ def _run_demo(keep_running: bool) -> int:
         print(f"$ flurm stop\n{stopped.stdout}", end="", flush=True)
     if succeeded and not keep_running:
         print("\n`make run` starts the same cluster and keeps it running, so that you can open its web UI.")
-        print("`make demo-failover` demonstrates a controller failover. `pipx install .` installs the `flurm` command.")
+        print("`make demo-failover` demonstrates a controller failover. README.md says how to install FLURM.")
     return 0 if succeeded else 1
 
 

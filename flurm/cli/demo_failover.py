@@ -17,7 +17,6 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import click
 
@@ -60,7 +59,6 @@ raft_certificate = "tls/{name}/cert.pem"
 raft_key = "tls/{name}/key.pem"
 nodes = [{{ name = "{node}", address = "127.0.0.1", port = {node_port}, cpus = {cpus}, memory = 256 }}]
 """
-_T = TypeVar("_T")
 
 
 class DemoError(Exception):
@@ -124,7 +122,7 @@ class DemoCluster:
             print(f"$ {line}\n{result.stdout}", end="", flush=True)
         return result.stdout
 
-    def wait_for(self, description: str, check: Callable[[], _T | None]) -> _T:
+    def wait_for[T](self, description: str, check: Callable[[], T | None]) -> T:
         """Poll `check` and return its first true result. Raise DemoError on a timeout or if a daemon exits."""
         deadline_s = time.monotonic() + TIMEOUT_S
         while not (result := check()):

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple, TypeVar
-
-_T = TypeVar("_T")
+from typing import NamedTuple
 
 
 class Keyword(NamedTuple):
@@ -34,7 +32,7 @@ def primary_keywords(*tables: Iterable[str]) -> list[str]:
     return [next(parse_keywords(text)).full for table in tables for text in table]
 
 
-def lookup_keyword(typed: str, table: Mapping[str, _T]) -> tuple[str, _T] | None:
+def lookup_keyword[T](typed: str, table: Mapping[str, T]) -> tuple[str, T] | None:
     """Return (full keyword, value) for the first table entry that `typed` abbreviates, or None.
 
     Each key lists keywords such as `TimeL[imit]`, with the optional letters in brackets. A shorter prefix also matches
@@ -49,7 +47,7 @@ def lookup_keyword(typed: str, table: Mapping[str, _T]) -> tuple[str, _T] | None
     )
 
 
-def _match_unique_prefix(typed: str, known: Iterable[tuple[str, _T]]) -> tuple[str, _T] | None:
+def _match_unique_prefix[T](typed: str, known: Iterable[tuple[str, T]]) -> tuple[str, T] | None:
     """Return the only entry that starts with `typed` (at least three letters), or None."""
     matches = [
         entry for entry in known if len(typed) >= _MIN_PREFIX_LENGTH and entry[0].lower().startswith(typed.lower())

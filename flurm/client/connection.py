@@ -19,7 +19,7 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import protocol.auth.jwt as jwt
 import protocol.messages.credentials as credential_messages
@@ -51,8 +51,6 @@ if TYPE_CHECKING:
     from flurm.client.remote.session import Session
     from flurm.client.remote.store import StoredLogin
     from flurm.net.gateway_client import GatewayClient
-
-_R = TypeVar("_R", bound=Record)
 
 
 VERSION = Version.V22_05
@@ -282,9 +280,9 @@ class ControllerClient:
             cause = "the token has expired or belongs to another cluster; unset SLURM_JWT or get a new token"
         return f"rejected the credential created with {self._credential_source}: {cause}"
 
-    def fetch(
-        self, expected: type[_R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
-    ) -> _R:
+    def fetch[R: Record](
+        self, expected: type[R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
+    ) -> R:
         """Send a request and return its response, raising RpcError unless it has the `expected` type.
 
         If stdout is a terminal, control characters in the response's strings are escaped.

@@ -110,7 +110,7 @@ def _describe_directory_copies(
 ) -> list[str]:
     try:
         places = {place.rank: place for place in ask(controller.request, GetJobCopies(job.job_id)).directories}
-    except (CommandError, RpcError):  # The job is another user's, or the controller makes no copies.
+    except CommandError, RpcError:  # The job is another user's, or the controller makes no copies.
         return []
     nodes = list(dict.fromkeys(filter(None, [job.batch_host, *expand(job.nodes or "")])))
     origins = {rank: place.node for rank, place in places.items()} or dict(enumerate(nodes))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from functools import wraps
 
 from protocol.errno import Errno, errno_text
 
@@ -61,18 +61,22 @@ class NotConfiguredError(Exception):
     """The configuration or key is missing. The message explains how to fix it."""
 
 
-@contextmanager
-def exit_status_overrides() -> Iterator[None]:
-    """Apply SLURM_EXIT_ERROR or SLURM_EXIT_IMMEDIATE to a CommandError raised in the block.
+def exit_status_overrides[**P](command: Callable[P, int]) -> Callable[P, int]:
+    """Apply SLURM_EXIT_ERROR or SLURM_EXIT_IMMEDIATE to a CommandError that the decorated function raises.
 
     They let a caller distinguish a failure of the command, or a lack of free resources, from a failure of the user's
     program.
     """
-    try:
-        yield
-    except CommandError as error:
-        is_busy = isinstance(error.__cause__, RpcError) and error.__cause__.number == Errno.ESLURM_NODES_BUSY
-        override = os.environ.get("SLURM_EXIT_IMMEDIATE" if is_busy else "SLURM_EXIT_ERROR", "")
-        if override.isdecimal() and 0 < int(override[:4]) < 256 and error.status in (1, 255):
-            error.status = int(override)
-        raise
+
+    @wraps(command)
+    def run(*args: P.args, **kwargs: P.kwargs) -> int:
+        try:
+            return command(*args, **kwargs)
+        except CommandError as error:
+            is_busy = isinstance(error.__cause__, RpcError) and error.__cause__.number == Errno.ESLURM_NODES_BUSY
+            override = os.environ.get("SLURM_EXIT_IMMEDIATE" if is_busy else "SLURM_EXIT_ERROR", "")
+            if override.isdecimal() and 0 < int(override[:4]) < 256 and error.status in (1, 255):
+                error.status = int(override)
+            raise
+
+    return run

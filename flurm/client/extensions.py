@@ -10,14 +10,14 @@ from protocol import extensions
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError
-from protocol.request import Reply, Request
+from protocol.request import Request
 from protocol.schema import Record
 
 SendRequest = Callable[[MessageType, Record], object]
 """A function such as `ControllerClient.request`, which returns the body of the response or raises for an error."""
 
 
-def ask(send: SendRequest, request: Request[Reply]) -> Reply:
+def ask[Reply](send: SendRequest, request: Request[Reply]) -> Reply:
     """Send a request and return its reply. Raises RpcError, or CommandError if the controller does not know it."""
     try:
         return extensions.decode_reply(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -20,7 +19,6 @@ from protocol.messages.accounting import DbCluster
 from protocol.messages.common import SelectedStep
 from protocol.messages.job_info import JobIdRequest, JobInfo, JobInfoResponse
 
-T = TypeVar("T")
 _DRAIN, _REMOVE = 16, 32
 _ACTIVE, _INACTIVE = FederationState.ACTIVE, FederationState.INACTIVE
 STATES = {
@@ -45,7 +43,7 @@ def format_federation_state(state: int) -> str:
     return next((name for name, value in STATES.items() if value == base_state), "?")
 
 
-def query_members(
+def query_members[T](
     members: Sequence[ControllerClient], load: Callable[[ControllerClient], T]
 ) -> list[tuple[ControllerClient, T]]:
     """Call `load` on all federation members concurrently and return (member, result) pairs.

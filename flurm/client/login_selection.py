@@ -30,6 +30,6 @@ def selected_login() -> str | None:
         try:
             with open(f"{logins_directory()}/{SELECTION_FILE}", errors="replace") as file:
                 name = file.read(256).strip()
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return None
     return None if name in ("", LOCAL) else name

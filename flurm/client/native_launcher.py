@@ -69,7 +69,7 @@ def hand_over() -> None:
         launcher = [PROGRAM, sys.executable, f"-{letters}" if "P" in letters else f"-P{letters}"]
         if not is_srun:
             os.execve(PROGRAM, [*launcher, FRESH_CODE, *sys.argv], environment)  # noqa: S606
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     from flurm.client import srun_proxy
 

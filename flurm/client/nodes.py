@@ -62,7 +62,7 @@ def find_holders(controller: ControllerClient, node: str) -> Holders:
         return Holders()
     try:
         return ask(controller.request, FindHolders(node))
-    except (CommandError, RpcError):
+    except CommandError, RpcError:
         return Holders()
 
 

@@ -13,7 +13,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -36,7 +36,6 @@ MAX_FETCH_BYTES, MAX_CONCURRENT_NODES = 32 << 20, 8
 MAX_AGE_S, CONNECT_TIMEOUT_S = 30.0, 5.0
 _UNREACHABLE = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
 
-T = TypeVar("T")
 NodeRequest = Request[Any] | JobOutputRequest
 
 
@@ -63,7 +62,7 @@ class ReadAhead:
         self._window, self._next_window = self._next_window, min(2 * self._next_window, MAX_WINDOW)
         return self._window
 
-    def windows(self, tasks: Sequence[T]) -> Iterator[Sequence[T]]:
+    def windows[T](self, tasks: Sequence[T]) -> Iterator[Sequence[T]]:
         """Yield the tasks window by window."""
         start = 0
         while start < len(tasks):
@@ -96,7 +95,7 @@ class ReadAhead:
         """Return whether a node has failed to answer in this window."""
         return node in self._off
 
-    def remember(self, key: Hashable, find: Callable[[], T]) -> T:
+    def remember[T](self, key: Hashable, find: Callable[[], T]) -> T:
         """Return the result of `find`, which is called once for each key and window."""
         facts = {} if self.has_expired else self._facts
         result: T = facts[key] if key in facts else facts.setdefault(key, find())
@@ -133,7 +132,7 @@ class ReadAhead:
             reply = self._client_of(node).request(node, MessageType.REQUEST_FORWARD_DATA, body, timeout_s)
             if isinstance(reply, ForwardData):
                 return msgspec.msgpack.decode(reply.data, type=list[Answer | None])
-        except (CommandError, RpcError, msgspec.DecodeError):  # The requests for single tasks report what is wrong.
+        except CommandError, RpcError, msgspec.DecodeError:  # The requests for single tasks report what is wrong.
             return False
         return isinstance(reply, RpcError) and reply.number == _UNREACHABLE and not reply.message
 

@@ -36,7 +36,7 @@ def run(launcher: list[str], environment: dict[bytes, bytes]) -> None:
     """
     try:
         connection = _find_worker(launcher, environment)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     try:
         if (message := connection.recv(_MAX_MESSAGE_BYTES)).startswith(STARTED):

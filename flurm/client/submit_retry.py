@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from flurm.client.errors import RpcError
 from flurm.util.backoff import next_delay_s
@@ -15,15 +14,13 @@ TIMEOUT_S = 120.0
 INITIAL_DELAY_S, MAX_DELAY_S = 0.5, 10.0
 RETRY_MESSAGE = "Slurm temporarily unable to accept job, sleeping and retrying"
 
-_T = TypeVar("_T")
 
-
-def retry_while_busy(
-    submit: Callable[[], _T],
+def retry_while_busy[T](
+    submit: Callable[[], T],
     log: Callable[[str], object],
     timeout_s: float = TIMEOUT_S,
     sleep: Callable[[float], object] | None = None,
-) -> _T:
+) -> T:
     """Return the result of `submit`, retrying with exponential backoff while the controller is busy.
 
     Sleeps for at most `timeout_s` in total. Raises RpcError.

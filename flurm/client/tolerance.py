@@ -16,7 +16,7 @@ def fetch(controller: ControllerClient) -> dict[str, Any] | None:
     """Return the leader's `FaultTolerance` as a JSON object, or None if no leader answers or it is too old."""
     try:
         return msgspec.structs.asdict(ask(controller.request, GetFaultTolerance()))
-    except (RpcError, CommandError, NotConfiguredError):
+    except RpcError, CommandError, NotConfiguredError:
         return None
 
 

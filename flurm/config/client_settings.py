@@ -73,5 +73,5 @@ def read_comments(slurm_conf: Path) -> dict[str, str]:
     try:
         found = re.findall(rf'^{_COMMENT_PREFIX}(\w+)=(".*")$', slurm_conf.read_text(), re.M)
         return {name: json.loads(text) for name, text in found if name in FLURM_CLIENT_KEYS}
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}

@@ -42,7 +42,7 @@ class ConfigError(Exception):
         super().__init__(self._format_message())
 
     @classmethod
-    def combine(cls, errors: Sequence["ConfigError"]) -> "ConfigError":
+    def combine(cls, errors: Sequence[ConfigError]) -> ConfigError:
         """Combine errors into one that has a line for each and the location of the first."""
         flattened = tuple(single for error in errors for single in error.all)
         first = flattened[0]

@@ -124,9 +124,8 @@ def _parse_jwks(text: bytes) -> dict[str | None, tuple[TokenKey, int]]:
 
 def _decode_secret(entry: _Jwk) -> bytes:
     """Decode a key's secret from standard or URL-safe base64, with or without padding."""
-    text = entry.k.rstrip("=")
     try:
-        secret = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
+        secret = base64.b64decode(entry.k.rstrip("=").translate(str.maketrans("-_", "+/")), validate=True, padded=False)
     except ValueError:
         raise ValueError(f"the secret (`k`) of key {entry.kid} is not base64") from None
     if len(secret) < _MIN_SECRET_BYTES:

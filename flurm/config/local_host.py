@@ -125,7 +125,7 @@ def _is_other_host(host: str) -> bool:
     """Return whether `host` resolves, but to no address of this host."""
     try:
         addresses = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     for family, kind, _, _, address in addresses:
         try:

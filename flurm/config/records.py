@@ -4,6 +4,8 @@ Attributes are named after their flurm.toml keys, so the file, the code and erro
 docs/reference/flurm-toml.md lists every key with its unit and default.
 """
 
+from __future__ import annotations
+
 import msgspec
 
 from flurm.config.site_settings import SiteSettings
@@ -343,10 +345,10 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     tree_width: int = 16
     return_to_service: int = 1
     licenses: str | None = None
-    switches: "tuple[node_records.Switch, ...]" = ()
-    topologies: "tuple[topology_records.Topology, ...]" = ()
+    switches: tuple[node_records.Switch, ...] = ()
+    topologies: tuple[topology_records.Topology, ...] = ()
     cgroup: dict[str, str] = {}
-    feature_helpers: "node_records.HelperSettings | None" = None
+    feature_helpers: node_records.HelperSettings | None = None
     burst_buffer: BurstBufferSettings = BurstBufferSettings()
     job_submit_plugins: tuple[str, ...] = ()
 

@@ -114,7 +114,7 @@ class ClusterCalls(ConsoleObject):
         """Reject new jobs until `resume()` is called. Pending and running jobs are not affected."""
         try:
             full_reason = f"{reason} (by {getpass.getuser()})"
-        except (KeyError, OSError):  # The UID has no user name.
+        except KeyError, OSError:  # The UID has no user name.
             full_reason = f"{reason} (by uid {os.getuid()})"
         self._commit(c.CloseQueue(now_s=self._now_s(), user_id=0, reason=full_reason))
         return f"the cluster now rejects new jobs: {full_reason}"

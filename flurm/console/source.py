@@ -15,8 +15,6 @@ import re
 from types import CodeType
 from typing import Any
 
-from flurm.util.python_source import parse_source
-
 MAX_BITS = 1 << 20
 MAX_ITEMS = 10_000_000
 MAX_LENGTH = 100_000
@@ -39,7 +37,7 @@ def compile_input(source: str) -> tuple[CodeType | None, CodeType | None]:
     if len(source) > MAX_LENGTH:
         raise ConsoleSyntaxError(f"the input has {len(source)} characters, which exceeds the limit of {MAX_LENGTH}")
     try:
-        tree = parse_source(to_python(source), "<console>")
+        tree = ast.parse(to_python(source), "<console>")
         tree = ast.fix_missing_locations(_GuardTransformer().visit(tree))
         last = tree.body.pop() if tree.body and isinstance(tree.body[-1], ast.Expr) else None
         statements = compile(tree, "<console>", "exec") if tree.body else None

@@ -10,7 +10,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 import structlog
 
@@ -23,12 +22,11 @@ POLL_S = 1.0
 """How often an idle thread asks `next_batch` and `is_needed` again."""
 CLOSE_TIMEOUT_S = 1.0
 
-T = TypeVar("T")
 
 log = structlog.get_logger(__name__)
 
 
-class DeliveryQueue(Generic[T]):
+class DeliveryQueue[T]:
     """The items for one receiver. It outlives the actors that fill it."""
 
     def __init__(
@@ -138,7 +136,7 @@ class DeliveryQueue(Generic[T]):
         self.failures += 1
 
 
-def close_queues(queues: Sequence[DeliveryQueue[T]]) -> None:
+def close_queues[T](queues: Sequence[DeliveryQueue[T]]) -> None:
     """Stop the threads of some queues, and wait briefly for those whose receivers are up."""
     deadline_s = time.monotonic() + CLOSE_TIMEOUT_S
     for queue in queues:

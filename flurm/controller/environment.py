@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cached_property
-from typing import Any, TypeAlias
+from typing import Any
 
 from flurm import __version__
 from flurm.controller.accounting.jobcomp import JobCompWriter
@@ -122,5 +122,5 @@ class ControllerEnvironment(BaseEnvironment):
         return Webhooks(self)
 
 
-ControllerSystem: TypeAlias = SystemCore[ControllerEnvironment]
+type ControllerSystem = SystemCore[ControllerEnvironment]
 """The actor system of a controller."""

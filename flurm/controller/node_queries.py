@@ -36,6 +36,6 @@ def query_node(
             version=node.facts.protocol_version or OLDEST, signer=signer, restrict_uid=env.node_uids.get(name, ANY),
             timeout_s=timeout_s, limit=max_reply_bytes,
         ).body  # fmt: skip
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         return Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
     return Errno.SLURM_UNEXPECTED_MSG_ERROR if reply is None else getattr(reply, "return_code", 0) or reply

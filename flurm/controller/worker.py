@@ -11,7 +11,7 @@ leadership, and the next leader repeats the work that was lost.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 import structlog
@@ -27,10 +27,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, NoReply, Ok, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
 
-MessageT = TypeVar("MessageT")
-StateT = TypeVar("StateT")
-T = TypeVar("T")
-
 TIMER_SLACK_S = 0.001
 """A tick that arrives this early, because of rounding, still counts as the tick that was due."""
 
@@ -44,7 +40,7 @@ class CheckFailures(msgspec.Struct, frozen=True):
     since_s: float
 
 
-class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
+class Worker[MessageT, StateT](GenServer[ControllerEnvironment]):
     """An actor that passes its casts and timer messages to `handle`, and cannot crash in a loop.
 
     A subclass names its `task` and implements `handle`, and `initial_state` if it has a state.
@@ -130,7 +126,7 @@ class Worker(GenServer[ControllerEnvironment], Generic[MessageT, StateT]):
             self.cast(CONSENSUS, TransferLeadership())
         self.send_after(FAILURE_THRESHOLD_S, check)  # The transfer may fail, or have to wait for its cooldown.
 
-    def for_each(self, items: Iterable[T], handle: Callable[[T], object]) -> None:
+    def for_each[T](self, items: Iterable[T], handle: Callable[[T], object]) -> None:
         """Handle every item even if some fail, and then raise the first exception, if there was one."""
         errors: list[Exception] = []
         for item in items:

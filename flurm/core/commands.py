@@ -62,7 +62,7 @@ class SubmitJob(Command, frozen=True):
     """Reject, rather than queue, a job that no partition can run as configured or that depends on a job that never
     existed.
     """
-    other_components: tuple["SubmitJob", ...] = msgspec.field(default=(), name="followers")
+    other_components: tuple[SubmitJob, ...] = msgspec.field(default=(), name="followers")
     """The components of a heterogeneous job after the first."""
     job_id: int = 0
     """For a federated sibling job, the id assigned by its origin cluster."""

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.errors import RpcError
@@ -33,7 +33,6 @@ from protocol.errors import ProtocolError
 from protocol.schema import Record
 from protocol.versions import Version
 
-_R = TypeVar("_R", bound=Record)
 _ALL = int(ShowFlag.ALL | ShowFlag.DETAIL)
 _ASSOCIATIONS_AND_QOS = 1 | 4
 _STATS_GET = 1
@@ -124,7 +123,7 @@ class SlurmctldClient:
         while time.monotonic() < deadline_s:
             try:
                 rpc.call(self.address, MessageType.REQUEST_PING, None, version=self.version, signer=self.signer)
-            except (rpc.UnreachableError, ProtocolError):
+            except rpc.UnreachableError, ProtocolError:
                 return
             time.sleep(0.1)
         raise MigrationError(
@@ -234,7 +233,7 @@ class SlurmctldClient:
             if variables is not None:
                 self._environments[job_id] = variables
 
-    def _fetch(self, expected: type[_R], msg_type: MessageType, record: Record | None) -> _R:
+    def _fetch[R: Record](self, expected: type[R], msg_type: MessageType, record: Record | None) -> R:
         """Send a request and return its response body, which must be of the `expected` type."""
         try:
             body = self._call(msg_type, record)
@@ -277,7 +276,7 @@ def fetch_accounting_ids(config: Config, signer: FrameSigner) -> dict[str, Any]:
                 "tres_ids": {tres: tres_id for tres_id, tres in accounts.tres.items()},
                 "db_reservations": tuple(accounts.fetch_items(DbdMessageType.DBD_GET_RESVS, unfinished)),
             }
-    except (rpc.UnreachableError, PersistentRpcError):
+    except rpc.UnreachableError, PersistentRpcError:
         return {}
 
 

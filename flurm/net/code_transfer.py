@@ -34,7 +34,7 @@ def send_snapshot(
     chunks = list(chunk_sizes.items())
     try:
         missing = dict(chunks[index] for index in msgspec.msgpack.decode(reply, type=list[int]))
-    except (msgspec.DecodeError, IndexError):
+    except msgspec.DecodeError, IndexError:
         raise GatewayError(502, "the gateway's list of missing chunks is malformed") from None
     sent, done, total = len(packed_manifest), 0, sum(missing.values())
     for batch in wire.batches(missing.items()):

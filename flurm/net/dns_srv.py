@@ -23,7 +23,7 @@ def find_controllers(timeout_s: float = TIMEOUT_S) -> list[tuple[str, int]]:
     deadline_s = time.monotonic() + timeout_s
     try:
         resolver = dns.resolver.Resolver(RESOLV_CONF)
-    except (dns.exception.DNSException, OSError, ValueError):
+    except dns.exception.DNSException, OSError, ValueError:
         return []
     resolver.timeout = timeout_s / max(len(resolver.nameservers), 1)
     # The library's own search would ask the root zone first, and would stop at a domain with a wildcard record.

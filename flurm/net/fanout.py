@@ -18,7 +18,7 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from functools import partial
 from selectors import EVENT_READ, EVENT_WRITE, DefaultSelector
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol
 
 from flurm.net import transport as transports
 from flurm.net.hosts import is_ip_address, resolve_host
@@ -55,8 +55,6 @@ TIMER_RESOLUTION_S = 0.02
 _READ_BYTES = 1 << 16
 """A much larger read buffer would need a new memory mapping for each response."""
 
-T = TypeVar("T")
-
 
 class EventLoop(Protocol):
     """Runs callbacks one at a time, such as in the turns of an actor."""
@@ -83,7 +81,7 @@ class _Wait(NamedTuple):
     lookup: Future[list[str]] | None = None
 
 
-_Steps: TypeAlias = Generator[_Wait, int, T]
+type _Steps[T] = Generator[_Wait, int, T]
 """Part of an RPC. It is resumed with the socket's ready events, or with 0 after the lookup or the deadline."""
 
 

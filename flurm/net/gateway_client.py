@@ -188,7 +188,7 @@ def parse_failure(status: int, body: bytes) -> GatewayError:
     """Return the error that a gateway's response describes."""
     try:
         text = msgspec.json.decode(body, type=Failure).error
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         text = f"the gateway answered with HTTP status {status}"
     return GatewayError(status, sanitize_text(text, multiline=True))
 

@@ -23,7 +23,7 @@ def is_ip_address(host: str) -> bool:
     """Return whether `host` is a literal IPv4 or IPv6 address."""
     try:
         socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

@@ -8,7 +8,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.net.hosts import ServerCheck, connect_any, resolve_host
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, UnreachableError, secure
@@ -25,7 +25,6 @@ from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST, Version
 
 RESPONSE_TIMEOUT_S = 900.0
-_Event = TypeVar("_Event")
 _FATAL_ERRORS = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.ESLURM_NOT_SUPPORTED, Errno.ESLURM_ACCESS_DENIED)
 
 
@@ -120,7 +119,7 @@ class PersistentConnection:
         sys.audit("flurm.persistent_rpc", msg_type)  # See flurm.cli.warm.effects.
         return self._client.send(msg_type, record)
 
-    def _exchange(self, request: bytes, next_event: Callable[[], _Event | None]) -> _Event:
+    def _exchange[Event](self, request: bytes, next_event: Callable[[], Event | None]) -> Event:
         """Send encoded bytes and receive data until `next_event` returns an event."""
         try:
             self._socket.sendall(request, NO_SIGNAL)

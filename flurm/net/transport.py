@@ -197,7 +197,7 @@ def modified_s(path: Path) -> float | None:
     """Return when a file was written, or None if there is none. Raises OSError if this user may not find out."""
     try:
         return path.stat().st_mtime
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -36,7 +36,7 @@ def delegated_root(
     """Return the delegated cgroup under which job cgroups may be created, or None if there is none."""
     try:
         line = next(line for line in proc_cgroup.read_text().splitlines() if line.startswith("0::"))
-    except (OSError, StopIteration):
+    except OSError, StopIteration:
         return None
     group = mount / line.removeprefix("0::").lstrip("/")
     for candidate in (group.parent, group):
@@ -252,7 +252,7 @@ class Cgroup:
         try:
             tokens = (self.path / file).read_text().split()
             return int(tokens[tokens.index(name) + 1 if name else 0])
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             return 0
 
     def remove(self) -> None:

@@ -103,7 +103,7 @@ def _build_task_config(bundle: Path, argv: list[str], variables: list[str], *, i
         config["process"] |= {"args": argv, "env": list(by_name.values()), "terminal": os.isatty(0)}
     except ValueError as error:
         raise ValueError(f"the container bundle's config.json is not valid JSON: {error}") from None
-    except (KeyError, TypeError, AttributeError):
+    except KeyError, TypeError, AttributeError:
         raise ValueError("the container bundle's config.json must define root.path and process") from None
     return config
 

@@ -145,7 +145,7 @@ class SpoolLock:
         """Return the PID in the lock file, or None if there is none."""
         try:
             return int(self.path.read_text())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def is_held(self) -> bool:

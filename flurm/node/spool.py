@@ -136,7 +136,7 @@ def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
     """Return a spool file's JSON content, or None if it is missing or a power failure truncated it."""
     try:
         record: dict[str, Any] = json.loads(files.read_small_file(f"{directory}/{name}"))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     return record
 
@@ -189,7 +189,7 @@ def _grant_execute(script: str, uid: int, gid: int) -> None:
     )
     try:
         os.setxattr(script, _ACL, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries))
-    except (OSError, AttributeError):  # macOS has no setxattr.
+    except OSError, AttributeError:  # macOS has no setxattr.
         os.chown(script, uid, gid, follow_symlinks=False)
 
 

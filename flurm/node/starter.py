@@ -67,7 +67,7 @@ def spawn(plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None) -> tuple[i
     with task_end:
         try:
             return _spawn_starter(_build_args(plan, task_plan, cgroup), task_end.fileno()), channel
-        except (OSError, ValueError):
+        except OSError, ValueError:
             channel.close()
             return None
 

@@ -12,7 +12,7 @@ exits, because Erlang ports close with their owner. Python's sockets and files d
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Final, Generic, NoReturn, TypeVar
+from typing import Any, ClassVar, Final, NoReturn
 
 import pykka
 
@@ -23,11 +23,10 @@ from flurm.otp.runtime.timers import TimerRef
 from flurm.otp.specs import resolve_start
 
 INFINITE_S: Final = float("inf")
-E = TypeVar("E")
 """The type of the process's environment."""
 
 
-class Behaviour(pykka.ThreadingActor, Generic[E]):
+class Behaviour[E](pykka.ThreadingActor):
     """Base class that gives every process messaging, timers, links and monitors.
 
     An instance is a pykka actor. The runtime sets `system`, `name`, `pid` and `actor_ref` before `init` runs. It calls
@@ -187,7 +186,7 @@ class Behaviour(pykka.ThreadingActor, Generic[E]):
         return self.system.monotonic_s()
 
 
-class GenServer(Behaviour[E]):
+class GenServer[E](Behaviour[E]):
     """Base class of actors that handle calls, casts and info messages, like OTP's `gen_server`."""
 
     isolated: ClassVar[bool] = False

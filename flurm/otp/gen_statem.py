@@ -24,7 +24,7 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from flurm.otp.gen_server import Behaviour, E, GenServer
+from flurm.otp.gen_server import Behaviour, GenServer
 from flurm.otp.messages import Ignore, NoReply, Ok, Stop, StopInit
 from flurm.otp.runtime.sender import Sender
 from flurm.otp.specs import resolve_start
@@ -172,7 +172,7 @@ class Halt(msgspec.Struct):
 Result = NextState | KeepState | RepeatState | Halt
 
 
-class GenStatem(Behaviour[E]):
+class GenStatem[E](Behaviour[E]):
     """Base class of state machine actors, like OTP's `gen_statem`.
 
     In STATE_FUNCTIONS mode, each state is a string that names the method which handles its events.

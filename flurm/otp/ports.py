@@ -7,14 +7,13 @@ implement the same services.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import pykka
 
 from flurm.otp.messages import MonitorRef, Pid
 
 Target = str | Pid
-E_co = TypeVar("E_co", covariant=True)
 """The type of the application's environment."""
 
 
@@ -70,14 +69,14 @@ class ProcessPort(Protocol):
         """Queue an exit signal, which is handled ahead of ordinary messages."""
 
 
-class SystemPort(Protocol[E_co]):
+class SystemPort[E](Protocol):
     """The interface of an actor system, as used by its processes."""
 
     lock: Any
     code_epoch: int
 
     @property
-    def env(self) -> E_co:
+    def env(self) -> E:
         """The dependencies that the application shares with all of its actors."""
         ...
 

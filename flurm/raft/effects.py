@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -168,7 +168,7 @@ class Restore(msgspec.Struct, frozen=True):
     index: int
 
 
-Effect: TypeAlias = (
+type Effect = (
     Append
     | Commit
     | BecameLeader

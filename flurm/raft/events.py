@@ -8,7 +8,7 @@ refer to dropped entries and are ignored.
 from __future__ import annotations
 
 import enum
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -189,7 +189,7 @@ class ChunkFailed(msgspec.Struct, frozen=True):
     detail: str = ""
 
 
-Event: TypeAlias = (
+type Event = (
     Recovered
     | Tick
     | Propose

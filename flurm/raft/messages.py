@@ -5,8 +5,6 @@ Messages may be lost, delayed, duplicated or reordered. The sender retries until
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from flurm.raft.records import Configuration, Entry, StorageState
@@ -117,7 +115,7 @@ class TimeoutNow(Message, frozen=True, tag=True):
     """The leader's request that the receiver campaign immediately, to transfer leadership."""
 
 
-AnyMessage: TypeAlias = (
+type AnyMessage = (
     RequestVote | VoteReply | AppendEntries | AppendReply | InstallSnapshot | SnapshotReply | TimeoutNow | ProbeReply
 )
 

@@ -115,7 +115,7 @@ def _read_timestamp(data: Any, context: RequestContext | None = None, *, prefer_
     if isinstance(data, str) and not data.isdecimal():
         try:
             data = parse_timestamp(data, time.time(), past=prefer_past)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise ValueError("expected a Unix timestamp, or a time such as 2030-01-31T18:00 or now+1hour") from None
     return read_int(data, 0, NO_VAL - 1)
 

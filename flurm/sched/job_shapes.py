@@ -107,7 +107,7 @@ def build_shape(
     """
     try:
         demand = demand_of(cluster, request, partition)
-    except (KeyError, NodeListError, InvalidGresError):
+    except KeyError, NodeListError, InvalidGresError:
         return JobShape(partition, static_reason=PendingReason(Reason.BAD_CONSTRAINTS))
     eligible, name = (
         eligible_for(layout, demand, partition) & constraints.allowed_nodes,

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Job
 from flurm.core.select import licenses
 from flurm.sched.results import PendingReason
 
-T = TypeVar("T")
 
-
-def choose_licenses(
+def choose_licenses[T](
     components: list[Job], prepare: Callable[[list[Job]], T | PendingReason]
 ) -> tuple[list[Job], T] | PendingReason:
     """Pick the first combination of alternative licenses (`-L 'a|b'`) that `prepare` accepts.

@@ -12,7 +12,6 @@ import random
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeAlias
 
 import msgspec
 
@@ -44,8 +43,8 @@ class Snapshot(msgspec.Struct, frozen=True):
     data: bytes = b""
 
 
-Request: TypeAlias = Append | StoreChunk | Snapshot
-CallLater: TypeAlias = Callable[[float, Callable[[], None]], None]
+type Request = Append | StoreChunk | Snapshot
+type CallLater = Callable[[float, Callable[[], None]], None]
 
 
 class Disk:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -12,10 +12,10 @@ if TYPE_CHECKING:
     from flurm.simulation import faults as raft_plan
     from flurm.simulation.tree import plan as tree_plan
 
-PlanT = TypeVar("PlanT", "raft_plan.Plan", "tree_plan.Plan")
 
-
-def shrink(plan: PlanT, fails: Callable[[PlanT], bool], tries: float = math.inf) -> PlanT:
+def shrink[PlanT: ("raft_plan.Plan", "tree_plan.Plan")](
+    plan: PlanT, fails: Callable[[PlanT], bool], tries: float = math.inf
+) -> PlanT:
     """Return a simulation plan with fewer faults that still fails, using at most `tries` runs.
 
     The search removes half of the faults at a time, then quarters, and so on down to single faults.

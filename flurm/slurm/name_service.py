@@ -23,7 +23,7 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent import futures
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
@@ -57,8 +57,6 @@ _MIN_EVICTION_SIZE, _MAX_CACHE_SIZE = 10_000, 400_000
 """In entries. Nothing is evicted below the minimum. Half the maximum holds the registry of the largest site."""
 _MAX_NAME_LENGTH = 256
 """LOGIN_NAME_MAX from limits.h. Longer names are neither looked up nor cached."""
-
-T = TypeVar("T")
 
 
 class UserGroups(msgspec.Struct, frozen=True):
@@ -445,7 +443,7 @@ def _gid_by_name(name: str) -> tuple[int, ...]:
     return _get_cached(("named", name), look_up)
 
 
-def _look_up_many(kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -> list[T]:
+def _look_up_many[T](kind: str, keys: Sequence[Any], look_up: Callable[[Any], T]) -> list[T]:
     """Return `look_up(key)` for each key, fetching uncached keys in parallel.
 
     `look_up` must cache its results under `kind`.
@@ -485,7 +483,7 @@ def _is_cached(key: tuple[Any, ...]) -> bool:
     return cached is not None and cached.expires_s > time.monotonic()
 
 
-def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tuple[futures.Future[T], float]:
+def _start_lookup[T](key: Hashable, purpose: str, look_up: Callable[[], T]) -> tuple[futures.Future[T], float]:
     """Start a name service lookup in a thread unless one is running for `key`.
 
     `purpose` describes the thread. Returns the lookup's (future, monotonic start time).
@@ -505,7 +503,7 @@ def _start_lookup(key: Hashable, purpose: str, look_up: Callable[[], T]) -> tupl
         return _in_flight[key]
 
 
-def _look_up_or_none(look_up: Callable[[Any], T], key: Any) -> T | None:
+def _look_up_or_none[T](look_up: Callable[[Any], T], key: Any) -> T | None:
     """Return `look_up(key)`, or None if it raises KeyError."""
     try:
         return look_up(key)
@@ -513,7 +511,7 @@ def _look_up_or_none(look_up: Callable[[Any], T], key: Any) -> T | None:
         return None
 
 
-def _get_cached(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
+def _get_cached[T](key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     """Return the cached name service result for `key`, calling `look_up` on a miss.
 
     An entry in the second half of its lifetime is refreshed in the background.

@@ -117,5 +117,5 @@ def decode_comment(text: str | None) -> RunComment | None:
         return None
     try:
         return msgspec.json.decode(text.removeprefix(_COMMENT_PREFIX), type=RunComment)
-    except (msgspec.DecodeError, UnicodeError):  # An operator can change the comment.
+    except msgspec.DecodeError, UnicodeError:  # An operator can change the comment.
         return None

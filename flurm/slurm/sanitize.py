@@ -13,12 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from itertools import compress, repeat
-from typing import Any, TypeVar
+from typing import Any
 
 from protocol.native import core
 from protocol.schema import Record
-
-_Text = TypeVar("_Text", str, str | None)
 
 _VERBATIM_FIELDS = frozenset({"script", "environment"})
 """These fields hold user data that reaches the job byte for byte."""
@@ -42,7 +40,7 @@ def sanitize_text(text: str) -> str:
     return text if text.isascii() else text.translate(_ESCAPE_TABLE)
 
 
-def restore_text(text: _Text) -> _Text:
+def restore_text[Text: (str, str | None)](text: Text) -> Text:
     """Restore the non-UTF-8 bytes that `sanitize_text` escaped."""
     return text if text is None or text.isascii() else text.translate(_UNESCAPE_TABLE)
 

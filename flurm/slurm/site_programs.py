@@ -16,12 +16,11 @@ import select
 import shutil
 import signal
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
-from typing import IO, TypeVar
+from typing import IO
 
 from flurm.portable import files
 from flurm.portable.polling import open_exit_fd
@@ -30,14 +29,11 @@ from flurm.util.threads import run_in_thread
 
 SHORTAGE_TIMEOUT_S, _RETRY_DELAY_S = 60.0, 0.2
 _MIN_TMP_FREE_BYTES = 16 << 20
-_T = TypeVar("_T")
 _TERM_GRACE_S = 1.0
 _MAX_OUTPUT_BYTES = 2048
 _MAX_RESULT_BYTES = 64 << 10
 _MAX_VARIABLE_BYTES = 128 << 10
 """Linux's MAX_ARG_STRLEN: the limit on one NAME=value string, including its terminating NUL."""
-_VFORK_HOLDS_GIL = sys.version_info < (3, 11, 5)
-"""These versions may hold the GIL until the program is loaded. Passing `user` makes them use fork instead."""
 
 
 def run_site_programs(
@@ -77,7 +73,7 @@ def run_site_program(
         return f"{argv[0]} cannot be executed: {error.strerror}"
 
 
-def retry_on_shortage(attempt: Callable[[], _T]) -> _T:
+def retry_on_shortage[T](attempt: Callable[[], T]) -> T:
     """Return `attempt()`, retrying for a limited time while processes, threads or descriptors run short."""
     deadline_s = time.monotonic() + SHORTAGE_TIMEOUT_S
     while True:
@@ -137,7 +133,6 @@ def _spawn(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes
         stdout=output,
         stderr=subprocess.STDOUT,
         process_group=0,
-        user=os.getuid() if _VFORK_HOLDS_GIL and os.getuid() == os.geteuid() else None,
     )
 
 

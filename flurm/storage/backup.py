@@ -145,7 +145,7 @@ def create(
                 page_sizes.append(history_file.write(page))
             try:
                 return write(missing)
-            except (BlobMissingError, CorruptBlobError, code_backup.UnreadableSnapshotError):
+            except BlobMissingError, CorruptBlobError, code_backup.UnreadableSnapshotError:
                 # The manifest must list the unreadable blobs. They are rare, so they are searched for only now.
                 return write(set(_unreadable_blobs(store.blobs, digests)), verify_code=True)
     except OSError as error:
@@ -157,7 +157,7 @@ def _unreadable_blobs(blobs: BlobStore, digests: Iterable[str]) -> Iterator[str]
     for digest in yielding(digests):
         try:
             blobs.get(digest)
-        except (BlobMissingError, CorruptBlobError):
+        except BlobMissingError, CorruptBlobError:
             yield digest
 
 
@@ -308,11 +308,11 @@ def read_readable_state(directory: Path, on_blobs: Callable[[Mapping[str, bytes]
         entries = read_only.intact_entries(find_old_state_dir(directory, "raft"), latest.index if latest else 0)
         state = replay(latest, entries, on_blobs)
         return state if state.index else None
-    except (StorageError, OSError, msgspec.DecodeError, UnicodeDecodeError):
+    except StorageError, OSError, msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 
-def _read_verified_members(file: Path) -> Generator[tuple[str, bytes], None, None]:
+def _read_verified_members(file: Path) -> Generator[tuple[str, bytes]]:
     """Yield the name and content of each file in a backup, manifest first, verifying the checksums."""
     expected: dict[str, str] | None = None
     try:

@@ -51,7 +51,7 @@ def read_blob_chunks(
             break
         try:
             content = blobs.get(request.digest)
-        except (BlobMissingError, CorruptBlobError):
+        except BlobMissingError, CorruptBlobError:
             chunks.append(BlobChunk(request.digest, 0, b"", -1))
             continue
         data = content[request.offset : request.offset + max_bytes]

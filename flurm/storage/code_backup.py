@@ -50,7 +50,7 @@ class CodeExport:
             for digest in sorted(digests):
                 try:
                     self._add(uid, digest, verify)
-                except (StorageError, wire.InvalidSnapshotError):
+                except StorageError, wire.InvalidSnapshotError:
                     self.missing.add(f"{PREFIX}{uid}/{digest}")
 
     def _add(self, uid: int, digest: str, verify: bool) -> None:

@@ -83,7 +83,7 @@ def open_store(state_dir: Path, uid: int, *, create: bool = False) -> Iterator[C
             if not create:
                 raise SnapshotMissingError
             make_directory(path.parent)
-        with contextlib.closing(sqlite3.connect(path, _LOCK_TIMEOUT_S, isolation_level=None)) as database:
+        with contextlib.closing(sqlite3.connect(path, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
             yield CodeStore(database, path)
     except sqlite3.Error as error:
         raise StorageError(f"cannot use the code snapshots in {path}: {error}") from error

@@ -143,6 +143,6 @@ def _read_holder(path: Path) -> dict[str, Any]:
     """Return the holder's `pid`, `host` and `since` from a lock file, or {} if it is unreadable."""
     try:
         holder = json.loads(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return holder if isinstance(holder, dict) else {}

@@ -55,7 +55,7 @@ def read_marker(directory: Path) -> Rejoin | None:
         return msgspec.json.decode((directory / MARKER).read_bytes(), type=Rejoin)
     except FileNotFoundError:
         return None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         # The storage identity withholds the vote, so only the explanation is lost.
         return Rejoin("the record of an unfinished repair is unreadable", damaged.DIRECTORY)
 

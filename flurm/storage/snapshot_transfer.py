@@ -14,7 +14,6 @@ import os
 import threading
 from collections import OrderedDict
 from pathlib import Path
-from typing import TypeAlias
 
 import msgspec
 
@@ -98,7 +97,7 @@ class SnapshotReader:
         return self._open[info.index]
 
 
-ChunkResult: TypeAlias = ChunkStored | ChunkFailed | SnapshotInfo
+type ChunkResult = ChunkStored | ChunkFailed | SnapshotInfo
 """The result of storing a chunk. A SnapshotInfo means that the snapshot is complete and installed."""
 
 

@@ -181,7 +181,7 @@ class SnapshotStore:
                 self.check(path)
             except CorruptSnapshotError as error:
                 errors.append(error)
-            except (StorageError, OSError):
+            except StorageError, OSError:
                 if path.exists():  # Otherwise a newer snapshot has replaced it.
                     raise
         return errors

@@ -17,7 +17,7 @@ from __future__ import annotations
 import queue
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import msgspec
 import structlog
@@ -36,10 +36,9 @@ from flurm.util.supervised_threads import LinkedThread
 MAX_QUEUED = 65_536
 MAX_GROUP_BYTES = 4 * 1024 * 1024
 
-WriterEvent: TypeAlias = Appended | AppendFailed | ChunkStored | ChunkFailed | SnapshotStored
-EventCallback: TypeAlias = Callable[[WriterEvent], None]
+type WriterEvent = Appended | AppendFailed | ChunkStored | ChunkFailed | SnapshotStored
+type EventCallback = Callable[[WriterEvent], None]
 
-T = TypeVar("T")
 log = structlog.get_logger(__name__)
 
 
@@ -84,7 +83,7 @@ class _Stop(msgspec.Struct, frozen=True):
     """A request to the Raft log writer thread to exit after the work queued before it."""
 
 
-_Request: TypeAlias = Append | StoreChunk | _Compact | _Call | _SaveHints | _Stop
+type _Request = Append | StoreChunk | _Compact | _Call | _SaveHints | _Stop
 
 
 class LogWriter:
@@ -150,7 +149,7 @@ class LogWriter:
         """Queue the removal of segments that hold no entry after ``upto``. Raises queue.Full."""
         self._put(_Compact(upto))
 
-    def call(self, task: Callable[[], T], timeout_s: float) -> T:
+    def call[T](self, task: Callable[[], T], timeout_s: float) -> T:
         """Return `task()`, called on the writer thread. Raises its exception, or TimeoutError."""
         result: Future[T] = Future()
         self._put(_Call(task, result))

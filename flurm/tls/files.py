@@ -134,7 +134,7 @@ def _is_issued_by(certificate: x509.Certificate, authority: x509.Certificate) ->
     """Return whether `certificate` names `authority` as its direct issuer and has its valid signature."""
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

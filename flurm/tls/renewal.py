@@ -48,7 +48,7 @@ def _describe_usable_certificate(directory: Path) -> CertificateInfo | None:
     try:
         certificate = files.read_certificate(directory / CERTIFICATE)
         key = load_pem_private_key((directory / KEY).read_bytes(), None)
-    except (CertificateError, FileNotFoundError, ValueError, TypeError):
+    except CertificateError, FileNotFoundError, ValueError, TypeError:
         return None
     is_usable = key.public_key() == certificate.public_key() and files.find_issuers(certificate, directory / CA)
     return CertificateInfo.from_certificate(certificate) if is_usable else None

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from flurm.unpacking.earlier_copy import copy_if_unchanged, find_earlier_copy
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES, room_for
@@ -29,8 +29,6 @@ from protocol.code_snapshots import File, Manifest
 from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, ORIGINALS_NAME, RESTORING, UNPACKING
 
 _BLOCK_BYTES = 512
-
-_T = TypeVar("_T")
 
 
 class Source(Protocol):
@@ -145,7 +143,7 @@ def write_files(source: Source, root: bytes, files: list[File], mtimes_ns: dict[
         _create(root, file, download, mtimes_ns)
 
 
-def _create(root: bytes, file: File, fill: Callable[[File, int], _T], mtimes_ns: dict[bytes, int]) -> _T:
+def _create[T](root: bytes, file: File, fill: Callable[[File, int], T], mtimes_ns: dict[bytes, int]) -> T:
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
     fd = os.open(root + b"/" + file.path, flags, 0o777 if file.is_executable else 0o666)
     try:

@@ -10,7 +10,6 @@ from flurm.nesting import runtime_module_name
 from flurm.otp.code import Loader
 from flurm.otp.release import Release, read_new_source
 from flurm.upgrade import launcher
-from flurm.util.python_source import parse_source
 
 
 def find_restart_reasons(release: Release, loader: Loader, helper_packages: Iterable[str], base: Path) -> Iterator[str]:
@@ -42,7 +41,7 @@ def find_changed_children(module: str, old_source: str, new_source: str) -> Iter
 
 
 def _child_ids(source: str) -> set[str]:
-    calls = (node for node in ast.walk(parse_source(source)) if isinstance(node, ast.Call) and node.args)
+    calls = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call) and node.args)
     return {ast.unparse(call.args[0]) for call in calls if isinstance(call.func, ast.Name) and call.func.id == "Child"}
 
 
@@ -61,7 +60,7 @@ def find_unconverted_state(module: str, old_source: str, new_source: str) -> Ite
 
 
 def _classes(source: str) -> dict[str, ast.ClassDef]:
-    return {node.name: node for node in parse_source(source).body if isinstance(node, ast.ClassDef)}
+    return {node.name: node for node in ast.parse(source).body if isinstance(node, ast.ClassDef)}
 
 
 def _versions(classes: Iterable[ast.ClassDef]) -> list[str]:

@@ -5,23 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat
 from operator import attrgetter
-from typing import TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _SAMPLE_SIZE = 100
 """If most of this many first items differ, looking for equal ones would cost more than it saves."""
 
 
-def batched(items: Iterable[T], size: int) -> Iterator[list[T]]:
+def batched[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     """Yield the items in lists of at most `size`."""
     remaining = iter(items)
     while batch := list(islice(remaining, size)):
         yield batch
 
 
-def map_distinct(function: Callable[..., R], items: Sequence[object], reads: Sequence[str], *args: object) -> list[R]:
+def map_distinct[R](
+    function: Callable[..., R], items: Sequence[object], reads: Sequence[str], *args: object
+) -> list[R]:
     """Return `function(item, *args)` for each item, calling it once for the items that agree in what it `reads`.
 
     The attributes named in `reads` must be hashable. If there are none, the function is called for every item.

@@ -26,7 +26,7 @@ def free_bytes(path: str) -> int:
     """Return the free space for a path that need not exist yet, which is 0 without free inodes. Raises OSError."""
     try:
         disk = os.statvfs(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         if (parent := os.path.dirname(path)) == path:  # noqa: PTH120
             raise
         return free_bytes(parent)

@@ -11,15 +11,12 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import structlog
 
 from flurm.util.supervised_threads import LinkedThread, call_if_killed, current_actor
 from flurm.util.threads import format_thread_name
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 log = structlog.get_logger(__name__)
 
@@ -42,12 +39,12 @@ class LinkedPool(Executor):
         self._lock = threading.Lock()
         call_if_killed(partial(self.shutdown, wait=False, cancel_futures=True))
 
-    def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Queue a call and return its future.
 
         Raises RuntimeError after `shutdown`, or if a needed worker cannot start, in which case the call stays queued.
         """
-        future: Future[_T] = Future()
+        future: Future[T] = Future()
         with self._lock:
             if self._is_shut_down:
                 raise RuntimeError(f"the thread pool {self._name!r} has been shut down")
@@ -80,7 +77,7 @@ class LinkedPool(Executor):
             with self._lock:
                 self._unfinished -= 1
 
-    def _run_task(self, future: Future[_T], work: Callable[[], _T]) -> None:
+    def _run_task[T](self, future: Future[T], work: Callable[[], T]) -> None:
         """Run a task unless it was cancelled, and store its result or exception."""
         if not future.set_running_or_notify_cancel():
             return

@@ -5,14 +5,11 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import TypeVar
 
 RUN_LENGTH = 8192
 
-K = TypeVar("K", int, str)
 
-
-def merge_sorted(items: Iterable[K]) -> Iterator[K]:
+def merge_sorted[K: (int, str)](items: Iterable[K]) -> Iterator[K]:
     """Iterate over `items` in ascending order, by sorting short runs and merging them lazily."""
     remaining, runs = iter(items), []
     while run := sorted(islice(remaining, RUN_LENGTH)):

@@ -11,12 +11,12 @@ import sys
 from importlib.util import find_spec
 
 EXTRAS = {
-    "observer": "textual>=1",
-    "sim": "greenlet>=3.0",
-    "lua": "lupa>=2.7",
-    "postgresql": "psycopg[binary]>=3.2",
-    "mariadb": "PyMySQL>=1.1.1",
-    "otel": "opentelemetry-proto>=1.36",
+    "observer": "textual>=8.2",
+    "sim": "greenlet>=3.5",
+    "lua": "lupa>=2.9",
+    "postgresql": "psycopg[binary]>=3.3",
+    "mariadb": "PyMySQL>=1.2",
+    "otel": "opentelemetry-proto>=1.46",
 }
 """These must match pyproject.toml."""
 

@@ -16,7 +16,7 @@ import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from concurrent import futures
-from typing import Any, TypeVar
+from typing import Any
 
 APPLICATION = "application"
 ThreadCounts = dict[str, Counter[str]]
@@ -25,7 +25,6 @@ BlockingHook = Callable[[], contextlib.AbstractContextManager[None]]
 """Returns a context manager to enter while a thread is blocked."""
 _POOL_SUFFIX = re.compile(r"_\d+$")  # ThreadPoolExecutor numbers its threads.
 _library_threads: dict[str, str] = {}
-_T = TypeVar("_T")
 
 
 class ProcessThread(threading.Thread):
@@ -86,9 +85,9 @@ def background_thread(purpose: str, work: Callable[[], object], *, owner: str | 
     return threading.Thread(target=work, name=format_thread_name(purpose, owner), daemon=True)
 
 
-def run_in_thread(purpose: str, work: Callable[[], _T]) -> futures.Future[_T]:
+def run_in_thread[T](purpose: str, work: Callable[[], T]) -> futures.Future[T]:
     """Run `work` on a daemon thread and return its future. A hang does not block the program's exit."""
-    future: futures.Future[_T] = futures.Future()
+    future: futures.Future[T] = futures.Future()
     unfinished = [future]
 
     def run() -> None:
@@ -108,9 +107,9 @@ def create_thread_pool(purpose: str, max_workers: int) -> futures.ThreadPoolExec
     return futures.ThreadPoolExecutor(max_workers, thread_name_prefix=format_thread_name(purpose))
 
 
-def rename_current_thread(purpose: str) -> None:
-    """Name the current thread, created elsewhere, after `purpose` and its owning actor or application."""
-    threading.current_thread().name = format_thread_name(purpose)
+def adopt_current_thread(purpose: str) -> None:
+    """Give the current thread a purpose. Renaming the main thread would change the name that ps and pkill see."""
+    adopt_library_threads(threading.current_thread().name, purpose)
 
 
 def adopt_library_threads(name: str, purpose: str) -> None:

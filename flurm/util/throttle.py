@@ -15,7 +15,6 @@ import gc
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from flurm.util.threads import blocking_section
 
@@ -30,9 +29,6 @@ MAX_BALANCE_S = 0.1
 PROBE_S = 0.003
 MIN_OTHER_WORK_S = 0.001
 """A pause ends when the process uses less CPU time than this during a sleep of PROBE_S."""
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 
 class PauseTimer:
@@ -107,7 +103,7 @@ def yield_cpu() -> None:
     _throttle.begin_slice()
 
 
-def yielding(items: Iterable[T], every: int = 100) -> Iterator[T]:
+def yielding[T](items: Iterable[T], every: int = 100) -> Iterator[T]:
     """Iterate over `items`, and call `yield_cpu` each time that `every` of them have been processed."""
     for count, item in enumerate(items, 1):
         yield item
@@ -156,7 +152,7 @@ def stop_backing_off() -> None:
     _query_budget = None
 
 
-def backing_off(items: Iterable[T]) -> Iterator[T]:
+def backing_off[T](items: Iterable[T]) -> Iterator[T]:
     """Iterate for a long query, pausing while the process has other work. Do not nest such loops.
 
     Otherwise several queries would slow every handoff between the other threads, until short requests pile up and Raft
@@ -173,7 +169,7 @@ def backing_off(items: Iterable[T]) -> Iterator[T]:
         yield item
 
 
-class LargeDict(dict[K, T]):
+class LargeDict[K, T](dict[K, T]):
     """A dict that frees its values one at a time. A plain dict holds the GIL until it has freed them all."""
 
     __slots__ = ()

@@ -6,7 +6,6 @@ reads counters that the runtime keeps anyway and adds nothing to the cost of a m
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
 import threading
@@ -160,13 +159,8 @@ def _find_thread(process: Process) -> ProcessThread | None:
 
 def _format_stack(process: Process) -> str:
     """Return the Python stack of an actor's thread."""
-    thread, was_enabled = _find_thread(process), gc.isenabled()
-    gc.disable()  # In Python 3.11, a collection inside `_current_frames` can deadlock.
-    try:
-        frame = sys._current_frames().get(thread.ident or 0) if thread else None
-    finally:
-        if was_enabled:
-            gc.enable()
+    thread = _find_thread(process)
+    frame = sys._current_frames().get(thread.ident or 0) if thread else None
     return "".join(traceback.format_stack(frame)) if frame else "no thread is running this actor"
 
 

@@ -17,7 +17,6 @@ from __future__ import annotations
 import errno
 import queue
 from collections.abc import Callable
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import anyio
@@ -68,8 +67,6 @@ HTTPS_REQUIRED = "this port requires HTTPS; use an https:// URL"
 SYSTEM_UID_RANGES = (range(FIRST_UID), RESERVED_UIDS)
 _LENGTH_BYTES = 4
 
-_R = TypeVar("_R", bound=Record)
-_T = TypeVar("_T")
 _user_semaphores: anyio.lowlevel.RunVar[WeakValueDictionary[int, anyio.Semaphore]] = anyio.lowlevel.RunVar("turns")
 _user_limiter: anyio.lowlevel.RunVar[CallerLimiter] = anyio.lowlevel.RunVar("user limiter")
 
@@ -163,7 +160,7 @@ class HttpUser:
             return
         raise PersistentRpcError(Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, "RPC rate limit exceeded: try again later")
 
-    async def run_in_thread(self, work: Callable[[], _T]) -> _T:
+    async def run_in_thread[T](self, work: Callable[[], T]) -> T:
         """Run `work` in a worker thread within the user's concurrency limit, and return its result.
 
         Raises `PersistentRpcError` if the user's queue is full.
@@ -171,7 +168,7 @@ class HttpUser:
         async with self.request_slot():
             return await self.run_within_budget(work, anyio.to_thread.current_default_thread_limiter())
 
-    async def run_within_budget(self, work: Callable[[], _T], threads: anyio.CapacityLimiter) -> _T:
+    async def run_within_budget[T](self, work: Callable[[], T], threads: anyio.CapacityLimiter) -> T:
         """Run `work` in one of `threads` once the user has CPU time left, and charge it to the user."""
         if (limiter := _user_limiter.get(None)) is None:
             _user_limiter.set(limiter := CallerLimiter())
@@ -192,7 +189,9 @@ class HttpUser:
         frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
         return self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
 
-    def fetch(self, expected: type[_R], msg_type: int, record: Record | None = None, version: int = NEWEST) -> _R:
+    def fetch[R: Record](
+        self, expected: type[R], msg_type: int, record: Record | None = None, version: int = NEWEST
+    ) -> R:
         """Send an RPC as this user and return the response, which must be of the class `expected`."""
         body = self.ask(msg_type, record, version)
         if not isinstance(body, expected):

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import anyio
@@ -27,8 +26,6 @@ MAX_CPU_SHARE = 1 / 2
 BURST_S = 10.0
 """The CPU time available without throttling after an idle period."""
 THREADS_PER_CALLER, THREADS = 4, 32
-
-_T = TypeVar("_T")
 
 
 class RequestLimits:
@@ -77,13 +74,13 @@ class CallerLimiter:
         self._budget, self._threads = CpuBudget(MAX_CPU_SHARE), anyio.CapacityLimiter(THREADS)
         self._slots: WeakValueDictionary[Caller, anyio.Semaphore] = WeakValueDictionary()
 
-    async def run(
-        self, groups: Sequence[Caller], work: Callable[[], _T], threads: anyio.CapacityLimiter | None = None
-    ) -> _T:
+    async def run[T](
+        self, groups: Sequence[Caller], work: Callable[[], T], threads: anyio.CapacityLimiter | None = None
+    ) -> T:
         """Run `work` for a caller and the groups that contain it, smallest first, optionally in other `threads`."""
         cost_s = 0.0
 
-        def measure() -> _T:
+        def measure() -> T:
             nonlocal cost_s
             started_s = work_time_s()
             try:

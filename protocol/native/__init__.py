@@ -59,7 +59,7 @@ def _libcrypto_candidates() -> list[str]:
         import _hashlib
 
         paths = [_hashlib.__file__]
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         paths = []
     # Use bare library names only on Linux, because macOS would search the working directory.
     return paths + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])

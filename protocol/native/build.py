@@ -40,7 +40,7 @@ def build(directory: Path = HERE, flags: Iterable[str] = ()) -> Path:
     """Compile the C extension in `directory` and return its path. Raises BuildError."""
     headers = sysconfig.get_path("include")
     if not Path(headers, "Python.h").exists():
-        raise BuildError(f"Python's headers are not in {headers} (on Debian, install python3-dev)")
+        raise BuildError(f"Python's headers are not in {headers} (on Debian, they are in the Python's -dev package)")
     target = directory / f"_core{sysconfig.get_config_var('EXT_SUFFIX')}"
     sources = map(str, sorted(directory.glob("*.c")))
     return _compile(target, [f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags, *sources, *_LINK_FLAGS])

@@ -16,6 +16,8 @@ import pytest
 
 from tests.support.slurm.chroots import TRIXIE
 
+PYTHON_VERSION = (Path(__file__).parents[2] / ".python-version").read_text().strip()
+PYTHON_PREFIX = Path("/usr/local/python")
 needs_micromamba = pytest.mark.skipif(
     shutil.which("micromamba") is None,
     reason="no micromamba on the PATH: it fetches this test's programs from conda-forge",
@@ -41,3 +43,12 @@ def ensure_conda_env(*packages: str, relocated_prefix: str | None = None) -> Pat
             )
             (prefix / ".ready").touch()
     return prefix
+
+
+def install_python(root: Path) -> None:
+    """Put FLURM's version of Python into a root file system, with its commands in /usr/local/bin."""
+    python = ensure_conda_env(f"python={PYTHON_VERSION}", "pip", relocated_prefix=str(PYTHON_PREFIX))
+    (root / "usr/local/bin").mkdir(parents=True, exist_ok=True)
+    subprocess.run(["cp", "--archive", "--reflink=auto", python, f"{root}{PYTHON_PREFIX}"], check=True)
+    for name in ("python", "python3", f"python{PYTHON_VERSION}"):
+        (root / "usr/local/bin" / name).symlink_to(PYTHON_PREFIX / "bin" / name)

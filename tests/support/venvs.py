@@ -38,7 +38,7 @@ def write_wheel(directory: Path, name: str, version: str) -> Path:
 def pyproject(wheels: Path | str, *dependencies: str, extra: str = "", version: str = 'version = "1"') -> str:
     """Return the pyproject.toml of the project `model`, whose only index is a directory."""
     return (
-        f'[project]\nname = "model"\n{version}\nrequires-python = ">=3.11"\ndependencies = {[*dependencies]}\n'
+        f'[project]\nname = "model"\n{version}\nrequires-python = ">=3.15"\ndependencies = {[*dependencies]}\n'
         f'[tool.uv]\nno-index = true\nfind-links = ["{wheels}"]\n{extra}'
     )
 

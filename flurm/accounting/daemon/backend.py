@@ -118,7 +118,7 @@ class DbdBackend(AccountingBackend):
                 timeout_s=PUSH_TIMEOUT_S,
                 transport=for_any_server(address),
             )
-        except (rpc.UnreachableError, ProtocolError):
+        except rpc.UnreachableError, ProtocolError:
             return False
         return True
 

@@ -63,7 +63,7 @@ def create_engine(url: str) -> sa.Engine:
     try:
         parsed = sa.make_url(url)
         driver_url = parsed.set(drivername=_DRIVERS[parsed.get_backend_name()])
-    except (sa.exc.ArgumentError, KeyError, ValueError):
+    except sa.exc.ArgumentError, KeyError, ValueError:
         raise AccountingUnavailableError(
             f"the accounting database URL must begin with one of {', '.join(_DRIVERS)}, followed by ://, "
             "and its port, if it has one, must be a number"
@@ -174,7 +174,7 @@ class Database:
         try:
             with self._engine.connect() as connection:
                 yield connection
-        except (sa.exc.DataError, sa.exc.IntegrityError):
+        except sa.exc.DataError, sa.exc.IntegrityError:
             raise
         except _AVAILABILITY_ERRORS as error:
             cause = getattr(error, "orig", error)

@@ -9,7 +9,7 @@ import math
 import re
 from collections import ChainMap
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -34,10 +34,9 @@ _NOT_INHERITED = ("grp_", "shares_raw")
 _UNBOUNDED = ("shares_raw", "def_qos_id")
 """Shares only divide the parent's share, and a default QOS must be among the allowed ones."""
 _RELATIVE = re.compile(r"([0-9]{1,9})=([+-][0-9]{1,18})(?![0-9])")
-_R = TypeVar("_R", DbAssocMembers, DbQos)
 
 
-def resolve_relative(request: _R, limits: Limits, version: int) -> _R:
+def resolve_relative[R: (DbAssocMembers, DbQos)](request: R, limits: Limits, version: int) -> R:
     """Return the request with relative TRES limits such as `cpu+=2` made absolute.
 
     Slurm 26.05 sends them as signed amounts. An unset limit counts as 0, and no result is negative.

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import filterfalse
-from typing import TypeVar
 
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Association, Row, WcKey
 
-R = TypeVar("R", bound=Row)
-_Owned = TypeVar("_Owned", Association, WcKey)
 NameList = Sequence[str | None] | None
 
 
@@ -25,7 +22,7 @@ def matches_filter(value: object, allowed: NameList) -> bool:
     return not allowed or ascii_lower(str(value)) in lowercase_names(allowed)
 
 
-def list_rows(table: Mapping[str, R], with_deleted: object = False, names: NameList = None) -> list[R]:
+def list_rows[R: Row](table: Mapping[str, R], with_deleted: object = False, names: NameList = None) -> list[R]:
     """Return an accounting table's rows sorted by key, restricted to `names` if any are given."""
     keys = [name for name in set(lowercase_names(names)) if name in table] if names else table
     return [row for row in map(table.__getitem__, sorted(keys)) if with_deleted or not row.deleted]
@@ -39,7 +36,7 @@ def capitalized_names(names: Iterable[str]) -> dict[str, set[str]]:
     return spellings
 
 
-def rows_of_users(rows: Iterable[_Owned], names: AbstractSet[str]) -> list[_Owned]:
+def rows_of_users[Owned: (Association, WcKey)](rows: Iterable[Owned], names: AbstractSet[str]) -> list[Owned]:
     """Return the associations or wckeys whose user, in any case, is among the lower-case `names`."""
     rows = list(rows)
     spellings: dict[str, set[str]] = capitalized_names({row.user for row in rows})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 from flurm.core.jobs.targets import format_tasks
 from flurm.core.records.gres import GPU, MILLIGPU, NO_INDEX, SHARED_GRES, Device, Grant, Grants
@@ -11,8 +10,6 @@ from flurm.core.records.nodes import Node
 from flurm.core.select.gres_select import remap_grants
 from flurm.core.select.partition_cpu_limits import socket_masks
 from protocol.versions import Version
-
-_T = TypeVar("_T", Device, Grant)
 
 
 def format_node_gres(node: Node) -> str | None:
@@ -76,9 +73,9 @@ def _group_job_gres(node: Node, grants: Grants) -> dict[str, list[Grant]]:
     return _group_by_label(item.with_(type="") if item.name in SHARED_GRES else item for item in ordered)
 
 
-def _group_by_label(items: Iterable[_T]) -> dict[str, list[_T]]:
+def _group_by_label[T: (Device, Grant)](items: Iterable[T]) -> dict[str, list[T]]:
     """Group GRES devices or allocations by `name:type`, or by `name` if they have no type."""
-    groups: dict[str, list[_T]] = {}
+    groups: dict[str, list[T]] = {}
     for item in items:
         groups.setdefault(f"{item.name}:{item.type}".rstrip(":"), []).append(item)
     return groups

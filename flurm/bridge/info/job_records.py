@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
-from typing import TypeVar
 
 from immutables import Map
 from msgspec.structs import replace
@@ -20,9 +19,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry
 from flurm.util.throttle import LargeDict
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _CONFIGURATION = attrgetter("partitions", "settings", "scheduling", "node_order", "federation", "registry.tres")
 _NODE_SIZE = attrgetter("cpus", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib")
@@ -157,7 +153,7 @@ def _affected_by_registry(old: Registry, cluster: Cluster) -> Callable[[Job], bo
     )
 
 
-def _changed_values(old: Map[K, V], new: Map[K, V]) -> Iterator[V]:
+def _changed_values[K, V](old: Map[K, V], new: Map[K, V]) -> Iterator[V]:
     """Yield the old and new values of the keys in which two tables differ."""
     for table, other in () if old is new else ((old, new), (new, old)):
         yield from (value for key, value in table.items() if other.get(key) != value)

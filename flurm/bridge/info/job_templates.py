@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import cache
 from itertools import islice
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -65,8 +65,6 @@ _ID_BYTES = 4
 _MARKER_ID = 0xFEFDFCFB
 """Shows where a record has its job ID."""
 _HELD, _NODE, _GRES = attrgetter("held", "gres"), attrgetter("node"), attrgetter("gres")
-
-T = TypeVar("T")
 
 
 class _JobTemplate:
@@ -293,7 +291,7 @@ def _restore_all(texts: tuple[str | None, ...]) -> tuple[str | None, ...]:
     return texts if "".join(filter(None, texts)).isascii() else tuple(map(restore_text, texts))
 
 
-def _cache_put(table: dict[Any, T], key: object, value: T) -> T:
+def _cache_put[T](table: dict[Any, T], key: object, value: T) -> T:
     """Store and return `value`, dropping the oldest entries first if the table is full."""
     if len(table) >= MAX_TEMPLATES:
         for oldest in list(islice(table.copy(), MAX_TEMPLATES // 8)):

@@ -442,7 +442,7 @@ def _node_list_bitmap(cluster: Cluster, text: str | None) -> Bits | None:
         return None
     try:
         return node_bits(cluster, node_mask(cluster, text))
-    except (NodeListError, KeyError):
+    except NodeListError, KeyError:
         return None
 
 

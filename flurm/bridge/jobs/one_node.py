@@ -57,7 +57,7 @@ def _fits(cluster: Cluster, spec: JobSpec) -> bool:
     for partition in filter(None, map(cluster.partitions.get, spec.partitions)):
         try:
             demand = demand_of(cluster, resource_request_of(spec), partition)
-        except (KeyError, NodeListError, InvalidGresError):  # A held job may ask for what does not exist yet.
+        except KeyError, NodeListError, InvalidGresError:  # A held job may ask for what does not exist yet.
             return False
         eligible = eligible_for(layout, demand, partition)
         if demand.min_nodes <= demand.max_nodes and fits_when_idle(demand, layout, eligible):

@@ -31,7 +31,7 @@ def node_alias_addrs(request: wire.NodeAliasAddrs, context: Context) -> RpcRespo
     try:
         names = expand(request.node_list or "") if count(request.node_list or "") <= len(cluster.nodes) else []
         nodes = [cluster.nodes[name] for name in names]
-    except (HostlistError, KeyError):
+    except HostlistError, KeyError:
         nodes = []
     if not nodes:
         return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
@@ -56,6 +56,6 @@ def resolve_node_address(node: Node) -> Address:
     try:
         with blocking_section():
             results = socket.getaddrinfo(node.address or node.hostname or node.name, node.port, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return Address()
     return Address(str(min(results, key=lambda info: info[0] != socket.AF_INET)[4][0]), node.port)

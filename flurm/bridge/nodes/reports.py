@@ -256,7 +256,7 @@ def _dynamic_node(name: str, record: wire.NodeRegistration, context: Context) ->
         defaults["tmp_disk_mib"] = record.tmp_disk
     try:
         configs = parse_node_line(without_empty_topology(line), context.config.slurmd_port, site_defaults, **defaults)
-    except (ConfigError, ValueError):
+    except ConfigError, ValueError:
         # Ignore an invalid definition and use only the hardware.
         configs = parse_node_line("NodeName=unnamed", context.config.slurmd_port, site_defaults, **defaults)
     node = node_from_config(configs[0], 0, context.now_s)

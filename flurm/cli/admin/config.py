@@ -21,7 +21,6 @@ from flurm.config.machine import detect_machine
 from flurm.config.managed.cache import CACHE_FILE, read_cache
 from flurm.config.managed.rules import MAX_TEXT_BYTES, check_cluster_text, describe_exposed_secrets, describe_unmanaged
 from protocol import admin_requests as admin
-from protocol.request import Reply
 
 _dry_run_option = click.option("--dry-run", is_flag=True, help="Validate and show the change without making it.")
 _force_option = click.option("--force", is_flag=True, help="Make the change even if it ends or strands jobs.")
@@ -56,7 +55,7 @@ def show(config_path: Path | None, revision: int | None) -> None:
     config = _read_managed_config(config_path)
     try:
         text = _ask(config, admin.GetConfig(revision))["text"]
-    except (NotRunningError, ControlPermissionError):
+    except NotRunningError, ControlPermissionError:
         if revision is not None or not os.access(Path(config.state_dir, CACHE_FILE), os.R_OK):
             raise
         cached = read_cache(config.state_dir)
@@ -201,7 +200,7 @@ def _read_text(file: BinaryIO) -> str:
     return file.read(4 * MAX_TEXT_BYTES).decode("utf-8-sig", "surrogateescape").replace("\r\n", "\n")
 
 
-def _ask(config: Config, request: admin.AdminRequest[Reply]) -> Reply:
+def _ask[Reply](config: Config, request: admin.AdminRequest[Reply]) -> Reply:
     """Call a method of the console's `cluster_config` object and return its result. Raises ClickException."""
     if config.host_role in ("node", "login"):
         names = ", ".join(controller.name for controller in config.controllers)

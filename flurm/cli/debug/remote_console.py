@@ -74,7 +74,7 @@ def _is_incomplete(source: str) -> bool:
     """Return whether the statement needs another line. The controller reports syntax errors."""
     try:
         return code.compile_command(source) is None
-    except (SyntaxError, ValueError, OverflowError):
+    except SyntaxError, ValueError, OverflowError:
         return False
 
 
@@ -108,7 +108,7 @@ def _line_editing(config: Config, session: str) -> Any:
 
     readline.set_completer(complete)
     readline.set_completer_delims(" \t\n()[]{},:=+-*/<>\"'")
-    readline.parse_and_bind("tab: complete")
+    readline.parse_and_bind("bind ^I rl_complete" if readline.backend == "editline" else "tab: complete")
     history = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local/state") / "flurm" / "console_history"
     with contextlib.suppress(OSError):
         readline.read_history_file(history)

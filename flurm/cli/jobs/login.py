@@ -151,7 +151,7 @@ def _verify_web_url(web_url: str, config: Config) -> str:
     try:
         owner = (state_dir / REST_SOCKET).lstat().st_uid
         status = control_request(config, "/api/status", socket_path=state_dir / REST_SOCKET)
-    except (OSError, NotRunningError, ControlPermissionError):
+    except OSError, NotRunningError, ControlPermissionError:
         if (personal_uid := personal_owner(config)) is None:
             return web_url  # The controller is on another host.
         owner, status = personal_uid, {}

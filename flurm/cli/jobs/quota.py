@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import msgspec
@@ -25,11 +25,10 @@ from protocol.extensions import ListQuotas
 from protocol.quotas import MAX_AMOUNT, MAX_NAME_LENGTH, QuotaRequest, QuotaStatus, Scope
 
 _ALIASES = {"gpu": "gpus", "cpu": "cpus", "memory": "mem"}
-_Function = TypeVar("_Function", bound=Callable[..., None])
 _force_option = click.option("--force", is_flag=True, help="Make the change even if queued jobs could never start.")
 
 
-def _scope_options(function: _Function) -> _Function:
+def _scope_options[Function: Callable[..., None]](function: Function) -> Function:
     for option in (
         click.option("--account", metavar="NAME", help="The quota that all users of an account share."),
         click.option("--user", metavar="NAME", help="The quota of one user, which replaces the per-user quota."),

@@ -51,7 +51,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             if isinstance(interruption, BrokenPipeError):
                 raise
             return INTERRUPTED
-        except (OSError, NotConfiguredError):  # The latter means that a laptop's login has ended.
+        except OSError, NotConfiguredError:  # The latter means that a laptop's login has ended.
             job_commands.print_notice(
                 f"stopped following job {job_id}, which was not cancelled; `flurm logs {job_id}` shows its output"
             )

@@ -24,7 +24,6 @@ from flurm.node.upgrade_requests import NodeRequest
 from flurm.upgrade import requests
 from flurm.upgrade.catalog import DIRECTORY
 from protocol import admin_requests as admin
-from protocol.request import Reply
 
 
 @click.command(name="upgrade")
@@ -192,7 +191,7 @@ class _ControlSocketClient:
         """Transfer Raft leadership to the controller `to` and return the reply. Raises MemberError."""
         return self._ask(admin.TransferLeadership(to))
 
-    def _ask(self, request: admin.AdminRequest[Reply]) -> Reply:
+    def _ask[Reply](self, request: admin.AdminRequest[Reply]) -> Reply:
         """Send a request to the local controller and return its reply. Raises MemberError."""
         try:
             return ask(self._config, request)

@@ -5,14 +5,13 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from flurm.client.accounting.connection import split_commas
 from flurm.client.help_lists import HelpList
 from flurm.client.options import ParsedOptions, flag
 from flurm.util.terminal_text import sanitize_text
 
-T = TypeVar("T")
 LAYOUT_OPTIONS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
 
 
@@ -37,7 +36,7 @@ def format_float(value: float) -> str:
     return text
 
 
-def match_keyword(text: str, choices: Mapping[str, T], label: str) -> T:
+def match_keyword[T](text: str, choices: Mapping[str, T], label: str) -> T:
     """Return the choice whose name equals `text`, ignoring case, or else the first that it abbreviates.
 
     `acct` is accepted for account. Raises ValueError if nothing matches.

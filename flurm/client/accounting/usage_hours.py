@@ -89,7 +89,7 @@ def _parse_time(text: str, now_s: int) -> int:
     try:
         age_s = parse_duration_s(text[:100])
         return max(1, parse_timestamp(text[:100], now_s, past=True) if age_s is None else now_s - age_s)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"invalid time {text[:40]!r}: write 2030-01-31, 2030-01-31T16:00, or an age as 30d") from None
 
 

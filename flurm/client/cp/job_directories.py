@@ -11,7 +11,6 @@ import posixpath
 from collections.abc import Sequence
 from functools import cache, partial
 from pathlib import Path
-from typing import TypeVar
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
@@ -34,7 +33,6 @@ from protocol.extensions import CopyFiles
 from protocol.messages import JobInfo
 
 MAX_CONCURRENT_NODES = 8
-_E = TypeVar("_E", bound="NodeEnd | CopyEnd")
 
 
 class NodeEnd(NodeFiles):
@@ -216,10 +214,10 @@ def _nodes_of_runs(job: JobInfo, controller: ControllerClient) -> list[list[str]
     return runs
 
 
-def _find(ends: Sequence[_E], source: Source) -> dict[_E, Reply | CommandError]:
+def _find[E: "NodeEnd | CopyEnd"](ends: Sequence[E], source: Source) -> dict[E, Reply | CommandError]:
     """Look for a source on several nodes. Those without the job's directory are left out."""
 
-    def find(end: _E) -> Reply | CommandError:
+    def find(end: E) -> Reply | CommandError:
         try:
             return call(end, **find_request(source))[0]
         except CommandError as error:

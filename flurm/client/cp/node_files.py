@@ -17,7 +17,6 @@ from protocol.errno import Errno
 from protocol.errors import DecodeError
 from protocol.extensions import SLOW_TIMEOUT_S, decode_reply, encode_request
 from protocol.messages import ForwardData
-from protocol.request import Reply as NodeReply
 from protocol.request import Request
 from protocol.schema import Record
 
@@ -47,7 +46,7 @@ class NodeFiles:
         self._client = NodeClient(controller, [node], timeout_s=SLOW_TIMEOUT_S / 6)
         self._has_answered = False
 
-    def ask(self, request: Request[NodeReply], retry_s: float = RETRY_S) -> NodeReply:
+    def ask[Reply](self, request: Request[Reply], retry_s: float = RETRY_S) -> Reply:
         """Send a request that may be repeated, and return the reply. Raises CommandError."""
         record, deadline_s = encode_request(request), time.monotonic() + retry_s
         response: Record | RpcError | None = self._ahead.answer(self.node, record) if self._ahead else None

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeFiles, NodeOffError
@@ -35,8 +34,6 @@ RECOVERED_S = 180.0
 FIRST_DELAY_S, MAX_DELAY_S = 0.02, 2.0
 MAX_NOTICES = 10
 _NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
-
-_T = TypeVar("_T")
 
 
 class Inputs:
@@ -144,7 +141,7 @@ def _list_files(path: Path) -> list[str]:
     return [f"{path}/{entry.path}" for entry in listing.walk(str(path)) if entry.kind == listing.FILE]
 
 
-def _keep_trying(attempt: Callable[[], _T | None]) -> _T:
+def _keep_trying[T](attempt: Callable[[], T | None]) -> T:
     """Repeat an attempt until it has a result, also while daemons restart or machines are away."""
     delay_s, first_error_s, last_error_s = FIRST_DELAY_S, 0.0, -math.inf
     while True:

@@ -33,7 +33,7 @@ def sbatch_option_errors(option: str) -> Iterator[None]:
         yield
     except InvalidCountError as error:
         raise CommandError(f'sbatch: error: Invalid numeric value "{error}" for --{name}.') from None
-    except (ValueError, LookupError, OverflowError, OSError):
+    except ValueError, LookupError, OverflowError, OSError:
         raise CommandError(f"sbatch: error: Invalid --{name} specification", 255) from None
 
 
@@ -91,7 +91,7 @@ def parse_time_value(raw: str, now_s: float) -> int:
     """Parse a Slurm time specification into a Unix timestamp."""
     try:
         return parse_timestamp(raw, now_s)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidTimeError(raw) from None
 
 

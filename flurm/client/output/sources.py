@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from flurm.client.output.copy_source import AskHolder, OutputCopy, find_copy, read_copy
 from flurm.client.output.parts import Part
@@ -30,7 +30,6 @@ _SLOW_ERRORS = (NODE_UNREACHABLE, Errno.ESLURMD_TOO_MANY_RPCS, errno.ETIMEDOUT)
 _LOST_ERRORS = (NODE_UNREACHABLE, Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_INVALID_NODE_NAME)
 HOLDERS_TTL_S = 2.0
 
-T = TypeVar("T")
 CallNode = Callable[[str, MessageType, Record], Record | int]
 """A function that sends a request to the named node, and returns the reply or an error number."""
 
@@ -100,7 +99,7 @@ class OutputFile:
         """Return the size of the file, or None if the run has not opened it yet. Raises SourceError."""
         return self._ask_sources(lambda source: source.size(self.part), ())
 
-    def _ask_sources(self, ask: Callable[[Source], T], final_errors: Container[int]) -> T:
+    def _ask_sources[T](self, ask: Callable[[Source], T], final_errors: Container[int]) -> T:
         self.failures = []
         for source in self._sources:
             try:

@@ -43,7 +43,7 @@ _NTASKS_ENV_VARS = ("SLURM_NTASKS", "SLURM_NPROCS")
 _NOT_FOUND_WAIT_STATUS = 1 << 8
 
 
-@exit_status_overrides()
+@exit_status_overrides
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run salloc and return the exit status of the user's command."""
     parsed_components, command = [], [":", *argv]
@@ -220,7 +220,7 @@ def _parse_kill_command(options: Options, log: CommandLog) -> int:
     name = (options["kill_command"] or ("HUP" if os.isatty(0) else "TERM")).upper().removeprefix("SIG")
     try:
         return signal.Signals(int(name)) if name.isdecimal() else signal.Signals[f"SIG{name}"]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise log.make_error("Invalid --kill-command specification", 255) from None
 
 

@@ -46,7 +46,7 @@ As in Slurm, a permission error is instead reported as "no tasks running".
 """
 
 
-@exit_status_overrides()
+@exit_status_overrides
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run sattach and return the exit status of the step's tasks."""
     parsed, operands = parse("sattach", OPTIONS, argv)

@@ -57,7 +57,7 @@ _SIZE_ENV_PREFIXES = (
 )
 
 
-@exit_status_overrides()
+@exit_status_overrides
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run sbatch and return the exit status."""
     components, all_parsed, operands = [], [], [":", *argv]

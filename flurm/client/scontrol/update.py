@@ -98,7 +98,7 @@ def _apply_job_pair(change: UpdateRequest, pair: Pair, key: str, field: JobField
         parsed = update.parse(value, now_s)
     except InvalidTimeError:
         raise CommandError(f"scontrol: error: Invalid {key} value") from None
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise CommandError(f"scontrol: error: Invalid {key} value: {value}") from None
     if parsed is None:
         return False

@@ -50,7 +50,7 @@ _JOB_ENV_VARS = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
 _SBATCH_ENV_VARS = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
 
-@exit_status_overrides()
+@exit_status_overrides
 def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     """Run srun and return the exit status of the tasks."""
     segments = het_components.parse_segments(argv)

@@ -152,7 +152,7 @@ def resolve_jobid_option(options: Options, controller: ControllerClient, log: Co
     try:
         records = federation.fetch_federated_job(int(array), controller, ShowFlag.ALL)
         return next(job.job_id for job in records if job.array_task_id == int(task))
-    except (RpcError, StopIteration):
+    except RpcError, StopIteration:
         raise log.make_error(f"Job {array}_{task} is not running") from None
 
 

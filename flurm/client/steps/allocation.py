@@ -69,7 +69,7 @@ def allocate(
             log.info(f"job {alloc.job_id} has been allocated resources")
         _switch_to_working_cluster(alloc, controller)
         return fetch_components(alloc.job_id, controller) if jobs[1:] else [alloc]
-    except (RpcError, CommandError):
+    except RpcError, CommandError:
         release(alloc.job_id, NO_VAL, controller, log)
         raise
 
@@ -93,7 +93,7 @@ def await_nodes(
                 report("Waiting for resource configuration")
             has_waited = True
             _next_event(job_id, inbox, log, time.monotonic() + 0.2)
-    except (RpcError, CommandError):
+    except RpcError, CommandError:
         release(job_id, NO_VAL, controller, log)
         raise
     for alloc in allocs:

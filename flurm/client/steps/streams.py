@@ -112,7 +112,7 @@ class StdioServer:
                 connection, streams = self._connections[node]
                 try:
                     connection.sendall(streams.send_input(data, task) if data else streams.end_input(task))
-                except (ConnectionResetError, TimeoutError):
+                except ConnectionResetError, TimeoutError:
                     self._mark_node(node, self._failed)
                 except OSError:
                     pass
@@ -143,7 +143,7 @@ class StdioServer:
                     self._write_output(outputs)
                     if not streams.open_stream_count:
                         self._mark_drained(streams.init.nodeid)
-        except (ConnectionResetError, TimeoutError):
+        except ConnectionResetError, TimeoutError:
             if streams.init is not None:
                 self._mark_node(streams.init.nodeid, self._failed)
         finally:

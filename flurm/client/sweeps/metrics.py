@@ -54,7 +54,7 @@ def parse_metrics(data: bytes) -> Metrics:
         if not isinstance(document := json.loads(data), dict):
             return Metrics({}, f"{FILE_NAME} is not a JSON object")
         return Metrics(dict(islice(_flatten(document, ""), MAX_VALUES + 1)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return Metrics({}, f"{FILE_NAME} is not valid JSON")
 
 

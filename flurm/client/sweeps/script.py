@@ -132,7 +132,7 @@ def parse_sweep(script: str) -> Sweep:
             position = row.end()
         try:
             names = [str(name) for name in json.loads(start[1])]
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return Sweep()
         if not (end := _END.match(script, position)) or {*map(len, rows)} != {len(names)}:
             return Sweep()

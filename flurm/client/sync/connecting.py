@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from flurm.client.connection import ControllerClient, client_from_config, find_cluster
 from flurm.client.errors import NotConfiguredError
@@ -16,8 +15,6 @@ from flurm.config.errors import ConfigError
 from protocol.auth.munge import ANY
 
 DAEMON_TIMEOUT_S, RETRY_DELAY_S = 600.0, 0.5
-
-_T = TypeVar("_T")
 
 
 class _WaitingSigner(MungeSocketSigner, frozen=True):
@@ -39,7 +36,7 @@ def connect() -> ControllerClient:
     return client
 
 
-def _await_daemon(attempt: Callable[[], _T]) -> _T:
+def _await_daemon[T](attempt: Callable[[], T]) -> T:
     deadline_s = time.monotonic() + DAEMON_TIMEOUT_S
     while True:
         try:

@@ -32,7 +32,7 @@ def _fetch_keep_s(controller: ControllerClient) -> int | None:
 
     try:
         return fetch_limits(controller.gateway()).job_directory_s
-    except (CommandError, GatewayError, RpcError):
+    except CommandError, GatewayError, RpcError:
         return None
 
 

@@ -64,6 +64,6 @@ def _ask(directory: Path, *arguments: str) -> str:
     """Return git's answer, or "" if it has none."""
     try:
         result = run_git(directory, arguments, timeout_s=TIMEOUT_S)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return "" if result.returncode else os.fsdecode(result.stdout).rstrip("\n")

@@ -15,7 +15,7 @@ import posixpath
 import time
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from flurm.client.connection import ControllerClient
 from flurm.client.copies import exchange_with
@@ -31,7 +31,6 @@ from protocol.job_copies import BEHIND, DirectoryPlace, GetJobCopies, JobCopies,
 
 CONTROLLER_TIMEOUT_S, HOLDER_TIMEOUT_S, RETRY_DELAY_S = 600.0, 60.0, 1.0
 _TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN)
-_T = TypeVar("_T")
 
 
 class Place(NamedTuple):
@@ -191,7 +190,7 @@ def _may_be_torn(found: listing.Entry | None, copied: listing.Entry | None) -> b
     return found.kind == listing.FILE and (found.size, found.mtime_ns) != (copied.size, copied.mtime_ns)
 
 
-def _retry(work: Callable[[], _T], timeout_s: float) -> _T:
+def _retry[T](work: Callable[[], T], timeout_s: float) -> T:
     deadline_s = None
     while True:
         try:

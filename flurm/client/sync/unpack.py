@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -48,8 +48,6 @@ if TYPE_CHECKING:
 UNAVAILABLE_TIMEOUT_S = 600.0
 """How long one request is repeated while the controllers that may have the snapshot are down or busy."""
 MAX_RETRY_DELAY_S = 5.0
-
-_T = TypeVar("_T")
 
 
 class Source:
@@ -82,7 +80,7 @@ class Source:
                 current = following
             yield from current.result() if current else ()
 
-    def _fetch(self, download: Callable[[GatewayClient], _T]) -> _T:
+    def _fetch[T](self, download: Callable[[GatewayClient], T]) -> T:
         deadline_s, delay_s = time.monotonic() + UNAVAILABLE_TIMEOUT_S, 0.1
         while True:
             problems, may_recover = [], False

@@ -38,7 +38,7 @@ def read_cache(state_dir: str | Path) -> ClusterConfig:
     path = Path(state_dir, CACHE_FILE)
     try:
         return msgspec.json.decode(path.read_bytes(), type=ClusterConfig)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ClusterConfig()
     except OSError as error:
         raise ConfigError(f"cannot read the file: {error.strerror}", file=str(path)) from error

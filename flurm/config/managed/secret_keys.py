@@ -27,7 +27,7 @@ def _is_secret_database_url(value: str) -> bool:
 
     try:
         url = sa.make_url(value)
-    except (sa.exc.ArgumentError, ValueError):  # The class depends on SQLAlchemy's release.
+    except sa.exc.ArgumentError, ValueError:  # The class depends on SQLAlchemy's release.
         # After a valid scheme, the error is a port that is not a number, as in USER:PASSWORD without a host.
         return _URL_SCHEME.match(value) is not None or _has_secret_option(value)
     # psycopg's `conninfo` parameter is a whole connection string.

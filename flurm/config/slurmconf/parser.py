@@ -74,7 +74,7 @@ class ParsedFile(msgspec.Struct):
         """Return all settings of `key`, in file order."""
         return [setting for setting in self.settings if setting.key == key]
 
-    def require_valid(self) -> "ParsedFile":
+    def require_valid(self) -> ParsedFile:
         """Return this file, or raise a ConfigError that lists all of its errors."""
         if self.errors:
             raise ConfigError.combine(self.errors)

@@ -15,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import msgspec
 import structlog
@@ -49,7 +49,6 @@ MAX_CLIENTS_PER_USER = 64
 """The limit on concurrent requests to one user's sruns and sallocs."""
 
 ResultCallback = Callable[[TaskResult], None]
-T = TypeVar("T")
 
 log = structlog.get_logger(__name__)
 
@@ -338,7 +337,7 @@ class AgentPool:
         )  # fmt: skip
 
 
-def _without_blocking(function: Callable[..., T], *args: object) -> T:
+def _without_blocking[T](function: Callable[..., T], *args: object) -> T:
     """Return `function(*args)`. Raises _WouldBlock if it enters a `blocking_section`."""
     set_blocking_hook(_refuse_to_block)
     try:

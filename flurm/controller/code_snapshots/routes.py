@@ -9,7 +9,7 @@ import re
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 from urllib.parse import unquote
 
 import anyio.from_thread
@@ -38,7 +38,6 @@ from protocol import code_snapshots as wire
 from protocol.code_snapshots import InvalidSnapshotError
 from protocol.sizes import format_size
 
-_T = TypeVar("_T")
 _Batch = Annotated[list[bytes], msgspec.Meta(max_length=wire.BATCH_CHUNKS)]
 
 log = structlog.get_logger(__name__)
@@ -189,14 +188,14 @@ async def _read_batch(request: Request) -> list[bytes]:
         raise HttpError(400, f"the request is malformed: {error}") from None
 
 
-async def _with_store(request: Request, owner: _Owner, work: Callable[[CodeStore], _T], *, create: bool = False) -> _T:
+async def _with_store[T](request: Request, owner: _Owner, work: Callable[[CodeStore], T], *, create: bool = False) -> T:
     """Run `work` with a user's store on a thread, and translate its errors.
 
     The store of another user with the same uid counts as missing. With `create`, `work` must claim it.
     """
     state_dir = Path(config_of(request).state_dir)
 
-    def run() -> _T:
+    def run() -> T:
         with open_store(state_dir, owner.uid, create=create) as store:
             if not (create or is_same_user(owner.name, store.owner_name)):
                 raise SnapshotMissingError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 import anyio.to_thread
@@ -35,8 +35,6 @@ SILENCE_TIMEOUT_S = 30.0
 """How long a client may pause while it sends a body."""
 CALL_TIMEOUT_S = 120.0
 
-_T = TypeVar("_T")
-
 
 def config_of(request: HTTPConnection) -> Config:
     """Return the controller's configuration, which may be a second old."""
@@ -44,12 +42,12 @@ def config_of(request: HTTPConnection) -> Config:
     return config
 
 
-async def in_thread(function: Callable[..., _T], *args: Any) -> _T:
+async def in_thread[T](function: Callable[..., T], *args: Any) -> T:
     """Run a blocking function. It waits for no other caller's thread, because each caller's requests are limited."""
     return await anyio.to_thread.run_sync(function, *args, limiter=anyio.CapacityLimiter(1))
 
 
-async def in_controller(request: HTTPConnection, function: Callable[..., _T], *args: Any) -> _T:
+async def in_controller[T](request: HTTPConnection, function: Callable[..., T], *args: Any) -> T:
     """Return `function(system, *args)` from a thread of the controller. Raises HttpError, as the function may.
 
     The function must be defined at module level. Its arguments and result are pickled.
@@ -57,14 +55,14 @@ async def in_controller(request: HTTPConnection, function: Callable[..., _T], *a
     return await in_thread(_call_controller, request.app.state.system, function, *args)
 
 
-def _call_controller(system: Any, function: Callable[..., _T], *args: Any) -> _T:
+def _call_controller[T](system: Any, function: Callable[..., T], *args: Any) -> T:
     try:
         result: Result = system.call(KEEPER, Run(function, args), CALL_TIMEOUT_S)
     except OtpError as error:
         raise HttpError(503, f"the controller did not answer its gateway: {error}") from error
     if result.error is not None:
         raise result.error
-    value: _T = result.value
+    value: T = result.value
     return value
 
 
@@ -99,7 +97,7 @@ async def read_body(request: Request, max_bytes: int) -> bytes:
             body += chunk
 
 
-async def read_json(request: Request, kind: type[_T], max_bytes: int = MAX_JSON_BYTES) -> _T:
+async def read_json[T](request: Request, kind: type[T], max_bytes: int = MAX_JSON_BYTES) -> T:
     """Return the request's JSON body as a `kind`. Raises HttpError."""
     try:
         return msgspec.json.decode(await read_body(request, max_bytes), type=kind)

@@ -62,7 +62,7 @@ async def to_node(request: Request, caller: Caller) -> Response:
     timeout_s = SLOW_TIMEOUT_S if extension.is_slow else NODE_TIMEOUT_S
     try:
         reply = await in_thread(lambda: send(address, encode_frame(signed), timeout_s=timeout_s).frame)
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         raise on_behalf.unreachable_node(name) from None
     return Response(unsigned_frame(reply.msg_type, reply.version, reply.body))
 

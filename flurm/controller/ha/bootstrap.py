@@ -63,5 +63,5 @@ class MembershipBootstrap:
         try:
             if all(discovery.fetch_membership(self._peers, name).addresses == members.addresses for name in others):
                 record_membership(self._system, members)
-        except (PeerError, OtpError, msgspec.DecodeError):
+        except PeerError, OtpError, msgspec.DecodeError:
             return  # A member is not up yet, or its release does not support the query.

@@ -90,5 +90,5 @@ class PeerDiscovery:
                 continue
             try:
                 self._on_discovered(fetch_membership(self._peers, name))
-            except (PeerError, msgspec.DecodeError):
+            except PeerError, msgspec.DecodeError:
                 continue  # The peer is leaving, or its release does not support the query.

@@ -13,7 +13,6 @@ import contextlib
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.controller.base_environment import BaseEnvironment
@@ -34,8 +33,6 @@ WRITER_TIMEOUT_S = 30.0
 MAX_JOBS_NAMED = 10
 MAX_KEPT_DURING_REPAIR = 32
 """Until a repair ends, its damaged files may be the only copy, so many more of them are kept."""
-
-T = TypeVar("T")
 
 
 class _PostponedError(Exception):
@@ -95,7 +92,7 @@ class Scrubber:
             delay_s = max(MIN_INTERVAL_S, COOLDOWN_FACTOR * (now_s - started_s))
         self._due_s[part] = now_s + min(delay_s, MAX_INTERVAL_S)
 
-    def _on_writer(self, task: Callable[[], T]) -> T:
+    def _on_writer[T](self, task: Callable[[], T]) -> T:
         """Return `task()`, called on the thread that owns the log, the term and the vote."""
         if (writer := self._env.published.log_writer) is None:
             raise _PostponedError

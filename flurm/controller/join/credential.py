@@ -90,7 +90,7 @@ def is_signed_by(public_key: bytes, signature: bytes, host_id: str, attempt: str
     """Return whether the host with this public key has signed a request for new keys."""
     try:
         Ed25519PublicKey.from_public_bytes(public_key[:_HALF]).verify(signature, _request_text(host_id, attempt))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

@@ -84,7 +84,7 @@ def _may_run_node(address: str, node: Node) -> bool:
         return True
     try:
         return address in resolve_host(node.address or node.name)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
 
 

@@ -148,7 +148,7 @@ class PeerConnection:
                 return True
             try:
                 count = self._socket.send(self._chunk)
-            except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
+            except ssl.SSLWantWriteError, ssl.SSLWantReadError:
                 self._blocked = True  # Keep the chunk: TLS requires a retry with the same bytes.
                 return False
             self.counters.bytes_sent += count
@@ -207,7 +207,7 @@ class PeerConnection:
                 with self._ssl_lock:
                     data = self._socket.recv(CHUNK_BYTES)
                     pending = self._socket.pending()
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 return
             if not data:
                 raise ConnectionError("the other controller closed the connection")

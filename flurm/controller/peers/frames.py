@@ -10,7 +10,6 @@ a new `VERSION`. A controller supports every version that the previous release s
 from __future__ import annotations
 
 import enum
-from typing import TypeAlias
 
 import msgspec
 
@@ -93,7 +92,7 @@ class CallFailure(msgspec.Struct, frozen=True, array_like=True, tag=7):
     reason: str
 
 
-Frame: TypeAlias = Hello | Welcome | Keepalive | RaftFrame | CallRequest | CallResponse | CallFailure
+type Frame = Hello | Welcome | Keepalive | RaftFrame | CallRequest | CallResponse | CallFailure
 
 
 class FrameError(Exception):

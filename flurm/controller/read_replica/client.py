@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.controller.read_replica.messages import FEEDER, Answer, AwaitHistory, Read
 from flurm.otp import OtpError, SystemPort
@@ -11,8 +11,6 @@ from flurm.util.threads import blocking_section
 from flurm.util.work_time import charge_delegated
 
 HISTORY_TIMEOUT_S = 5.0
-
-T = TypeVar("T")
 
 
 class ReplicaClient:
@@ -49,7 +47,7 @@ class ReplicaClient:
         charge_delegated(answer.cpu_s if answer is not None else 0.0)
         return answer
 
-    def run(self, function: Callable[..., T], *args: Any) -> T:
+    def run[T](self, function: Callable[..., T], *args: Any) -> T:
         """Return `function(system, *args)`, from the replica if it answers, or else computed here."""
         answer = self.ask(function, *args) if self.is_available() else None
         return function(self._system, *args) if answer is None or answer.has_failed else answer.value

@@ -8,7 +8,7 @@ must first hand the dispatcher off to another thread.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from flurm.controller import messages as m
 from flurm.controller.base_environment import Clock
@@ -27,8 +27,7 @@ class ManagerCall(NamedTuple):
     request: m.Request | m.ConfirmLeadership | m.RenewLeases | Read
 
 
-T = TypeVar("T")
-ManagerCoroutine: TypeAlias = Generator[ManagerCall, Any, T]
+type ManagerCoroutine[T] = Generator[ManagerCall, Any, T]
 """A generator that yields manager calls and returns a result."""
 
 

@@ -34,6 +34,6 @@ def proxy_to_stepmgr(
             restrict_uid=daemon_uid,
             timeout_s=env.config.message_timeout / 2,
         ).body
-    except (UnreachableError, ProtocolError):
+    except UnreachableError, ProtocolError:
         return rc_response(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
     return rc_response(body.return_code if isinstance(body, ReturnCode) else Errno.SLURM_UNEXPECTED_MSG_ERROR)

@@ -142,7 +142,7 @@ def run_call(call: dict[str, Any], files: dict[str, str], writer: ResultWriter) 
     code, text = (*(results or (0,)), None)[:2]
     try:
         failed = int(float(_text(code))) != 0
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ScriptError("the burst_buffer.lua function did not return a numeric status") from None
     if isinstance(text, bool) or not isinstance(text, bytes | int | float | None):
         raise ScriptError("the second return value of the burst_buffer.lua function is not a string")

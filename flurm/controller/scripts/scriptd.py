@@ -87,7 +87,7 @@ class RunningProgram:
         """
         try:
             os.killpg(self.pid, signal.SIGKILL)
-        except (ProcessLookupError, PermissionError):  # It is not in the group, or (macOS) the group has only zombies.
+        except ProcessLookupError, PermissionError:  # It is not in the group, or (macOS) the group has only zombies.
             os.kill(self.pid, signal.SIGKILL)
 
 

@@ -11,25 +11,23 @@ not cached. For the same reason, call a versioned rule by its name instead of st
 from collections.abc import Callable
 from functools import wraps
 from importlib import import_module
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.versions import NEWEST_VERSION
 
-_Params = ParamSpec("_Params")
-_Result = TypeVar("_Result")
-VersionedRule = Callable[Concatenate[Cluster, _Params], _Result]
+type VersionedRule[**Params, Result] = Callable[Concatenate[Cluster, Params], Result]
 RuleName = tuple[str, str]
 """The module and the name of a current rule."""
 _TABLES_MODULE = "flurm.core.compat.old_rules"
 """Resolved at call time, because it imports the current rules, which import this module."""
 
 
-def versioned(rule: VersionedRule[_Params, _Result]) -> VersionedRule[_Params, _Result]:
+def versioned[**Params, Result](rule: VersionedRule[Params, Result]) -> VersionedRule[Params, Result]:
     """Make a module-level rule run its old implementation under an older state machine version."""
 
     @wraps(rule)
-    def dispatch(cluster: Cluster, /, *args: _Params.args, **kwargs: _Params.kwargs) -> _Result:
+    def dispatch(cluster: Cluster, /, *args: Params.args, **kwargs: Params.kwargs) -> Result:
         """Call the implementation that the rule has in the cluster's active state machine version."""
         if cluster.machine_version >= NEWEST_VERSION:
             return rule(cluster, *args, **kwargs)
@@ -38,12 +36,12 @@ def versioned(rule: VersionedRule[_Params, _Result]) -> VersionedRule[_Params, _
     return dispatch
 
 
-def as_of(version: int, rule: VersionedRule[_Params, _Result]) -> VersionedRule[_Params, _Result]:
+def as_of[**Params, Result](version: int, rule: VersionedRule[Params, Result]) -> VersionedRule[Params, Result]:
     """Return the implementation that a rule has in a machine version.
 
     An old implementation uses this to wrap its successor, which stays the same when later versions change the rule.
     """
-    tables: dict[int, dict[RuleName, VersionedRule[_Params, _Result]]] = import_module(_TABLES_MODULE).OLD_RULES
+    tables: dict[int, dict[RuleName, VersionedRule[Params, Result]]] = import_module(_TABLES_MODULE).OLD_RULES
     name = _name_of(rule)
     for number in range(version, NEWEST_VERSION):
         if name in tables.get(number, ()):
@@ -51,8 +49,8 @@ def as_of(version: int, rule: VersionedRule[_Params, _Result]) -> VersionedRule[
     return getattr(rule, "__wrapped__", rule)
 
 
-def replace(
-    rule: VersionedRule[_Params, _Result], old: VersionedRule[_Params, _Result]
+def replace[**Params, Result](
+    rule: VersionedRule[Params, Result], old: VersionedRule[Params, Result]
 ) -> tuple[RuleName, Callable[..., Any]]:
     """Return the (rule name, `old`) entry that replaces `rule` in an older state machine version.
 

@@ -50,7 +50,7 @@ def affected_dependents(cluster: Cluster, key: DependencyTarget, tasks: int) -> 
 
 
 def reevaluate(
-    cluster: Cluster, job_ids: Iterable[int], now_s: int, changed: "Map[DependencyTarget, int] | None" = None
+    cluster: Cluster, job_ids: Iterable[int], now_s: int, changed: Map[DependencyTarget, int] | None = None
 ) -> tuple[Cluster, list[Effect]]:
     """Update the dependencies and pending reasons of jobs, cancelling unsatisfiable ones if configured.
 

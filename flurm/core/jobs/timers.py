@@ -50,7 +50,7 @@ class DueWork(NamedTuple):
     """Job completions that srun could not report."""
     drains: tuple[c.QuarantineNode, ...] = ()
 
-    def without_limits_of(self, job_ids: Container[int]) -> "DueWork":
+    def without_limits_of(self, job_ids: Container[int]) -> DueWork:
         """Return the work without the time limits, and their warnings, of the given jobs."""
         return self._replace(
             timed_out=tuple(job_id for job_id in self.timed_out if job_id not in job_ids),

@@ -1,7 +1,5 @@
 """Adjust nodes in use when their definition changes or memory becomes a consumable resource."""
 
-from typing import TypeVar
-
 from immutables import Map
 
 from flurm.core.commands import Configure
@@ -20,7 +18,6 @@ from flurm.core.select.gres_request import valid_gres_requests_of
 OLD_DEFAULT_TIME_MIN = 60
 """The default of `default_time_limit` up to release 0.3.0."""
 _REASON = "Set in the configuration"
-R = TypeVar("R", Node, Partition)
 
 
 def adopt_newer_fields(cluster: Cluster, command: Configure) -> Cluster:
@@ -45,7 +42,7 @@ def drop_old_default_time(cluster: Cluster, command: Configure) -> Cluster:
     return cluster.with_(partitions=_copy_fields({"default_time_min"}, configured, cluster.partitions))
 
 
-def _copy_fields(fields: set[str], configured: tuple[R, ...], table: Map[str, R]) -> Map[str, R]:
+def _copy_fields[R: (Node, Partition)](fields: set[str], configured: tuple[R, ...], table: Map[str, R]) -> Map[str, R]:
     for record in configured:
         if record.name in table:
             values = {name: getattr(record, name) for name in record.__struct_fields__ if name in fields}

@@ -2,13 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, NodeShare
 
-K = TypeVar("K", bound=Hashable)
 JobsById = dict[int, Job]
 """The order is arbitrary."""
 _NO_FLAGS = JobFlag.NONE
@@ -52,7 +51,7 @@ class ActiveJobIndex:
             if len(self.replaced) > len(self.jobs) // 2 + 16:
                 self.usage_table, self.replaced = None, {}
 
-    def group_by(self, key_func: Callable[[Job], K]) -> dict[K, JobsById]:
+    def group_by[K: Hashable](self, key_func: Callable[[Job], K]) -> dict[K, JobsById]:
         """Return the jobs in non-empty groups by key. The caller must not modify the result."""
         if key_func not in self._groups:
             groups: dict[K, JobsById] = {}

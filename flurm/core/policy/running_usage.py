@@ -107,9 +107,7 @@ class GroupUsage:
         members = sorted(self._members.values(), key=attrgetter("first_id"))
         return [bucket for member in members for bucket in member.buckets(cluster, now_s)]
 
-    def updated(
-        self, cluster: Cluster, key: LimitKey, member: RunningUsage, job: Job, sign: int
-    ) -> "GroupUsage | None":
+    def updated(self, cluster: Cluster, key: LimitKey, member: RunningUsage, job: Job, sign: int) -> GroupUsage | None:
         """Return the group after `job` joined (`sign` 1) or left (-1) `member`, or None if it is now empty."""
         members = self._members.set(key, member) if member.jobs else self._members.delete(key)
         held = {tres_id: total + sign * _amount_of(cluster, job, tres_id) for tres_id, total in self._held.items()}

@@ -6,7 +6,6 @@ supplies the decay factor. Controllers only multiply and add, in the same order,
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import TypeVar
 
 from immutables import Map
 
@@ -24,7 +23,6 @@ from flurm.core.records.registry import BILLING, Association, Qos, Registry, Row
 from flurm.core.records.state_cache import StateCache
 
 TresSeconds = dict[int, float]
-_UsageRow = TypeVar("_UsageRow", Association, Qos)
 
 
 def raw_usage(used: TresSeconds) -> float:
@@ -156,7 +154,7 @@ def drop_removed_usage(cluster: Cluster, before: Registry, rows: Sequence[Row]) 
     return cluster.with_(usage=table, qos_usage=qos_usage)
 
 
-def _removed_rows(before: Map[str, _UsageRow], rows: list[_UsageRow]) -> list[_UsageRow]:
+def _removed_rows[UsageRow: (Association, Qos)](before: Map[str, UsageRow], rows: list[UsageRow]) -> list[UsageRow]:
     """Return the associations or QOS that `rows` delete or replace, unless they are only renamed."""
     live_ids = {row.id for row in rows if not row.deleted}
     return [old for row in rows if (old := before.get(row.key)) and not old.deleted and old.id not in live_ids]

@@ -470,7 +470,7 @@ class Cluster(Record, frozen=True):
         """Return the names of the nodes in a mask, in index order."""
         return [self.node_order[index] for index in bit_indexes(mask)]
 
-    def names_by_share(self, job: Job) -> "list[str] | tuple[str, ...]":
+    def names_by_share(self, job: Job) -> list[str] | tuple[str, ...]:
         """Return a job's node names in the order of its allocation's per-node entries, for output.
 
         If some nodes no longer exist, fall back to `job.node_names`, which has the batch host first and keeps the order
@@ -480,7 +480,7 @@ class Cluster(Record, frozen=True):
             return job.node_names
         return [self.node_order[share.node] for share in job.allocation.shares]
 
-    def mask_of(self, names: "list[str] | tuple[str, ...]") -> int:
+    def mask_of(self, names: list[str] | tuple[str, ...]) -> int:
         """Return the mask of the named nodes. Raises KeyError for an unknown name."""
         mask = 0
         for name in names:

@@ -4,14 +4,12 @@ A `Mask` is encoded as little-endian bytes. A `Map` is encoded as pairs sorted b
 equal bytes.
 """
 
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import msgspec
 from immutables import Map
 
 from flurm.core.records.bits import Mask, as_mask
-
-T = TypeVar("T")
 
 
 def make_encoder() -> msgspec.msgpack.Encoder:
@@ -19,7 +17,7 @@ def make_encoder() -> msgspec.msgpack.Encoder:
     return msgspec.msgpack.Encoder(enc_hook=_encode_hook)
 
 
-def make_decoder(kind: type[T] | Any) -> "msgspec.msgpack.Decoder[T]":
+def make_decoder[T](kind: type[T] | Any) -> msgspec.msgpack.Decoder[T]:
     """Create a MessagePack decoder for values of type `kind`."""
     return msgspec.msgpack.Decoder(kind, dec_hook=_decode_hook)
 

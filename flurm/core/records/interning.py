@@ -6,7 +6,6 @@ does the same for snapshots. Records are compared by value, so interning has no 
 """
 
 import sys
-from functools import lru_cache
 
 from msgspec.structs import force_setattr
 
@@ -20,17 +19,6 @@ _new_specs: dict[JobSpec, JobSpec] = {}
 _old_specs: dict[JobSpec, JobSpec] = {}
 _last_job = Job(0, JobSpec())
 INTERNED_FIELDS = ("name", "digest", "environment_digest", "work_dir", "std_in", "std_out", "std_err")
-MAX_CACHED_STRINGS, MAX_CACHED_STRING_CHARS = 4096, 1024
-_recent_string = lru_cache(MAX_CACHED_STRINGS)(str)
-
-
-def share_recent_string(text: str) -> str:
-    """Return an equal string from a bounded cache, or `text` itself."""
-    return _recent_string(text) if len(text) <= MAX_CACHED_STRING_CHARS else text
-
-
-# Early releases of Python 3.12, such as Ubuntu 24.04's, never free an interned string, so each job would leak a few.
-_intern_string = share_recent_string if sys.version_info[:2] == (3, 12) else sys.intern
 
 
 def intern_job(job: Job) -> Job:
@@ -50,7 +38,7 @@ def intern_job(job: Job) -> Job:
     else:
         for name in INTERNED_FIELDS:
             if text := getattr(script, name):
-                force_setattr(script, name, _intern_string(text))
+                force_setattr(script, name, sys.intern(text))
     _last_job = job
     return job
 

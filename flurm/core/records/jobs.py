@@ -42,7 +42,7 @@ class Script(Record, frozen=True):
     job_dir: str | None = None
     """The directory into which nodes unpack the job's code snapshot, if it has one."""
 
-    def for_job(self, job_id: str) -> "Script":
+    def for_job(self, job_id: str) -> Script:
         """Return this record with the ID of a job, such as "12" or "12_3", in the name of its directory."""
         if self.job_dir is None:
             return self
@@ -283,7 +283,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
         """The value of --qos: one name, or a comma-separated list."""
         return ",".join(self.qos_choices) if self.qos_choices else self.qos
 
-    def for_each_qos(self) -> "list[JobSpec]":
+    def for_each_qos(self) -> list[JobSpec]:
         """Return a spec with a single QOS for each QOS that the job requests."""
         return [self.with_(qos=name, qos_choices=()) for name in self.qos_choices] if self.qos_choices else [self]
 
@@ -376,13 +376,13 @@ class Allocation(Record, frozen=True):
     """The name of the topology in which the job has its base blocks to itself (--exclusive=topo)."""
 
     @property
-    def in_use(self) -> "Allocation":
+    def in_use(self) -> Allocation:
         """The part that is unavailable to other jobs: everything but the CPUs that a suspension released."""
         if not self.is_idle:
             return self
         return Allocation(tuple(e.with_(cores=EMPTY, held=e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
 
-    def on_node(self, node: int) -> "Allocation":
+    def on_node(self, node: int) -> Allocation:
         """Return the allocation restricted to the node with this index."""
         if len(self.shares) == 1 and self.shares[0].node == node:
             return self

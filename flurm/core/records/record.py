@@ -4,7 +4,6 @@ from typing import Annotated, Any, TypeVar
 
 import msgspec
 
-R = TypeVar("R", bound="Record")
 T = TypeVar("T")
 
 UNLIMITED = 0xFFFFFFFF
@@ -37,6 +36,6 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     would otherwise take longer than a heartbeat interval.
     """
 
-    def with_(self: R, **changes: object) -> R:
+    def with_[R: Record](self: R, **changes: object) -> R:
         """Return a copy with some fields changed."""
         return msgspec.structs.replace(self, **changes)

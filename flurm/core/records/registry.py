@@ -192,7 +192,7 @@ class Registry(Record, frozen=True):
     """The most recent user name for each uid."""
     federations: Map[str, Federation] = Map()
 
-    def with_rows(self, rows: Iterable[Row]) -> "Registry":
+    def with_rows(self, rows: Iterable[Row]) -> Registry:
         """Return a copy with these accounting records (accounts, users, QOS ...) inserted or replaced."""
         updated = self
         for row in rows:
@@ -202,7 +202,7 @@ class Registry(Record, frozen=True):
                 updated = updated.with_(names=updated.names.set(row.uid, row.name))
         return updated
 
-    def rows_since(self, before: "Registry") -> Iterator[Row]:
+    def rows_since(self, before: Registry) -> Iterator[Row]:
         """Yield the accounting records (accounts, users, QOS ...) added or changed since `before`."""
         for table in TABLES.values():
             new_rows, old_rows = getattr(self, table), getattr(before, table)

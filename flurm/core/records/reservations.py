@@ -87,7 +87,7 @@ class Reservation(Record, frozen=True):
         """The recurrence interval, or 0 if the reservation does not repeat."""
         return next((PERIODS_S[flag] for flag in self.flags if flag in PERIODS_S), 0)
 
-    def as_of(self, now_s: int) -> "Reservation":
+    def as_of(self, now_s: int) -> Reservation:
         """Return the reservation with TIME_FLOAT start and end times resolved for `now_s`."""
         if "TIME_FLOAT" not in self.flags:
             return self
@@ -110,7 +110,7 @@ class Reservation(Record, frozen=True):
         """Return whether the recurrence was advanced by a clock that has since been set back."""
         return bool(self.period_s) and self.moved_s > now_s + CLOCK_CORRECTION_S
 
-    def next_occurrence(self, now_s: int) -> "Reservation | None":
+    def next_occurrence(self, now_s: int) -> Reservation | None:
         """Return the reservation advanced to its next occurrence, or None if it does not repeat."""
         first = start_s, offset_s = self.first or (self.start_s, self.utc_offset_s)
         base, after_s = self, max(now_s, self.end_s)
@@ -131,7 +131,7 @@ class Reservation(Record, frozen=True):
         window = self.next_window(start_s)
         return window is not None and window[0] < end_s
 
-    def ever_overlaps(self, other: "Reservation") -> bool:
+    def ever_overlaps(self, other: Reservation) -> bool:
         """Return whether the two reservations are ever active at the same time."""
         first_s = time_s = max(self.start_s, other.start_s)
         # All recurrences repeat within a week, so a bounded search is enough.

@@ -1,16 +1,12 @@
 """Cache for values derived from tables of the cluster state."""
 
 from operator import attrgetter, is_
-from typing import Generic, TypeVar
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.registry import Registry
 
-K = TypeVar("K")
-V = TypeVar("V")
 
-
-class StateCache(Generic[K, V]):
+class StateCache[K, V]:
     """Thread-safe cache of values derived from some tables of the cluster state.
 
     It starts a new, empty dictionary when one of the tables is replaced or the size limit is reached. Other threads

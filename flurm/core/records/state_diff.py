@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from gc import get_referents
 from itertools import compress
 from operator import is_not
-from typing import Any, TypeVar
+from typing import Any
 from weakref import ref
 
 from immutables import Map
@@ -19,7 +19,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import LimitKey, SubmittedCount
 
-R = TypeVar("R")
 _BATCH_SIZE = 64
 """Branches per table to expand at once, so that their children stay in the CPU cache."""
 _last_job_diff: tuple[ref[Any], ref[Any], tuple[int, ...]] | None = None
@@ -66,7 +65,7 @@ def changed_limit_keys(before: Map[LimitKey, SubmittedCount], after: Map[LimitKe
     return {item.limit_key for item in _unshared_records(before, after, SubmittedCount)}
 
 
-def _unshared_records(old: object, new: object, record_type: type[R]) -> Iterator[R]:
+def _unshared_records[R](old: object, new: object, record_type: type[R]) -> Iterator[R]:
     """Yield the records that differ between two tables, and possibly a few unchanged ones."""
     leaf_types = record_type, int, str, type
     stack = [] if old is new else [([old], [new])]

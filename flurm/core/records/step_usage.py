@@ -28,7 +28,7 @@ class StepUsage(Record, frozen=True):
     system_us: int = 0
     gauges: tuple[TresUsage, ...] = ()
 
-    def __add__(self, other: "StepUsage") -> "StepUsage":
+    def __add__(self, other: StepUsage) -> StepUsage:
         """Combine the usage of two sets of tasks: add times and totals, and keep each TRES's extremes."""
         merged = {(gauge.tres, gauge.direction): gauge for gauge in self.gauges}
         for new in other.gauges:

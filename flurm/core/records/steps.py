@@ -237,7 +237,7 @@ class JobSteps(Record, frozen=True):
         """Whether no step is running or queued, except for salloc's shell."""
         return not self.queued and all(step.id == INTERACTIVE for step in self.running)
 
-    def with_step(self, step: Step) -> "JobSteps":
+    def with_step(self, step: Step) -> JobSteps:
         """Return a copy with the running step of the same ID replaced."""
         return self.with_(running=tuple(step if other.id == step.id else other for other in self.running))
 

@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Collection, Container, Iterable, Sequence
 from itertools import chain, count
 from operator import attrgetter
-from typing import TypeVar
 
 from immutables import Map
 
@@ -25,8 +24,6 @@ from flurm.core.records.scheduling import SubmittedCount, submit_key_of
 from flurm.core.records.text_budget import budgeted_text_size
 from flurm.core.scripts.trigger_events import record_node_change
 
-K = TypeVar("K", int, str)
-V = TypeVar("V")
 _NEVER_S = 1 << 62
 _RUNNING, _SUSPENDED = _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
@@ -246,14 +243,14 @@ def _group_by_array(jobs: Iterable[Job]) -> dict[int, list[Job]]:
 
 
 def _update_array_index(
-    arrays: "Map[int, ArrayIndex]", array_id: int, removed: Sequence[Job], added: Sequence[Job], active_delta: int
-) -> "Map[int, ArrayIndex]":
+    arrays: Map[int, ArrayIndex], array_id: int, removed: Sequence[Job], added: Sequence[Job], active_delta: int
+) -> Map[int, ArrayIndex]:
     """Return `arrays` with records removed from and added to one array, which is dropped if empty."""
     members = arrays.get(array_id, EMPTY_ARRAY_INDEX).updated(removed, added, active_delta)
     return arrays.set(array_id, members) if members else arrays.delete(array_id)
 
 
-def _without_keys(table: "Map[int, V]", keys: Collection[int]) -> "Map[int, V]":
+def _without_keys[V](table: Map[int, V], keys: Collection[int]) -> Map[int, V]:
     """Return the immutable map without these keys, all of which must be in it."""
     if not keys:
         return table
@@ -281,7 +278,7 @@ def _has_same_strings(before: Job, job: Job) -> bool:
     return before.spec is job.spec and before.script is job.script
 
 
-def _update_text_size(index: "Map[int, int]", job: Job) -> "Map[int, int]":
+def _update_text_size(index: Map[int, int], job: Job) -> Map[int, int]:
     """Update the job's entry in the text sizes by job ID, which list only jobs with very long strings."""
     return _set_or_delete(index, job.id, budgeted_text_size(job))
 
@@ -328,7 +325,7 @@ def _index_values(job: Job) -> tuple[int | None, ...]:
     )
 
 
-def _set_or_delete(index: "Map[K, int]", key: K, value: int | None) -> "Map[K, int]":
+def _set_or_delete[K: (int, str)](index: Map[K, int], key: K, value: int | None) -> Map[K, int]:
     """Return the index with `key` set to `value`, or removed if `value` is None."""
     if value is not None:
         return index if index.get(key) == value else index.set(key, value)

@@ -5,16 +5,14 @@ linear search would need hundreds of attempts for a wide job.
 """
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 LINEAR_ATTEMPTS = 8
 """Most searches end within this many attempts."""
 
-Candidate = TypeVar("Candidate")
-Result = TypeVar("Result")
 
-
-def first_sufficient(candidates: Iterable[Candidate], attempt: Callable[[Candidate], Result | None]) -> Result | None:
+def first_sufficient[Candidate, Result](
+    candidates: Iterable[Candidate], attempt: Callable[[Candidate], Result | None]
+) -> Result | None:
     """Return the result of `attempt` for the first candidate for which it is not None, if any.
 
     Each candidate must include all earlier ones. The position doubles until an attempt succeeds, and the skipped
@@ -32,7 +30,7 @@ def first_sufficient(candidates: Iterable[Candidate], attempt: Callable[[Candida
     return None if result is None else _bisect_skipped(skipped, attempt, result)
 
 
-def _bisect_skipped(
+def _bisect_skipped[Candidate, Result](
     candidates: list[Candidate], attempt: Callable[[Candidate], Result | None], result: Result
 ) -> Result:
     """Return the result for the earliest candidate that succeeds, or `result` if none does."""

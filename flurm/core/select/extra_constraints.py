@@ -36,7 +36,7 @@ class Group(NamedTuple):
     """Operands that are all joined by OR or all by AND."""
 
     is_or: bool
-    parts: "tuple[Group | Comparison, ...]"
+    parts: tuple[Group | Comparison, ...]
 
 
 def parse(text: str) -> Group:
@@ -72,7 +72,7 @@ def parse_node_extra(text: str) -> dict[str, object] | None:
     """Return the keys and values in a node's Extra, or None if it is not JSON."""
     try:
         data = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError, UnicodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeError:
         return None
     return data if isinstance(data, dict) else {}
 

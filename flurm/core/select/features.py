@@ -37,13 +37,13 @@ class Feature(msgspec.Struct, frozen=True, tag=True):
 class AllOf(msgspec.Struct, frozen=True, tag="All"):
     """A node feature expression (`a&b`) that matches if every operand does."""
 
-    parts: "tuple[Expression, ...]"
+    parts: tuple[Expression, ...]
 
 
 class AnyOf(msgspec.Struct, frozen=True, tag="Any"):
     """A node feature expression (`a|b`) that matches if any operand does, which may differ by node."""
 
-    parts: "tuple[Expression, ...]"
+    parts: tuple[Expression, ...]
 
 
 class OperatorChain(msgspec.Struct, frozen=True, tag="InTurn"):
@@ -52,20 +52,20 @@ class OperatorChain(msgspec.Struct, frozen=True, tag="InTurn"):
     It is flat because the equivalent tree could be too deep.
     """
 
-    parts: "tuple[Expression, ...]"
+    parts: tuple[Expression, ...]
     or_flags: tuple[bool, ...] = msgspec.field(name="are_either")
 
 
 class MatchingOr(msgspec.Struct, frozen=True, tag="Same"):
     """Bracketed feature alternatives (`[a|b]`), of which the same one must match on all nodes."""
 
-    parts: "tuple[Expression, ...]"
+    parts: tuple[Expression, ...]
 
 
 class CountedGroup(msgspec.Struct, frozen=True, tag="Counted"):
     """A parenthesized feature expression that must match on `count` nodes, as in `(a&b)*2`."""
 
-    parts: "tuple[Expression, ...]"
+    parts: tuple[Expression, ...]
     count: int
 
 
@@ -150,7 +150,7 @@ def masks_by_feature(groups: Iterable[tuple[Iterable[str], int]]) -> dict[str, i
     return masks
 
 
-def matching(expression: "Expression | str | None", masks: Mapping[str, int]) -> int:
+def matching(expression: Expression | str | None, masks: Mapping[str, int]) -> int:
     """Return the mask of the nodes that match a feature expression, or -1 for an empty expression.
 
     `masks` has the nodes of each feature. Counts are ignored, and brackets are treated like `|`. The tree is walked

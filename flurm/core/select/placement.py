@@ -89,7 +89,7 @@ def find_infeasibility(
         return Infeasibility(refusal)
     try:
         demand = demand_of(cluster, request, partition)
-    except (KeyError, node_names.NodeListError):
+    except KeyError, node_names.NodeListError:
         return Infeasibility(Refusal.INVALID_NODE_NAME)
     except InvalidGresError as error:
         return Infeasibility(error.refusal)

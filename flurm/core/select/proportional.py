@@ -41,7 +41,7 @@ class ProportionalDefaults(NamedTuple):
     """Whether a node qualifies only if it has the full amounts free."""
     leaves_room: bool = False
 
-    def without_gpus(self) -> "ProportionalDefaults":
+    def without_gpus(self) -> ProportionalDefaults:
         """Return the smaller defaults of a job that has the same CPUs but no GPUs."""
         return self._replace(sets_cpus=False, gpu_name="")
 

@@ -250,7 +250,7 @@ class CredentialSocket(ABC):
                 self._prepare_response(session.request, session)
             if session.outgoing is not None:
                 self._send(session)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
         except DecodeError as error:
             self._drop(session, MALFORMED, str(error))

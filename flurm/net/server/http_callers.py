@@ -18,7 +18,7 @@ import socket
 from collections import defaultdict
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 from flurm.net.ports import local_peer_uid_by_address
 from flurm.net.server.peer_credentials import peer_credentials
@@ -29,8 +29,6 @@ ACCOUNT = "account"
 VISITORS = "visitors"
 MAX_LEVELS = 3
 _MAX_ADDRESS_LENGTH = 64
-
-_T = TypeVar("_T")
 
 
 class Account:
@@ -81,7 +79,7 @@ def groups_of(caller: Caller) -> list[Caller]:
     return [caller[:length] for length in range(len(caller), 0, -1)]
 
 
-def heaviest(callers: Mapping[_T, Caller]) -> list[_T]:
+def heaviest[T](callers: Mapping[T, Caller]) -> list[T]:
     """Return the items of the caller who holds the most, by choosing the largest group at each level."""
     items = list(callers)
     for length in range(1, MAX_LEVELS + 1):

@@ -316,7 +316,7 @@ class Listener:
         """Accept one connection without reading from it. Return None if there is none or accepting fails."""
         try:
             connection, peer = accept_connection(listening)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return None
         except OSError as error:
             if not (self._closed or self._draining) and self._open.is_set():
@@ -348,7 +348,7 @@ class Listener:
                     return None
                 if data:
                     partial.reader.feed_request(data, self.http)
-            except (BlockingIOError, InterruptedError, TimeoutError):
+            except BlockingIOError, InterruptedError, TimeoutError:
                 self._watcher.add(partial)
                 return None
             except DecodeError as error:

@@ -117,9 +117,9 @@ class MungeService:
         """
         try:
             munge_client.call_munged(self.path, EncodeRequest())
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             return False
-        except (OSError, DecodeError):
+        except OSError, DecodeError:
             return True
         return True
 

@@ -79,7 +79,7 @@ def _ask_controller(controllers: ControllerClient, request: FindHolders | CopyRe
     for address in controllers.addresses:
         try:
             response = controllers.call_one(address, MessageType.REQUEST_FORWARD_DATA, encode_request(request))
-        except (rpc.UnreachableError, ProtocolError):
+        except rpc.UnreachableError, ProtocolError:
             continue
         if return_code(response) not in STANDBY_ERRORS:
             controllers.prefer(address)

@@ -40,7 +40,7 @@ def run_round(system: NodeSystem, copies: Sequence[DirectoryCopy], holder: Holde
     """Make the only generation of some directories. Those that do not fit into this round wait for the next."""
     try:
         rounds = {result.before.key: result for result in _run_round(system, copies, holder)}
-    except (OSError, OtpError, ValueError, LookupError, TypeError):  # The watchers report what is wrong.
+    except OSError, OtpError, ValueError, LookupError, TypeError:  # The watchers report what is wrong.
         return list(map(_leave_to_watcher, copies))
     return [rounds.get(copy.key) or Round(copy, copy) for copy in copies]
 

@@ -41,7 +41,7 @@ def _read_tree(tree: Fields) -> tuple[Fields, dict[str, bytes]]:
         if (state := watcher.look(_LOOK)["state"]) != "due":
             return {"state": state}, {}
         reply = watcher.send({"commit": {}})
-    except (CopyError, OSError):  # The directory's own watcher reports the error, if it is one.
+    except CopyError, OSError:  # The directory's own watcher reports the error, if it is one.
         return {"state": None}, {}
     if not reply.get("generation") or reply["unreadable"]:
         return {"state": None}, {}

@@ -179,5 +179,5 @@ def _load_originals(root: str) -> dict[str, list[int]]:
         return {
             path: list(version) for path, version in json.loads(Path(root, names.ORIGINALS_NAME).read_bytes()).items()
         }
-    except (OSError, ValueError, TypeError, AttributeError):  # All files are then sent.
+    except OSError, ValueError, TypeError, AttributeError:  # All files are then sent.
         return {}

@@ -130,7 +130,7 @@ def query_job_phase(job_id: int, system: NodeSystem) -> JobPhase | None:
     """Ask the active controller whether a job has finished or been purged. Return None without an answer."""
     try:
         response = _query_allocation(MessageType.REQUEST_JOB_ALLOCATION_INFO, job_id, system)
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         return None
     return JobPhase.ACTIVE if isinstance(response.body, Allocation) else _PHASES.get(return_code(response))
 
@@ -146,7 +146,7 @@ def list_job_phases(job_ids: Collection[int], system: NodeSystem) -> dict[int, J
     request = JobStateRequest([JobStateItem(job_id, NO_VAL, NO_VAL) for job_id in job_ids])
     try:
         reply = system.env.controllers.call(MessageType.REQUEST_JOB_STATE, request).body
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         return {}
     if not isinstance(reply, JobStateResponse):
         return {}

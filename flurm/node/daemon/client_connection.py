@@ -106,5 +106,5 @@ def _send_nonblocking(connection: socket.socket, data: bytes) -> int:
     """Send as much as the socket accepts without blocking, and return the byte count."""
     try:
         return connection.send(data, socket.MSG_DONTWAIT)
-    except (BlockingIOError, TimeoutError):
+    except BlockingIOError, TimeoutError:
         return 0

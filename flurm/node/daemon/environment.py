@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeAlias
 
 from flurm.net.server.listener import Listener
 from flurm.node.daemon.controllers import ControllerClient
@@ -49,5 +48,5 @@ class NodeEnvironment(Environment):
     """On a managed host, makes the names in a job's alias list resolve."""
 
 
-NodeSystem: TypeAlias = SystemPort[NodeEnvironment]
+type NodeSystem = SystemPort[NodeEnvironment]
 """flurmd's actor system as seen by its actors."""

@@ -10,7 +10,7 @@ import os
 import pwd
 import re
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -28,8 +28,6 @@ from protocol.messages.common import UserIdentity
 from protocol.messages.credentials import CredentialBody, SbcastCredential
 from protocol.messages.launch import BatchLaunch, LaunchTasks
 
-_C = TypeVar("_C", CredentialBody, SbcastCredential)
-_S = TypeVar("_S", LaunchSpec, SrunSpec)
 _PATH_FIELDS = ("work_dir", "std_in", "std_out", "std_err", "argv", "environment", "container", "run")
 
 
@@ -47,7 +45,7 @@ def local_uid(uid: int, name: str, authority: Authenticator) -> int:
     return translate_sender(Identity(uid, uid, name=name)).uid if authority.host else uid
 
 
-def translate_credential(credential: _C, authority: Authenticator) -> _C:
+def translate_credential[C: (CredentialBody, SbcastCredential)](credential: C, authority: Authenticator) -> C:
     """Return a verified credential with its user's account on this host, or with NO_ACCOUNT_ID if there is none."""
     uid, gid = credential.uid or credential.id.uid, credential.gid or credential.id.gid
     name = credential.pw_name or credential.id.pw_name
@@ -100,7 +98,7 @@ def check_job_user(credential: CredentialBody | SbcastCredential, authority: Aut
     authority.check_user_name(Identity(uid, uid, name=name or None))
 
 
-def with_local_home(spec: _S, credential: CredentialBody) -> _S:
+def with_local_home[S: (LaunchSpec, SrunSpec)](spec: S, credential: CredentialBody) -> S:
     """Move the paths of a step that lie in its user's home on another host to the home on this one.
 
     A home that also exists here, such as one on NFS, is left alone.

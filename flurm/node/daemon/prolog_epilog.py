@@ -11,7 +11,6 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -211,11 +210,7 @@ class PrologEpilogRunner:
         return failure, plugin_crash
 
 
-_K = TypeVar("_K")
-_V = TypeVar("_V")
-
-
-def put_bounded(table: OrderedDict[_K, _V], key: _K, value: _V) -> None:
+def put_bounded[K, V](table: OrderedDict[K, V], key: K, value: V) -> None:
     """Store an entry and evict the oldest ones beyond `MAX_REMEMBERED`."""
     table[key] = value
     while len(table) > MAX_REMEMBERED:

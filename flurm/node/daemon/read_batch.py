@@ -61,7 +61,7 @@ def _to_reading_request(item: Item) -> ForwardData | None:
         return record if decode_request(row, record) else None
     try:
         is_read = row is not None and operations.decode(item.data)[0].get("do") in _READING_OPERATIONS[row.request]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return None
     return record if is_read else None
 

@@ -197,7 +197,7 @@ def _forward_swait(exchange: RpcExchange, system: NodeSystem) -> Response:
             RpcAccess.OWNER, exchange.identity.uid, system.env.settings.trusted_uids, get_owner
         )
         rc = denial or return_code(call(exchange.frame.msg_type, record, exchange.frame.version))
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         rc = None
     return rc_response(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if rc is None else rc)
 
@@ -214,7 +214,7 @@ def _forward_step_complete(exchange: RpcExchange, system: NodeSystem) -> Respons
         return rc_response(0 if is_accepted else Errno.ESLURMD_JOB_NOTRUNNING)
     try:
         rc = return_code(system.env.controllers.call(frame.msg_type, exchange.record, frame.version))
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         rc = None
     return rc_response(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if rc is None else rc)
 

@@ -99,7 +99,7 @@ class StepCompletionTree:
                 parent, MessageType.REQUEST_STEP_COMPLETE, self._controllers.pad_usage(record),
                 version=version, signer=self._signer, timeout_s=self._controllers.timeout_s,
             )  # fmt: skip
-        except (rpc.UnreachableError, ProtocolError):
+        except rpc.UnreachableError, ProtocolError:
             return False
         return return_code(response) == 0
 

@@ -109,7 +109,7 @@ class Cache:
             (staging / "files").mkdir(exist_ok=True)
             try:
                 self._download(version, call, head, str(staging / "files"), progress)
-            except (NoRoomError, OSError):
+            except NoRoomError, OSError:
                 self._remove([staging])
                 raise
             sync_file_system(staging)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import errno
 from collections.abc import Callable
-from typing import TypeVar
 
 from flurm.node.copies.peers import exchange_with
 from flurm.util.file_copy.operations import Fields, Message, decode
@@ -17,8 +16,6 @@ from protocol.auth import FrameSigner
 from protocol.data_sets import VersionInfo, digest_of
 
 PREFIX = "data-"
-
-_T = TypeVar("_T")
 
 
 def local_call(store: Store, version_id: str) -> Call:
@@ -61,7 +58,7 @@ def _related_heads(store: Store, version: VersionInfo) -> dict[str, Head]:
     }
 
 
-def read_from_holders(version: VersionInfo, store: Store, signer: FrameSigner, read: Callable[[Call, Head], _T]) -> _T:
+def read_from_holders[T](version: VersionInfo, store: Store, signer: FrameSigner, read: Callable[[Call, Head], T]) -> T:
     """Call `read` with one intact copy of a version after another, until it succeeds. Raises CopyError or OSError.
 
     The error has ENOSPC if this node has no room, and otherwise EHOSTUNREACH.

@@ -11,10 +11,10 @@ from protocol.constants import MessageType
 from protocol.errno import errno_text
 from protocol.errors import ProtocolError
 from protocol.extensions import decode_reply, encode_request
-from protocol.request import Reply, Request
+from protocol.request import Request
 
 
-def ask_leader(controllers: ControllerClient, request: Request[Reply]) -> Reply:
+def ask_leader[Reply](controllers: ControllerClient, request: Request[Reply]) -> Reply:
     """Send a request and return the reply. Raises CopyError, with EHOSTUNREACH."""
     problem = "no controller leads"
     # `call` would count as contact, and so keep a node that the leader has set down from registering again.

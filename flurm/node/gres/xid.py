@@ -63,7 +63,7 @@ def _read_log(root: Path) -> Iterator[bytes]:
     """Yield the kernel's log records. There are none in most containers, or for users under kernel.dmesg_restrict."""
     try:
         fd = os.open(root / "dev/kmsg", os.O_RDONLY | os.O_NONBLOCK)
-    except (FileNotFoundError, PermissionError):
+    except FileNotFoundError, PermissionError:
         return
     try:
         for _ in range(_MAX_READS):

@@ -32,7 +32,7 @@ def _downgrade(text: str) -> str | None:
         devices = [{"name": str(device["name"]), "containerEdits": _known_edits(device)} for device in spec["devices"]]
         copy = {"cdiVersion": VERSION, "kind": spec["kind"], "devices": devices, "containerEdits": _known_edits(spec)}
         return json.dumps(copy)
-    except (yaml.YAMLError, AttributeError, KeyError, TypeError, ValueError):
+    except yaml.YAMLError, AttributeError, KeyError, TypeError, ValueError:
         return None  # Podman reports the devices that it cannot resolve.
 
 

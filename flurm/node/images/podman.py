@@ -105,7 +105,7 @@ class Podman(Driver):
         conmon, shell = (int(path.read_text()) for path in pid_files)
         try:
             namespace = open_mount_namespace(shell)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             raise ContainerError("the image's /bin/sh does not run; is it for this node's architecture?") from None
         pauses = [int(path.read_text()) for path in self.scratch.glob("*/**/pause.pid")]
         own = {int(pid): pid for pid in processes.descendants(os.getpid())}

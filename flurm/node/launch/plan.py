@@ -10,7 +10,6 @@ import contextlib
 import os
 import pwd
 from pathlib import PurePath
-from typing import TypeVar
 
 import msgspec
 
@@ -185,10 +184,7 @@ def _site_section(settings: StepdSettings) -> SiteSection:
     }
 
 
-_S = TypeVar("_S", LaunchSpec, SrunSpec)
-
-
-def try_resolve_user(spec: _S) -> _S:
+def try_resolve_user[S: (LaunchSpec, SrunSpec)](spec: S) -> S:
     """Fill in the spec's user details early, in a thread that may block on the user database.
 
     On failure, return the spec unchanged. Building the plan rejects it later.
@@ -198,7 +194,7 @@ def try_resolve_user(spec: _S) -> _S:
     return spec
 
 
-def resolve_user(spec: _S) -> _S:
+def resolve_user[S: (LaunchSpec, SrunSpec)](spec: S) -> S:
     """Fill in a missing user name, home, shell and groups from this node's user database.
 
     Raises `LaunchRefusedError` if flurmd cannot become the user.

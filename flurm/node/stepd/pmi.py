@@ -94,7 +94,7 @@ class PmiServer:
             client.received += data
             while (request := client.next_request()) is not None:
                 self._handle_request(client, request)
-        except (ValueError, KeyError):  # Malformed request.
+        except ValueError, KeyError:  # Malformed request.
             data = b""
         if not data:
             self._loop.unwatch(client.socket.fileno())

@@ -82,7 +82,7 @@ def _describe(path: str) -> object:
     """Return values that change when a file is written or touched, or None if it cannot be examined."""
     try:
         status = os.stat(path)  # noqa: PTH116
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if stat.S_ISREG(status.st_mode):
         # Opening a file makes an NFS client refresh its cached attributes.

@@ -17,7 +17,7 @@ def find_missing_group() -> int | None:
     """Return the ID of the group tty if new terminals do not belong to it, or else None."""
     try:
         gid, fds = grp.getgrnam("tty").gr_gid, os.openpty()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return None
     actual = os.fstat(fds[1]).st_gid
     for fd in fds:

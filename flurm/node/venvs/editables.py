@@ -22,7 +22,7 @@ def install_once(template: Path, job_dir: Path, layer: Path, install: Callable[[
     """Fill a job's layer from a template. Without one, call `install` and try to save one. Raises OSError."""
     try:
         earlier_name, files = json.loads(template.read_bytes())
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         _install_and_save(template, job_dir, layer, install)
         return
     for name, (mode, text) in files.items():

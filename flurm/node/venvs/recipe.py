@@ -150,6 +150,6 @@ def _essence(path: Path) -> str:
             project = [table.get("project", {}).get(key) for key in _PROJECT_KEYS]
             others = table.get("dependency-groups"), table.get("tool", {}).get("uv"), "build-system" in table
             data = repr((project, others)).encode()
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             pass  # The whole file counts, and uv says what is wrong with it.
     return hashlib.sha256(data).hexdigest()

@@ -31,7 +31,6 @@ from flurm.otp.code.statements import (
     imported_modules,
     imported_names,
 )
-from flurm.util.python_source import parse_source
 
 __all__ = ["AppliedChanges", "Loader", "PreparedChanges"]
 
@@ -235,7 +234,8 @@ class Loader:
         for name, kind in difference.changed.items():
             self._patch_or_swap(module, name, kind, old_namespace.get(name, _MISSING), load)
         module.__file__ = str(step.path)
-        module.__spec__ = importlib.util.spec_from_file_location(step.name, step.path)
+        module.__spec__ = spec = importlib.util.spec_from_file_location(step.name, step.path)
+        vars(module)["__loader__"] = spec and spec.loader
         self._sources[step.name] = step.source
 
     def _patch_or_swap(
@@ -342,7 +342,7 @@ def _read_source(module: ModuleType) -> str | None:
 
 def _attributes_used(source: str, module: str) -> set[str]:
     """Return the attributes of `module` that the source accesses in the form `module.Name`."""
-    tree = parse_source(source)
+    tree = ast.parse(source)
     parent, _, last = module.rpartition(".")
     aliases = {module}
     for node in ast.walk(tree):

@@ -12,7 +12,6 @@ from collections.abc import Iterator
 import msgspec
 
 from flurm.otp.code.errors import CodeError
-from flurm.util.python_source import parse_source
 
 __all__ = ["ModuleDiff", "StatementKind", "classify_statement", "diff_source", "imported_modules", "imported_names"]
 
@@ -81,7 +80,7 @@ def classify_statement(statement: ast.stmt) -> StatementKind:
     match statement:
         case ast.FunctionDef(decorator_list=[]) | ast.AsyncFunctionDef(decorator_list=[]):
             return FUNCTION
-        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.Assign() | ast.AnnAssign():
+        case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.Assign() | ast.AnnAssign() | ast.TypeAlias():
             return VALUE
         case ast.ClassDef():
             return CLASS
@@ -93,7 +92,7 @@ def classify_statement(statement: ast.stmt) -> StatementKind:
 def imported_modules(source: str) -> set[str]:
     """Return the modules that a source imports anywhere. `from a import b` gives both `a` and `a.b`."""
     modules: set[str] = set()
-    for node in ast.walk(parse_source(source)):
+    for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             modules.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
@@ -104,7 +103,7 @@ def imported_modules(source: str) -> set[str]:
 
 def imported_names(source: str, module: str) -> Iterator[tuple[str, str]]:
     """Yield `(original name, local name)` for each top-level `from module import name` in a source."""
-    for node in parse_source(source).body:
+    for node in ast.parse(source).body:
         if isinstance(node, ast.ImportFrom) and node.module == module and not node.level:
             for alias in node.names:
                 yield alias.name, alias.asname or alias.name
@@ -113,7 +112,7 @@ def imported_names(source: str, module: str) -> Iterator[tuple[str, str]]:
 def _parse(module: str, source: str) -> ast.Module:
     """Parse Python source, raising a CodeError that names `module` if it is invalid."""
     try:
-        return parse_source(source)
+        return ast.parse(source)
     except SyntaxError as error:
         raise CodeError(f"{module}, line {error.lineno}: {error.msg}") from error
     except ValueError as error:
@@ -144,7 +143,7 @@ def _bound_names(statement: ast.stmt) -> list[str]:
             return [name]
         case ast.Assign(targets=targets):
             return [node.id for target in targets for node in ast.walk(target) if isinstance(node, ast.Name)]
-        case ast.AnnAssign(target=ast.Name(id=name)):
+        case ast.AnnAssign(target=ast.Name(id=name)) | ast.TypeAlias(name=ast.Name(id=name)):
             return [name]
     return []
 

@@ -237,7 +237,7 @@ def _run_or_exit(work: Callable[[], None]) -> None:
     """Run one of this process's loops. Its end is the end of the process, which has nothing to save."""
     try:
         work()
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         os._exit(0)
     except BaseException:
         traceback.print_exc()

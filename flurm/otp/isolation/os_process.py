@@ -101,7 +101,7 @@ class OsProcess:
                     self._release(message.released)
                 else:
                     self._perform(message, self._callbacks)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise OsProcessError(self._reap()) from None
         return message.unwrap()
 
@@ -164,7 +164,7 @@ class OsProcess:
             try:
                 while True:
                     self._handle_background(self._background.receive(partial(self._await_data, selector)))
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 was_dismissed = self._is_dismissed
             finally:
                 reason = self._reap()

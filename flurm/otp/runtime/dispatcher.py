@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from flurm.otp.gen_server import INFINITE_S, E, GenServer
+from flurm.otp.gen_server import INFINITE_S, GenServer
 from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import PAUSE, TIMED_OUT, WAKE, Process
 from flurm.otp.runtime.run_queue import RunQueue
@@ -138,7 +138,7 @@ def _is_dispatched(module: GenServer[Any]) -> bool:
     return module.dispatched
 
 
-class Dispatcher(System[E]):
+class Dispatcher[E](System[E]):
     """An actor system that runs selected processes on one shared thread, and the rest on their own.
 
     `dispatches` selects the processes, by default those whose class sets `dispatched`. `turns` is the run queue, which

@@ -23,7 +23,7 @@ from typing import Any, Final
 import greenlet
 
 from flurm.otp.errors import OtpError, ProcessExit
-from flurm.otp.gen_server import E, GenServer
+from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import Process
 from flurm.otp.runtime.sender import Outcome, Sender
@@ -83,6 +83,10 @@ class SimClock:
         return seconds / self.rate
 
 
+_schedulers_with_tasks: set[Scheduler] = set()
+"""Keeps suspended greenlets from the garbage collector, which would resume them after clearing the actors' objects."""
+
+
 class Scheduler:
     """The simulator's seeded task scheduler and virtual clock."""
 
@@ -111,6 +115,7 @@ class Scheduler:
         task.greenlet = greenlet.greenlet(function, parent=self._driver)
         if not self._unwinding:
             self._tasks.setdefault(owner, {})[task] = None
+            _schedulers_with_tasks.add(self)
             self.wake(task)
         return task
 
@@ -133,6 +138,8 @@ class Scheduler:
                     task.greenlet.throw()
         finally:
             self._unwinding = False
+        if not any(self._tasks.values()):
+            _schedulers_with_tasks.discard(self)
 
     def after_steps(self, steps: int, action: Callable[[], None]) -> None:
         """Schedule `action` to run outside any simulated task after `steps` further task switches."""
@@ -450,7 +457,7 @@ class SimProcess(Process):
         return was_alive
 
 
-class Simulation(SystemCore[E]):
+class Simulation[E](SystemCore[E]):
     """A deterministic actor system that runs on one thread in virtual time.
 
     The same seed and the same driver code give the same run. The driver may call any `System` method that a plain

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 import pykka
 import structlog
@@ -26,7 +26,7 @@ from flurm.otp.errors import (
     Refused,
     StartError,
 )
-from flurm.otp.gen_server import E, GenServer
+from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import MonitorRef, Pid, RuntimeEvent
 from flurm.otp.runtime.groups import GroupsMixin
 from flurm.otp.runtime.links import LinksMixin
@@ -51,7 +51,7 @@ class CrashRequested(Exception):
     """The exception that `System.crash` injects into a process."""
 
 
-class SystemCore(SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixin, Generic[E]):
+class SystemCore[E](SupervisorCallsMixin, SpawnBarrierMixin, LinksMixin, GroupsMixin):
     """Base class of actor systems. `System` (threads.py) and `Simulation` (sim.py) run the processes.
 
     `env` is the application's environment (flurm.otp.environment), or an empty dictionary if none is given. Each of the

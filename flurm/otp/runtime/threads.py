@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.otp.gen_server import E, GenServer
+from flurm.otp.gen_server import GenServer
 from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import CAST, Process
 from flurm.otp.runtime.sender import Outcome, Sender
@@ -75,7 +75,7 @@ class ThreadProcess(Process):
         return is_first
 
 
-class System(SystemCore[E]):
+class System[E](SystemCore[E]):
     """An actor system that runs each process on its own thread. All methods are thread-safe."""
 
     def __init__(self, env: E | None = None) -> None:

@@ -60,7 +60,7 @@ def send_signal(pid: int, signum: int, is_target: Callable[[], bool]) -> bool:
         return by_number.send_signal(pid, signum, is_target)
     try:
         pidfd = syscalls.pidfd_open(pid)
-    except (ProcessLookupError, ValueError):
+    except ProcessLookupError, ValueError:
         return False
     try:
         if not is_target():
@@ -178,7 +178,7 @@ def get_process_usage(pid: int) -> ProcessUsage | None:
         stat, kib = _read_stat_fields(pid), _read_proc_values(pid, "status")
         cpu_ms, faults = sum(map(int, stat[11:15])) * 1000 // _TICKS, int(stat[9]) + int(stat[10])
         return ProcessUsage(cpu_ms, kib[b"VmRSS"] << 10, kib[b"VmSize"] << 10, faults, kib[b"VmHWM"] << 10)
-    except (OSError, LookupError):
+    except OSError, LookupError:
         return None
 
 

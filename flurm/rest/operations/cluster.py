@@ -54,7 +54,7 @@ def measure_ping(name: str, position: int, probe: Callable[[], object]) -> PingR
         probe()
     except PersistentRpcError as rejection:
         error = rejection.code
-    except (rpc.UnreachableError, ProtocolError):
+    except rpc.UnreachableError, ProtocolError:
         error = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
     return PingResult(name, position, error, int((time.monotonic() - start_s) * 1e6))
 

@@ -70,7 +70,7 @@ def nodes_in_cleanup(cluster: Cluster, job: Job, partition: Partition) -> list[N
         return nodes and matching_nodes(
             cluster, demand_of(cluster, resource_request_of(job.spec), partition), partition, nodes
         )
-    except (KeyError, NodeListError, InvalidGresError):  # The job requests what the cluster no longer has.
+    except KeyError, NodeListError, InvalidGresError:  # The job requests what the cluster no longer has.
         return []
 
 

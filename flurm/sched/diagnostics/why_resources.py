@@ -38,7 +38,7 @@ def describe_resource_shortage(cluster: Cluster, job: Job, partition: Partition,
     )
     try:
         demand = demand_of(cluster, resource_request_of(spec), partition)
-    except (KeyError, NodeListError, InvalidGresError):  # The cluster has changed since the cycle.
+    except KeyError, NodeListError, InvalidGresError:  # The cluster has changed since the cycle.
         return "requests nodes or resources that the cluster no longer has"
     matching = matching_nodes(cluster, demand, partition, nodes)
     idle_total, idle_matching = sum(map(_idle_cpus, nodes)), sum(map(_idle_cpus, matching))

@@ -158,7 +158,7 @@ def _forecast_in_partition(
         return refusal
     try:
         demand = demand_of(cluster, request, partition)
-    except (KeyError, NodeListError):
+    except KeyError, NodeListError:
         return Refusal.INVALID_NODE_NAME
     misfit = infeasibility_of(layout, request, demand, partition)
     if misfit is not None and misfit.reason is not Reason.PARTITION_TIME_LIMIT:
@@ -225,7 +225,7 @@ def _reserve_planned_jobs(cluster: Cluster, timeline: Timeline, jobs: list[Job],
         if (demand := demands.get((request, job.partition))) is None:
             try:
                 demand = demands[request, job.partition] = demand_of(cluster, request, partition)
-            except (KeyError, NodeListError, InvalidGresError):
+            except KeyError, NodeListError, InvalidGresError:
                 continue  # The job has become invalid since it was planned, and will not start.
         if (
             demand.exclusive_in

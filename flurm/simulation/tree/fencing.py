@@ -101,7 +101,7 @@ class FencedNode(SimNode):
         request = LeaseRequest(self.name, self.name, frozen_s, released)
         try:
             _, response = self._call_controller(MessageType.REQUEST_FORWARD_DATA, encode_request(request))
-        except (ControllerUnreachableError, NoResponseError):
+        except ControllerUnreachableError, NoResponseError:
             return
         if not isinstance(response, ForwardData):
             return

@@ -301,7 +301,7 @@ class SimNode:
                     MessageType.MESSAGE_NODE_REGISTRATION_STATUS, self._build_registration()
                 )
                 accepted = not getattr(response, "return_code", 0)
-            except (ControllerUnreachableError, NoResponseError):
+            except ControllerUnreachableError, NoResponseError:
                 accepted = False
             if accepted and not self._must_reregister:
                 break

@@ -33,7 +33,7 @@ def list_sources(directory: Path, pattern: str) -> list[str]:
     """Return the name itself if it exists, or else the names that match it. Raises OSError."""
     try:
         (directory / pattern).lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         is_pattern = pages.has_wildcard(pattern) and directory.is_dir()
         return [name for name in _list(directory) if pages.is_selected(name, pattern)] if is_pattern else []
     return [pattern]

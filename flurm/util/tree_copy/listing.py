@@ -124,7 +124,7 @@ def _walk(root: str, prefix: str, names: list[str], device: int, left_out: Conta
             else:
                 children = sorted(os.listdir(location))  # noqa: PTH208
                 entry = describe(path, os.lstat(location), DIRECTORY)  # Its times cover the listing.
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             entry = Entry(VANISHED, path)
         except OSError as error:
             entry = Entry(UNREADABLE, path, target=error.strerror or "")

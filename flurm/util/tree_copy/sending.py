@@ -241,7 +241,7 @@ class _Sender:
     def _try_to_repack(self, entry: Entry) -> bytes | None:
         try:
             return self._read_small_file(entry)
-        except (ChangedError, PermissionError):  # It stays in its pack.
+        except ChangedError, PermissionError:  # It stays in its pack.
             return None
 
     def _open_unchanged(self, entry: Entry) -> int:

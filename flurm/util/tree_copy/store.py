@@ -78,7 +78,7 @@ class Store:
         """Return the head of a copy, or None if there is none. Raises OSError."""
         try:
             return Head(**json.loads((self._directory(name) / "head").read_bytes()))
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return None
 
     def changed_s(self, name: str, head: Head) -> float:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from starlette.requests import Request
 
@@ -22,7 +22,6 @@ from flurm.web.pages.site import Site
 from protocol.auth import Identity
 
 _SCOPE_KEYS = ("type", "method", "path", "path_params", "query_string")
-_T = TypeVar("_T")
 _lock = threading.Lock()
 """A site's caches expect one page at a time, and several HTTP servers share the replica."""
 
@@ -36,7 +35,7 @@ class _Visit(NamedTuple):
     gathered: dict[str, Any]
 
 
-def render_anywhere(renderer: Callable[[PageRequest, str], _T], page: PageRequest, name: str) -> _T:
+def render_anywhere[T](renderer: Callable[[PageRequest, str], T], page: PageRequest, name: str) -> T:
     """Return `renderer(page, name)`, computed by the read replica if possible. Raises PageError."""
     replica = page.site.system.env.read_replica
     if render.shows_only_state(name) and replica.is_available():
@@ -45,7 +44,7 @@ def render_anywhere(renderer: Callable[[PageRequest, str], _T], page: PageReques
         if (answer := replica.ask(_render_in_replica, renderer, visit, name)) is not None and not answer.has_failed:
             if isinstance(answer.value, PageError):
                 raise answer.value
-            return cast(_T, answer.value)
+            return cast(T, answer.value)
     return renderer(page, name)
 
 

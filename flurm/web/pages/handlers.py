@@ -101,7 +101,7 @@ async def _read_form(page: PageRequest) -> Form:
         if page.user and len(body) > MAX_LOGIN_BYTES:  # Decoding this much would hold up the event loop.
             return await page.user.run_in_thread(lambda: _parse_form(body))
         return _parse_form(body)
-    except (TimeoutError, ClientDisconnect, ValueError):
+    except TimeoutError, ClientDisconnect, ValueError:
         raise PageError(400, "The submitted form is malformed", "Nothing was changed.") from None
 
 

@@ -12,7 +12,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import anyio
@@ -36,7 +36,6 @@ from protocol.job_copies import FindHolders, Holders
 from protocol.job_output import JobOutputRequest
 from protocol.schema import Record
 
-T = TypeVar("T")
 MAX_LINES = 500
 OUTPUT_TTL_S, FINISHED_OUTPUT_TTL_S, LOAD_TTL_S = 0.9, 30.0, 10.0
 MAX_WAIT_S = 0.5
@@ -199,7 +198,7 @@ class NodeProbes:
         """Return the nodes that may have a node's copies."""
         return list_holders(self._env.published.cluster, FindHolders(name))
 
-    async def _read_output(self, job: Job, stream: str, for_third_party: bool, read: Callable[[OutputFile], T]) -> T:
+    async def _read_output[T](self, job: Job, stream: str, for_third_party: bool, read: Callable[[OutputFile], T]) -> T:
         """Apply `read` to the file of a job's latest run. Raises NodeQueryError."""
 
         def call_node(name: str, msg_type: int, request: Record) -> Record | int:
@@ -214,7 +213,7 @@ class NodeProbes:
         except SourceError as error:
             raise NodeQueryError(part.host, error.number) from None
 
-    async def run_for_node(self, name: str, work: Callable[[], T]) -> T:
+    async def run_for_node[T](self, name: str, work: Callable[[], T]) -> T:
         """Run blocking queries to a node on a thread, within the limits on concurrent RPCs."""
         async with self._node_semaphores.setdefault(name, anyio.Semaphore(MAX_RPCS_PER_NODE)):
             return await anyio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)

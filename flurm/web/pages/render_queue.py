@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Callable
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import anyio
@@ -28,8 +27,6 @@ BURST_S = 5.0
 GROUP_RESERVE_S = 1.0
 """How much more each group that contains the caller can use."""
 
-_T = TypeVar("_T")
-
 
 class RenderQueue:
     """A queue that renders one page at a time within a CPU budget. Use it from one event loop."""
@@ -40,14 +37,14 @@ class RenderQueue:
         self._locks: WeakValueDictionary[Caller, anyio.Lock] = WeakValueDictionary()
         self._budget = CpuBudget(MAX_CPU_SHARE)
 
-    async def run(self, caller: Caller | int, compute: Callable[[], _T]) -> tuple[_T, float]:
+    async def run[T](self, caller: Caller | int, compute: Callable[[], T]) -> tuple[T, float]:
         """Run page rendering work for a caller or UID in a thread, and return (result, CPU seconds used).
 
         Calls run one at a time, alternate between callers and wait for the CPU budget, so `compute` must not block.
         """
         groups, cost_s = [*groups_of((caller,) if isinstance(caller, int) else caller), ()], 0.0
 
-        def measure() -> _T:
+        def measure() -> T:
             nonlocal cost_s
             started_s = work_time_s()
             try:

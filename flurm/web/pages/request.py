@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from starlette.requests import Request
@@ -14,9 +14,6 @@ from flurm.web.viewer import ANONYMOUS_UID, Viewer
 
 if TYPE_CHECKING:
     from flurm.web.pages.site import Site
-
-
-_T = TypeVar("_T")
 
 
 class PageError(Exception):
@@ -53,7 +50,7 @@ class PageRequest:
         """Switch to the current cluster state."""
         self.context = self.viewer.context
 
-    async def compute(self, function: Callable[[], _T]) -> _T:
+    async def compute[T](self, function: Callable[[], T]) -> T:
         """Run page rendering work in the web UI's CPU-limited thread, and return its result.
 
         `function` must not block. Its CPU time is added to `cost_s`.

@@ -72,5 +72,5 @@ def _ask_leader(system: ControllerSystem) -> dict[str, Any] | None:
         return msgspec.structs.asdict(
             ask(HttpUser(system, Identity(os.getuid(), os.getgid())).ask, GetFaultTolerance())
         )
-    except (PersistentRpcError, RpcError, CommandError):
+    except PersistentRpcError, RpcError, CommandError:
         return None

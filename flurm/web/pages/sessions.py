@@ -51,7 +51,7 @@ def read_cookie(system: ControllerSystem, request: Request, suffix: str = "") ->
     try:
         sealed, binding = base64.urlsafe_b64decode(cookie + "=="), _cookie_binding(request) + suffix.encode()
         return _cipher(system).decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], binding).decode()
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None
 
 

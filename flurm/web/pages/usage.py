@@ -63,7 +63,7 @@ async def _fetch_report(page: PageRequest, user: HttpUser) -> usage_hours.UsageR
 
     try:
         return await user.run_in_thread(fetch)
-    except (UnreachableError, PersistentRpcError):
+    except UnreachableError, PersistentRpcError:
         raise PageError(503, "Accounting storage is not responding", "try again when it has recovered") from None
 
 

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from flurm.client.connection import VERSION, ControllerClient
 from flurm.client.errors import RpcError
 from flurm.web.auth import HttpUser, PersistentRpcError
 from protocol.constants import MessageType
 from protocol.schema import Record
 from protocol.versions import NEWEST
-
-_R = TypeVar("_R", bound=Record)
 
 
 class UserClient(ControllerClient):

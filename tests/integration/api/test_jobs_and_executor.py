@@ -4,6 +4,7 @@ They share one file so that the default test run starts only one cluster.
 """
 
 import asyncio
+import itertools
 import os
 import pickle
 import re
@@ -202,6 +203,9 @@ def test_call_exception_propagates_and_worker_survives(cluster):
             executor.submit(id, threading.Lock())
         assert executor.submit(os.getenv, "FLURM_WORKER").result() is None
         assert list(executor.map(len, [b"x" * 3_000_000, b"", b"ab"], chunksize=2)) == [3_000_000, 0, 2]
+        for chunksize in (1, 2):
+            endless = executor.map(str, itertools.count(), chunksize=chunksize, buffersize=2)
+            assert list(itertools.islice(endless, 5)) == ["0", "1", "2", "3", "4"]
         assert executor.submit(os.getpid).result() == worker
     with pytest.raises(RuntimeError, match="after shutdown"):
         executor.submit(abs, 1)

@@ -1,6 +1,6 @@
 """Tests of FLURM installed with pip in its own environment and used from an empty directory.
 
-They need a package index. Set FLURM_TEST_PYTHON to build and install with another Python interpreter.
+They need a package index.
 """
 
 import os
@@ -23,7 +23,6 @@ from tests.thorough import thorough_only
 
 pytestmark = thorough_only
 
-PYTHON = os.environ.get("FLURM_TEST_PYTHON", sys.executable)
 START_CLUSTER = "flurm start > /dev/null; trap 'flurm stop > /dev/null' EXIT"
 HELLO_SCRIPT = f"""
 {START_CLUSTER}
@@ -44,7 +43,7 @@ class VirtualEnv:
 
     def __init__(self, directory):
         self.directory, self.installed_source = directory, None
-        check_output(PYTHON, "-m", "venv", directory / "venv")
+        check_output(sys.executable, "-m", "venv", directory / "venv")
         (self.packages,) = directory.glob("venv/lib/*/site-packages")
 
     def pip(self, *args):
@@ -79,7 +78,7 @@ class VirtualEnv:
 def distributions(tmp_path_factory):
     """Build the sdist, and the wheel from it, and return the pip sources by kind."""
     directory = tmp_path_factory.mktemp("dist")
-    check_output(CURRENT_SOURCE / ".ci/build-dist", PYTHON, directory)
+    check_output(CURRENT_SOURCE / ".ci/build-dist", sys.executable, directory)
     return {
         "wheel": next(directory.glob("*.whl")),
         "sdist": next(directory.glob("*.tar.gz")),
@@ -243,7 +242,9 @@ def test_installed_controller_upgrades_to_checkout_and_rolls_back(installed, tmp
     assert "\nflurm.actors.jobs " in output
 
 
-@pytest.mark.skipif(sys.executable != PYTHON, reason="the wheel was built for another Python than the checkout's")
+@pytest.mark.skipif(
+    sys.executable != sys.executable, reason="the wheel was built for another Python than the checkout's"
+)
 def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
     check_output(
         sys.executable,
@@ -266,7 +267,7 @@ def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
         assert explain_missing_job(cluster).startswith("Nobody has")
 
 
-@pytest.mark.skipif(sys.executable != PYTHON, reason="the first release does not run on every build of Python")
+@pytest.mark.skipif(sys.executable != sys.executable, reason="the first release does not run on every build of Python")
 def test_install_fully_replaces_first_release_and_keeps_jobs(environment, distributions, git_checkout, tmp_path):
     environment.install(export_repository(tmp_path, FIRST_RELEASE))
     environment.run_script(f"{START_CLUSTER}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")

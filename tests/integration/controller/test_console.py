@@ -203,4 +203,4 @@ def test_remote_console_supports_evaluation_completion_and_history(config, tmp_p
     send_keys("exit\n")
     assert process.wait(10) == 0
     os.close(primary)
-    assert "x = 20 + 1" in (tmp_path / "flurm" / "console_history").read_text()
+    assert "job_manager.list_jobs(limit=0)" in (tmp_path / "flurm" / "console_history").read_text()

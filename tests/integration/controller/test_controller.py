@@ -89,7 +89,7 @@ def test_every_actor_class_has_a_supervisor():
     kinds = {
         name
         for text in sources.values()
-        for name in re.findall(r"(?m)^class (\w+)\((?:Gen(?!eric)|Worker|Checker)", text)
+        for name in re.findall(r"(?m)^class (\w+)(?:\[.*?\])?\((?:Gen|Worker|Checker)", text)
     }
     supervisor_source = "".join(path.read_text() for path in (ROOT / "supervisors").glob("*.py"))
     supervisor_source += feeder.CHILD.start + keeper.CHILD.start  # These children are added on demand.

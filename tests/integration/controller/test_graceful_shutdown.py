@@ -127,7 +127,7 @@ def free_port_range(count):
             first = probe.getsockname()[1]
         try:
             Listener("127.0.0.1", first, ports=count, max_message=1000).close()
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             continue
         return first
 

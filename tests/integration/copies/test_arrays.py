@@ -27,7 +27,7 @@ def run_array(project, script, tasks=6):
 
 def test_tasks_need_no_download_and_have_their_own_environment(lab):
     project = lab.project("cached")
-    project.write("pyproject.toml", '[project]\nname = "a"\nversion = "1"\nrequires-python = ">=3.11"')
+    project.write("pyproject.toml", '[project]\nname = "a"\nversion = "1"\nrequires-python = ">=3.15"')
     project.check("uv lock --offline")
     script = "python train.py; echo broken > train.py; [ $(basename $VIRTUAL_ENV) = $(basename $PWD) ] && id -un"
     job = project.submit(f"--sync --array 1-4%1 -w node1 '{script}; until [ -e ~/go ]; do sleep 0.1; done'")

@@ -14,6 +14,7 @@ import msgspec
 import pytest
 
 from flurm.config import load
+from tests.support.conda import PYTHON_PREFIX, PYTHON_VERSION
 from tests.support.deploy import images
 from tests.support.deploy.docker_host import DockerHost
 from tests.support.deploy.images import DEPLOY, PROJECT
@@ -280,9 +281,10 @@ def test_shared_memory_of_a_job_survives_its_owners_logout():
 def test_unit_runs_only_code_that_belongs_to_root_and_keeps_its_library_path():
     with booted_hosts("ctl1") as machine:
         # This Python now starts only with LD_LIBRARY_PATH, like one from an environment module.
-        machine.exec_in("ctl1", "mkdir /opt/lib; cp /usr/lib/*/libexpat.so.1 /opt/lib; rm /usr/lib/*/libexpat.so.1*")
+        copies = f"/usr/lib/*/libgcc_s.so.1 {PYTHON_PREFIX}/lib/libgcc_s.so.1"
+        machine.exec_in("ctl1", f"mkdir /opt/lib; cp /usr/lib/*/libgcc_s.so.1 /opt/lib; rm {copies}")
         init = "LD_LIBRARY_PATH=/home/user/lib:/opt/lib: flurm init 2>&1"
-        for path in ("/opt", "/opt/flurm/pyvenv.cfg", "/opt/lib", "/usr/lib/python3.*/json"):
+        for path in ("/opt", "/opt/flurm/pyvenv.cfg", "/opt/lib", f"{PYTHON_PREFIX}/lib/python{PYTHON_VERSION}/json"):
             output = machine.exec_in("ctl1", f"chown user {path}; ! {init} && chown root {path}")
             assert "belongs to user 1000" in output
             assert "python3 -m venv /opt/flurm" in output

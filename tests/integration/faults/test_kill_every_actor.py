@@ -107,7 +107,7 @@ class ActorKiller:
     def _fetch_tree(self) -> TreeSnapshot | None:
         try:
             return TreeSnapshot(self.cluster.fetch_json("/api/tree"))
-        except (OSError, http.client.HTTPException):  # the exporter itself is being restarted
+        except OSError, http.client.HTTPException:  # the exporter itself is being restarted
             return None
 
 

@@ -121,7 +121,7 @@ def test_suspended_process_with_long_mailbox_is_reported_overloaded(system):
     debug.suspend(system, "stuck")
     for _ in range(30):
         system.info("stuck", "hello")
-    assert overloaded_mailboxes(system.processes())["stuck"] >= 30
+    wait_until(lambda: overloaded_mailboxes(system.processes()).get("stuck", 0) >= 30)
 
 
 class RecordingConsensus(GenServer):

@@ -108,6 +108,7 @@ def run_quick_start(machine: root_filesystems.FreshMachine, install_lines: list[
 
 @thorough_only
 @needs_roots
+@needs_micromamba
 @pytest.mark.parametrize("suite", ["bookworm", "sid"])
 def test_quick_start_runs_job_and_serves_web_ui_on_debian(suite, checkout, system_dir):
     """These are the oldest and the newest Debian. The container tests build and run FLURM on the one in between."""
@@ -120,9 +121,9 @@ def test_quick_start_runs_job_and_serves_web_ui_on_debian(suite, checkout, syste
 @needs_micromamba
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="the downloaded C library needs x86_64")
 def test_quick_start_works_on_almalinux_libc_without_compiler(checkout, system_dir):
-    (line,) = re.findall(
-        r"^\| Rocky.*`(pipx install .*?)`", (ROOT / "docs/getting-started/install.md").read_text(), re.M
-    )
+    page = (ROOT / "docs/getting-started/install.md").read_text()
+    build, line = re.findall(r"(?m)^(.* -m pip wheel .*?) +#.*\n(pipx install .*)", page)[0]
+    run_shell(build, checkout, PATH=f"{Path(sys.executable).parent}:{os.defpath}")
     machine = root_filesystems.FreshMachine(
         root_filesystems.build_almalinux_like_root(system_dir / "bare"), system_dir, checkout
     )
@@ -140,7 +141,7 @@ def test_make_demo_shows_progress_and_installs_no_dev_tools(checkout):
 
 @thorough_only
 def test_uv_tool_install_works(checkout, tmp_path):
-    (line,) = set(re.findall(r"\| `(uv tool install .*?)`", (ROOT / "docs/getting-started/install.md").read_text()))
+    (line,) = set(re.findall(r"`(uv tool install .*?)`", (ROOT / "docs/getting-started/install.md").read_text()))
     run_shell(f"{sys.executable} -m pip install -q --target {tmp_path}/uv uv", tmp_path)
     output = run_shell(
         f"{line}; cd {tmp_path}; flurm start; trap 'flurm stop' EXIT; flurm run echo Hello FLURM",

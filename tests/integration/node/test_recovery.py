@@ -17,6 +17,7 @@ from flurm.node.daemon_startup import SpoolLock
 from flurm.node.event_loop import wait_readable
 from flurm.node.launch.plan import make_plan
 from flurm.node.step_events import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepStarted, WaitingStep
+from flurm.portable import syscalls
 from flurm.portable.machine import boot_id
 from flurm.slurm.launch.spec import StepKey
 from tests.support.deletion import delete_while_in_use
@@ -150,7 +151,7 @@ def test_job_that_ended_without_daemon_is_recovered_until_forgotten(node_dir, da
     daemon.launch(1, f"read word < {gate}; exit 7")
     daemon.await_lines("StepStarted 1")
     started = spool.read_record(node_dir / "spool/job00001.0.batch", spool.STARTED)
-    stepd_pidfd = os.pidfd_open(started["manager_pid"])
+    stepd_pidfd = syscalls.pidfd_open(started["manager_pid"])
     daemon.kill()
     gate.write_text("go\n")
     assert wait_for_exit(stepd_pidfd)
@@ -210,7 +211,7 @@ def test_step_of_killed_stepd_is_reported_lost_and_cleaned_up(node):
     script_pid = node.wait_for(StepStarted, 1).pid
     gate.read_text()
     child = int((node.work / "child").read_text())
-    pidfds = [os.pidfd_open(pid) for pid in (script_pid, child)]
+    pidfds = [syscalls.pidfd_open(pid) for pid in (script_pid, child)]
     started = spool.read_record(node.spool / "job00001.0.batch", spool.STARTED)
     os.kill(started["manager_pid"], signal.SIGKILL)
     ended = node.wait_for(StepEnded, 1)
@@ -222,7 +223,7 @@ def test_step_of_killed_stepd_is_reported_lost_and_cleaned_up(node):
 def test_recovery_from_spool_copy_spares_jobs_of_locked_original(node, tmp_path, is_served):
     node.launcher.launch(spec := batch_spec(1, "exec sleep 1000", node.work))
     script_pid = node.wait_for(StepStarted, 1).pid
-    pidfd, copy, lock = os.pidfd_open(script_pid), tmp_path / "copy" / spec.key.name, SpoolLock(node.spool)
+    pidfd, copy, lock = syscalls.pidfd_open(script_pid), tmp_path / "copy" / spec.key.name, SpoolLock(node.spool)
     shutil.copytree(node.spool / spec.key.name, copy, ignore=shutil.ignore_patterns(spool.CONTROL))
     if is_served:
         lock.acquire()
@@ -232,7 +233,7 @@ def test_recovery_from_spool_copy_spares_jobs_of_locked_original(node, tmp_path,
     finally:
         lock.release()
         with contextlib.suppress(ProcessLookupError):
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            syscalls.pidfd_send_signal(pidfd, signal.SIGKILL)
         os.close(pidfd)
 
 
@@ -347,7 +348,7 @@ def test_stepd_exits_and_records_status_without_daemon(node):
     node.launcher.launch(batch_spec(1, f"read word < {gate}; exit 4", node.work))
     node.wait_for(StepStarted, 1)
     started = spool.read_record(node.spool / "job00001.0.batch", spool.STARTED)
-    stepd_pidfd = os.pidfd_open(started["manager_pid"])
+    stepd_pidfd = syscalls.pidfd_open(started["manager_pid"])
     node.launcher.stop()
     gate.write_text("go\n")
     assert wait_for_exit(stepd_pidfd)

@@ -13,6 +13,7 @@ from flurm.node.daemon.usage import step_pids
 from flurm.node.idle_stepds import IdleStepdPool
 from flurm.node.step_events import StepEnded, StepStarted
 from flurm.node.stepd import main
+from flurm.portable import syscalls
 from flurm.slurm.launch.spec import StepKey
 from tests.support.node.harness import batch_spec, wait_for_exit, wait_until
 from tests.thorough import thorough_only
@@ -152,12 +153,12 @@ def test_stepd_with_nothing_to_sync_is_reused_first():
 
 
 def test_idle_stepd_exits_with_daemon(node):
-    pidfd = os.pidfd_open(run_until_idle(node, 1))
+    pidfd = syscalls.pidfd_open(run_until_idle(node, 1))
     node.launcher.stop()
     assert wait_for_exit(pidfd)
 
 
 @thorough_only
 def test_idle_stepd_times_out_and_next_job_gets_new_one(node):
-    assert wait_for_exit(os.pidfd_open(run_until_idle(node, 1)))
+    assert wait_for_exit(syscalls.pidfd_open(run_until_idle(node, 1)))
     assert node.run(2, "exit 1").wait_status == 256

@@ -34,7 +34,7 @@ def wait_for_blocked_task(node: LauncherHarness, job_id: int) -> int:
         pids[:] = [started["script_pid"]] if started else []
         try:
             status = Path(f"/proc/{pids[0]}/status").read_text() if pids else ""
-        except (FileNotFoundError, ProcessLookupError):  # This was the native starter, which declined and exited.
+        except FileNotFoundError, ProcessLookupError:  # This was the native starter, which declined and exited.
             return False
         return f"\nUid:\t{USER.pw_uid}\t" in status and "_starter" not in status
 
@@ -101,7 +101,7 @@ def test_job_output_never_goes_to_daemon_stderr(node):
         (".", "Is a directory"),
         ("/dev/null/x", "Not a directory"),
         pytest.param("link", "Permission denied", marks=requires_root),
-        ("a\0b", "embedded null byte"),
+        ("a\0b", "embedded null character in path"),
     ],
 )
 def test_unwritable_output_fails_job_with_reason(node, output, reason):

@@ -14,6 +14,7 @@ from flurm.node.event_loop import wait_readable
 from flurm.node.launch.plan import StepdSettings
 from flurm.node.spank.daemon_side import PluginCrashError, SlurmdPlugins, run_hook
 from flurm.node.step_events import StepEnded, StepFailedToStart
+from flurm.portable import syscalls
 from flurm.slurm.launch.spec import StepKey
 from flurm.slurm.spank import library
 from flurm.slurm.spank.stack import LogTarget, PluginStack
@@ -147,7 +148,7 @@ def test_hung_plugin_does_not_outlive_stepd(node, make_stack, probe_log):
     wait_until(lambda: called_hooks(probe_log))
     stepd = stepd_pid(node, job)
     with open(f"/proc/{stepd}/task/{stepd}/children") as children:
-        host = os.pidfd_open(int(children.read()))
+        host = syscalls.pidfd_open(int(children.read()))
     os.kill(stepd, signal.SIGKILL)
     assert node.wait_for(StepEnded, job).lost
     assert wait_readable([host], 20)

@@ -32,7 +32,6 @@ ARRAYS = {"array of 64": 64, "array of 65": 65, "array of 1001": 1001}
 
 def extract_archive(directory):
     with tarfile.open(ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 and later
         archive.extractall(directory)
 
 

@@ -13,6 +13,7 @@ import flurm
 from flurm.core.versions import NEWEST_VERSION
 from tests.support.controller import notification_services
 from tests.support.hosts.capture import capturing
+from tests.support.hosts.gpus import WITH_LIBRARIES
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.transcripts import ROOT
@@ -76,12 +77,14 @@ echo edited > input
 flurm submit --sync --hold sh -c 'cp input result; echo held'
 echo unsent > input
 """
+DEBIAN_PYTHON = "/usr/bin/python3"
 SLACK = "http://127.0.0.1:8099"
 ADD_SLACK = f"echo {SLACK}{notification_services.PATHS['slack']} | flurm notify add slack"
 
 
 def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
     installations = Installations(tmp_path)
+    installations.install_release()
     with Network(tmp_path, programs=installations.programs) as network:
         lab, release = ReleasedLab(network, tmp_path), installations.release
         load(lab)
@@ -106,21 +109,25 @@ def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
         finish_old_jobs(lab)
 
 
-def test_upgrade_keeps_laptop_logins_snapshots_and_job_directories(tmp_path):
-    installations = Installations(tmp_path)
+def test_move_from_an_older_python_keeps_jobs_laptop_logins_snapshots_and_job_directories(tmp_path):
+    installations = Installations(tmp_path, DEBIAN_PYTHON)
     with Network(tmp_path, programs=installations.programs) as network:
         lab, laptop = ReleasedLab(network, tmp_path), add_laptop(network)
         lab.controllers[0].check("flurm remote enable")
         log_in(laptop, lab.login, "bob")
         laptop.check(LAPTOP_JOBS, USER)
         lab.wait_for("flurm logs 2 | grep before", USER, laptop)
+        load(lab)
+        before = observe(lab)
 
-        lab.controllers[0].check(f"flurm release make --version {flurm.__version__} {installations.release}")
-        upgrade_all_hosts(lab, installations.release)
+        installations.install_beside()
+        with continuous_submissions(lab):
+            restart_all_hosts(lab, installations.programs)
+        assert observe(lab) == before
         assert laptop.check("flurm cp 1:result early >&2; cat early", USER) == "synced\n"
         assert laptop.check("cd code; flurm run --sync cat input", USER) == "unsent\n"  # Still the command of 0.3.0.
 
-        installations.install_current()
+        laptop.programs = installations.programs
         lab.check("touch end", "bob")
         laptop.check("flurm scontrol release 3; flurm wait 2 3", USER)
         fetch = "flurm logs {0}; flurm cp {0}:result {0} >&2; cat {0}"
@@ -129,6 +136,7 @@ def test_upgrade_keeps_laptop_logins_snapshots_and_job_directories(tmp_path):
             ["before", "after", "synced"],
             ["held", "edited"],
         ]
+        finish_old_jobs(lab)
 
 
 def load(lab):
@@ -182,6 +190,18 @@ def upgrade_all_hosts(lab, release):
         node.check(f"flurm upgrade --node --timeout {TIMEOUT_S} {release}")
         rows = json.loads(node.check("flurm versions --node --json"))
         assert [row["version"] for row in rows if row["state"] == "runs"] == [flurm.__version__]
+    wait_until(lambda: releases(lab) == (NEWEST_VERSION, [flurm.__version__] * 3), TIMEOUT_S)
+
+
+def restart_all_hosts(lab, programs):
+    for controller in reversed(lab.controllers):
+        controller.check("flurm stop")
+        controller.programs = programs
+        controller.check("flurm start; flurm prepare-host")
+        lab.wait_for("flurm status", host=controller)
+    for node in lab.nodes:
+        node.programs = programs
+        node.check(f"{WITH_LIBRARIES if node is lab.gpu_node else ''} flurmd --replace; flurm prepare-host")
     wait_until(lambda: releases(lab) == (NEWEST_VERSION, [flurm.__version__] * 3), TIMEOUT_S)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+import sys
 import sysconfig
 from pathlib import Path
 
@@ -24,9 +24,9 @@ state_dir = "{CLUSTER_DIR}/client-state"
 
 
 def find_system_python() -> str | None:
-    """Return the path of a system Python of this version that any user can run, or None."""
-    candidate = Path(f"/usr/bin/{Path(sysconfig.get_config_var('EXENAME') or 'python3.11').name}")
-    return str(candidate) if os.access(candidate, os.X_OK) else None
+    """Return the path of this Python outside its virtual environment if any user can run it, or None."""
+    python = Path(sys.executable).resolve()
+    return str(python) if all(path.stat().st_mode & 0o001 for path in python.parents) else None
 
 
 class FlurmClientCluster(RealCluster):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import ctypes
 import fcntl
 import ipaddress
 import json
@@ -118,8 +119,8 @@ class Container:
     def stop(self, number: int = signal.SIGTERM) -> None:
         """Stop the container with a signal. Fail if it does not exit in time, where Docker would kill it."""
         if pid := self.pid:
-            pidfd = os.pidfd_open(pid)
-            signal.pidfd_send_signal(pidfd, number)
+            pidfd = ctypes.CDLL(None).pidfd_open(pid, 0)  # conda's Python has no os.pidfd_open
+            os.kill(pid, number)
             if not select.select([pidfd], [], [], TIMEOUT_S)[0]:
                 sys.exit(f"{self.name} does not end")
         if Path(f"/run/netns/{self.name}").exists():

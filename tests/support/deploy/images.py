@@ -1,9 +1,9 @@
 """Container images built without a container engine, by running Dockerfile steps on overlay layers.
 
-`debian:trixie-slim` is a root file system built by debootstrap. Layers are cached beside those of
-`tests.support.slurm.chroots`, keyed by a hash of their inputs, so only the first run takes minutes. `python -m
-tests.support.deploy.images` builds them in advance. Building needs root, debootstrap, and the Debian and Python package
-registries.
+Debian's image is a root file system built by debootstrap, and Python's adds conda-forge's Python to that. Layers are
+cached beside those of `tests.support.slurm.chroots`, keyed by a hash of their inputs, so only the first run takes
+minutes. `python -m tests.support.deploy.images` builds them in advance. Building needs root, debootstrap, micromamba
+and their package registries.
 """
 
 from __future__ import annotations
@@ -22,14 +22,15 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from tests.support import conda
 from tests.support.slurm.chroots import TRIXIE
 from tests.support.slurm.sandbox import PATH
 
 PROJECT = Path(__file__).parents[3]
 DEPLOY = PROJECT / "deploy"
 STORE = TRIXIE.directory().parent.with_name("images")
-BASE = "debian:trixie-slim"
 MAX_CACHED_LAYERS = 32
+_SKIP_REASON = "images need root, debootstrap and micromamba"
 
 _INSTALL_SYSTEMD = (
     "apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "
@@ -82,13 +83,18 @@ class Image:
 
 def skip_reason() -> str | None:
     """Return why images cannot be built on this host, or None if they can."""
-    return None if os.geteuid() == 0 and shutil.which("debootstrap") else "images need root and debootstrap"
+    return None if os.geteuid() == 0 and all(map(shutil.which, ("debootstrap", "micromamba"))) else _SKIP_REASON
 
 
-def build_base_root() -> str:
-    """Return the root file system that stands in for Debian's image."""
+def build_base_images() -> dict[str, Image]:
+    """Return the images that stand in for those of Debian and Python, by name."""
     with _store_lock():
-        return _cached_layer("trixie", _bootstrap)
+        debian = _cached_layer("trixie", _bootstrap)
+        python = _cached_layer(f"python{conda.PYTHON_VERSION}", conda.install_python)
+    return {
+        "debian:trixie-slim": Image((debian,)),
+        f"python:{conda.PYTHON_VERSION}-slim-trixie": Image((debian, python)),
+    }
 
 
 def build_flurm_image() -> Image:
@@ -112,9 +118,8 @@ def build_stand_in_images() -> dict[str, Image]:
 
 def build(dockerfile: Path) -> dict[str, Image]:
     """Build a Dockerfile with its source tree as context and return its stages. An unnamed stage is "last"."""
+    stages, name = build_base_images(), ""
     with _store_lock():
-        stages = {BASE: Image((_cached_layer("trixie", _bootstrap),))}
-        name = BASE
         for instruction, argument in _parse_instructions(dockerfile):
             if instruction == "FROM":
                 parent, _, name = argument.partition(" AS ")

@@ -33,7 +33,6 @@ COMPOSE_PROGRAM = Path(sys.prefix, "compose/bin/docker-compose")
 WITHOUT_IMAGE = ("grafana", "slurm-exporter")
 """The services for which Debian has no package."""
 _STAND_INS = ("mariadb", "prom/prometheus", "prom/node-exporter")
-_BASE = f"docker.io/library/{images.BASE}"
 
 _ENGINE = r"""
 set -e
@@ -88,12 +87,14 @@ def skip_reason() -> str | None:
 
 def build_images() -> None:
     """Build the images of compose.yaml from the current source, under the names that it uses."""
-    base_root, services = images.build_base_root(), _read_services("compose.yaml")
+    bases, services = images.build_base_images(), _read_services("compose.yaml")
     STORE.mkdir(parents=True, exist_ok=True)
     with (STORE / ".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if _BASE not in _buildah("images", "--format", "{{.Name}}:{{.Tag}}").split():
-            _import_base(base_root)
+        present = _buildah("images", "--format", "{{.Name}}:{{.Tag}}").split()
+        for tag, base in bases.items():
+            if (name := f"docker.io/library/{tag}") not in present:
+                _import_base(base, name)
         before = set(_buildah("images", "--quiet", "--filter", "reference=flurm:local").split())
         _build(images.DEPLOY / "container/Dockerfile", "docker.io/library/flurm:local")
         for replaced in before - set(_buildah("images", "--quiet", "--filter", "reference=flurm:local").split()):
@@ -104,13 +105,14 @@ def build_images() -> None:
                 _build(Path(__file__).with_name("stand_ins.Dockerfile"), name, "--target", stage)
 
 
-def _import_base(root: str) -> None:
+def _import_base(base: images.Image, name: str) -> None:
     container = _buildah("from", "scratch").strip()
-    _buildah("add", container, root, "/")
+    for layer in base.layers:
+        _buildah("add", container, layer, "/")
     variables = {"PATH": f"/usr/local/sbin:/usr/local/bin:{PATH}", "PIP_CERT": "/run/authorities.pem"}
     variables |= {name: os.environ[name] for name in ("PIP_INDEX_URL",) if name in os.environ}
     _buildah("config", *(f"--env={name}={value}" for name, value in variables.items()), container)
-    _buildah("commit", "--rm", container, _BASE)
+    _buildah("commit", "--rm", container, name)
 
 
 def _build(dockerfile: Path, name: str, *options: str) -> None:

@@ -176,7 +176,7 @@ class Daemons:
         assert self.controller.poll() is None, f"the controller ended:\n{self.log.read_text()[-4000:]}"
         try:
             self.client.ping(2.0)
-        except (rpc.UnreachableError, RpcRejectedError):
+        except rpc.UnreachableError, RpcRejectedError:
             return False
         return True
 
@@ -191,7 +191,7 @@ class Daemons:
         try:
             pid = int((self.spool / "slurmd" / "flurmd.pid").read_text())
             return pid if is_running(pid) else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def kill_node(self) -> int:

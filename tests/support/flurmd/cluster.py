@@ -63,7 +63,7 @@ class FlurmdCluster:
         general = self.config.read_text().partition("[flurm.slurmd]")[0]
         self.config.write_text(f"{general}[flurm.slurmd]\ncontrollers = [{addresses}]\n")
 
-    def share_key(self, other: "FlurmdCluster") -> None:
+    def share_key(self, other: FlurmdCluster) -> None:
         """Use the MUNGE key of `other`, so that both daemons belong to one cluster."""
         self.key.write_bytes(other.key.read_bytes())
         self.signer = self.controller.signer = self.node.signer = other.signer

@@ -84,7 +84,7 @@ class Host:
     """One host. Its files survive `power_off` and `boot`."""
 
     def __init__(self, sandbox: Sandbox, name: str, number: int, has_slurm: bool, programs: Path) -> None:
-        self._hidden_commands, self._programs = "" if has_slurm else " ".join(CLIENT_COMMANDS), programs
+        self._hidden_commands, self.programs = "" if has_slurm else " ".join(CLIENT_COMMANDS), programs
         self.name, self.address = name, f"10.0.0.{number}"
         self._sandbox, self._number, self._disk = sandbox, number, f"{CLUSTER_DIR}/host{number}"
         self.boot()
@@ -142,7 +142,7 @@ class Host:
         return [
             "nsenter", "--target", self._pid, "--uts", "--mount", "--net", "--pid", f"--setuid={uid}",
             f"--setgid={uid}", "env", "-C", home, f"HOME={home}", f"USER={user}", f"LOGNAME={user}",
-            f"PATH={self._programs}:/usr/local/bin:{PATH}", "bash", "-ec", command,
+            f"PATH={self.programs}:/usr/local/bin:{PATH}", "bash", "-ec", command,
         ]  # fmt: skip
 
 

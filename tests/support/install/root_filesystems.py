@@ -1,7 +1,7 @@
 """Minimal root file systems, and disposable copies in which an ordinary user runs commands.
 
-Debian roots are built once by debootstrap, with only sudo and CA certificates added, and cached beside those of
-`tests.support.slurm.chroots`.
+Debian roots are built once by debootstrap, with only sudo, CA certificates and conda-forge's Python added, and cached
+beside those of `tests.support.slurm.chroots`.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def rootfs_skip_reason() -> str | None:
 
 def debian_root(suite: str) -> Path:
     """Return the minimal root file system of a Debian suite, building it if necessary."""
-    root = TRIXIE.directory().parent.with_name("bare") / suite
+    root = TRIXIE.directory().parent.with_name("bare") / f"{suite}-python{conda.PYTHON_VERSION}"
     root.parent.mkdir(parents=True, exist_ok=True)
     with (root.parent / f".{suite}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -50,6 +50,7 @@ def debian_root(suite: str) -> Path:
             shutil.rmtree(unfinished, ignore_errors=True)
             options = ["--variant=minbase", "--include=ca-certificates,sudo"]
             subprocess.run(["debootstrap", *options, suite, unfinished], check=True, capture_output=True)
+            conda.install_python(unfinished)
             unfinished.rename(root)
     return root
 
@@ -57,11 +58,11 @@ def debian_root(suite: str) -> Path:
 def build_almalinux_like_root(root: Path) -> Path:
     """Build a root file system that resembles AlmaLinux 9 and contains no Debian files.
 
-    It has the C library of AlmaLinux 9 and Rocky 9, and conda-forge's bash, coreutils, Python 3.12 and pipx. It has
-    neither dnf nor a compiler.
+    It has the C library of AlmaLinux 9 and Rocky 9, and conda-forge's bash, coreutils, Python and pipx. It has neither
+    dnf nor a compiler.
     """
     tools = conda.ensure_conda_env(
-        "sysroot_linux-64=2.34", "bash", "coreutils", "python=3.12", "pipx", relocated_prefix="/usr"
+        "sysroot_linux-64=2.34", "bash", "coreutils", f"python={conda.PYTHON_VERSION}", "pipx", relocated_prefix="/usr"
     )
     for name in ("dev", "proc", "tmp", "etc"):
         (root / name).mkdir(parents=True)

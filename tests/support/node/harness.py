@@ -11,7 +11,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from flurm.node.event_loop import wait_readable
 from flurm.node.launcher import Launcher
@@ -20,8 +19,6 @@ from flurm.slurm.launch.spec import LaunchSpec
 
 TIMEOUT_S = 20.0
 USER = pwd.getpwnam("daemon") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())
-
-_E = TypeVar("_E")
 
 
 def make_node_directory() -> Path:
@@ -83,7 +80,7 @@ class LauncherHarness:
         self.launcher.launch(batch_spec(job_id, script, self.work, **changes))
         return self.wait_for(StepEnded, job_id)
 
-    def wait_for(self, kind: type[_E], job_id: int) -> _E:
+    def wait_for[E](self, kind: type[E], job_id: int) -> E:
         """Wait for a job's next event of the given type. Other events stay in `seen`."""
         while True:
             for event in self.seen:

@@ -38,7 +38,7 @@ def send_empty_request(signer: Signer, msg_type: MessageType) -> int | str:
     try:
         request = make_request(msg_type, record_class() if record_class else None, Version.V22_05, signer, time.time())
         response = rpc.send(("127.0.0.1", PORT), request, timeout_s=4)
-    except (rpc.UnreachableError, ProtocolError):  # Also if 22.05 has no such message.
+    except rpc.UnreachableError, ProtocolError:  # Also if 22.05 has no such message.
         return "closed"
     code = getattr(response.body, "return_code", None)
     if code is None:

@@ -96,7 +96,7 @@ def missing_from_current_code(entries):
         name, _, member = path.partition(".")
         try:
             value = getattr(importlib.import_module(module), name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             if not member:
                 yield key
             continue

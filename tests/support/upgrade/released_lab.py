@@ -24,21 +24,28 @@ printf '[flurm.slurmd]\\ncpus = 16\\nmemory = 16000\\n' > /etc/flurm/flurm.toml
 
 
 class Installations:
-    """A virtual environment with 0.3.0, and beside it the directory `release` with the current code."""
+    """A virtual environment with 0.3.0, and beside it the directory `release` for the current code."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, python: str = sys.executable) -> None:
         self.directory, self.programs, self.release = directory, directory / "venv/bin", directory / "release"
         directory.chmod(0o755)
         extract_commit(RELEASE_0_3_0, directory / "source")
-        subprocess.run([sys.executable, "-m", "venv", self.programs.parent], check=True)
+        subprocess.run([python, "-m", "venv", self.programs.parent], check=True)
         self._pip("install", directory / "source")
-        self._pip("wheel", "--no-deps", "--wheel-dir", directory, CURRENT_SOURCE)
-        (self._wheel,) = directory.glob("*.whl")
-        self._pip("install", "--target", self.release, self._wheel)
+
+    def install_release(self) -> None:
+        """Fill the directory `release`."""
+        self._pip("install", "--target", self.release, CURRENT_SOURCE)
 
     def install_current(self) -> None:
         """Replace 0.3.0 in the virtual environment."""
-        self._pip("install", self._wheel)
+        self._pip("install", CURRENT_SOURCE)
+
+    def install_beside(self) -> None:
+        """Install the current code in a second virtual environment, with this Python, and use that from now on."""
+        self.programs = self.directory / "new-venv/bin"
+        subprocess.run([sys.executable, "-m", "venv", self.programs.parent], check=True)
+        self.install_current()
 
     def _pip(self, *arguments: object) -> None:
         subprocess.run([self.programs / "pip", "--quiet", *map(str, arguments)], check=True, umask=0o022)

@@ -29,6 +29,12 @@ PACKAGES = ("flurm", "protocol", "actors", "supervisors")
 # Each log event in its current wording, then in that of earlier releases.
 REGISTERED = ("registered with the controller", "registered")
 REGISTRATION_FAILED = ("node registration failed; will retry", "not registered")
+_MISSING_SYSTEM_CALLS = """
+import ctypes, os, select
+vars(select).setdefault("EPOLLEXCLUSIVE", 1 << 28)
+vars(os).setdefault("pidfd_open", lambda pid, flags=0: ctypes.CDLL(None).pidfd_open(pid, flags))
+"""
+"""The first release needs these, which conda's builds of Python lack."""
 NODE_CONFIG = """\
 node_name = "n1"
 
@@ -68,6 +74,9 @@ def _ensure_compiled_release(commit: str) -> Path:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (release / "ready").exists():
             extract_commit(commit, release, *PACKAGES)
+            if commit == FIRST_RELEASE:
+                with (release / "flurm/__init__.py").open("a") as package:
+                    package.write(_MISSING_SYSTEM_CALLS)
             subprocess.run([sys.executable, "-m", "compileall", "-qf", release], check=True)
             (release / "ready").touch()
     return release

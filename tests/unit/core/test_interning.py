@@ -101,11 +101,3 @@ def test_snapshot_round_trips_when_specs_exceed_cache_size(monkeypatch):
     cluster = put_job(world.cluster, Job(99, world.job(1).spec))
     assert load(dump(cluster)) == cluster
     assert dump(load(dump(cluster))) == dump(cluster)
-
-
-def test_string_cache_shares_recent_strings_and_releases_old_ones():
-    first = interning.share_recent_string(str(10**30))
-    assert interning.share_recent_string(str(10**30)) is first
-    for number in range(interning.MAX_CACHED_STRINGS):
-        interning.share_recent_string(str(number))
-    assert interning.share_recent_string(str(10**30)) is not first

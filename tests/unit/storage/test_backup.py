@@ -155,7 +155,7 @@ def has_same_content(data, original):
     """Return whether both decompress to the same bytes. Some bit flips in gzip data have no effect."""
     try:
         return gzip.decompress(data) == gzip.decompress(original)
-    except (OSError, EOFError, zlib.error):
+    except OSError, EOFError, zlib.error:
         return False
 
 

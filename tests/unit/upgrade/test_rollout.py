@@ -18,7 +18,7 @@ from flurm.storage.state import referenced_blobs
 from tests.support.core.world import EMPTY_CLUSTER
 
 OLD = Package("flurm-1.0.tar.gz", "a" * 64, ("1" * 64,))
-NEW = Package("flurm-1.1-cp311-cp311-linux_x86_64.whl", "b" * 64, ("2" * 64,))
+NEW = Package("flurm-1.1-cp315-cp315-linux_x86_64.whl", "b" * 64, ("2" * 64,))
 UPGRADE = Rollout("id", NEW, 120, 8, OLD)
 CONTROLLERS, NODES = {"c1", "c2", "c3"}, {"n1", "n2"}
 ALL_UP = Attendance(CONTROLLERS | NODES, CONTROLLERS, "c2")

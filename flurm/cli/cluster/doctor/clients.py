@@ -45,7 +45,7 @@ def _installed_release(program: str) -> str | None:
                 timeout=TIMEOUT_S,
                 check=False,
             )
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return None
     match = re.search(rb"^slurm\S* (\d+\.\d+)", result.stdout, re.MULTILINE)
     return match[1].decode() if match else None

@@ -88,7 +88,7 @@ def _resolve_all(hosts: Sequence[str]) -> dict[str, list[str]]:
                     resolved[host] = [
                         str(entry[4][0]) for entry in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
                     ]
-                except (OSError, UnicodeError):
+                except OSError, UnicodeError:
                     resolved[host] = []
 
     threads, deadline_s = (

@@ -20,7 +20,6 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -49,8 +48,6 @@ for python in "{STEP_DAEMON_PROGRAM}" python3; do
 done
 echo {_NO_PYTHON}
 """
-_T = TypeVar("_T")
-_R = TypeVar("_R")
 
 
 class NotRunError(Exception):
@@ -83,7 +80,7 @@ class JobRunner:
             cleanup.callback(self._clean_up, last_command)
             yield
 
-    def map(self, work: Callable[[_T], _R], items: Iterable[_T]) -> list[_R]:
+    def map[T, R](self, work: Callable[[T], R], items: Iterable[T]) -> list[R]:
         """Return the result of `work` for each item, working on several at once."""
         return list(self._pool.map(work, items))
 
@@ -121,7 +118,7 @@ class JobRunner:
             "--input=none", f"--export=PATH=/usr/local/bin:/usr/bin:/bin{library_path}", *command,
         ]  # fmt: skip
 
-    def probe(self, job_id: str, kind: type[_T], *arguments: str, tasks: int = 1) -> tuple[list[_T], str]:
+    def probe[T](self, job_id: str, kind: type[T], *arguments: str, tasks: int = 1) -> tuple[list[T], str]:
         """Run `node_probe` in a job. Return the tasks' answers, and the reason if some are missing.
 
         Raises NotRunError if a node has no Python or the time is over.

@@ -95,7 +95,7 @@ def meet_peer(token: str, first_port: int, nodes: list[str]) -> dict[str, Any]:
 def _resolve(name: str) -> str:
     try:
         return str(socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)[0][4][0])
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return ""
 
 

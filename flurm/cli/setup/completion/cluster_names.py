@@ -38,7 +38,7 @@ def fetch_names(kind: str) -> dict[str, str]:
             jobs = controller.fetch(wire.JobInfoResponse, *(user_request if os.getuid() else all_request)).jobs
             newest = sorted(jobs, key=lambda job: (is_finished(job), -job.job_id))
             names = {str(job.job_id): f"{JobState(base_state(job)).name.lower()}: {job.name}" for job in newest}
-    except (NotConfiguredError, RpcError):
+    except NotConfiguredError, RpcError:
         return {}
     return {
         name: sanitize_text(" ".join(description.split()))[:60]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 from starlette.responses import RedirectResponse, Response
@@ -36,7 +36,6 @@ WHO_MAY = {form: who for who, forms in _ALLOWED.items() for form in forms}
 """The callers that the refusal of each form names. The controller and accounting make the decision."""
 _UNANSWERED = (Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT, Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
 _OUTCOME_UNKNOWN = "If you submitted a change, check whether it was made before you try again."
-_T = TypeVar("_T")
 
 
 async def gather(page: PageRequest) -> None:
@@ -100,7 +99,7 @@ def _check_values(form: AdminForm, entered: Values, before: Values) -> None:
             raise PageError(400, "Nothing was changed", f"{field.name} is too long or contains a null character.")
 
 
-async def _run_as(page: PageRequest, work: Callable[[], _T]) -> _T:
+async def _run_as[T](page: PageRequest, work: Callable[[], T]) -> T:
     """Run blocking requests within the user's rate limit, and raise their errors as PageError."""
     user = page.require_user()
     try:

@@ -51,7 +51,7 @@ def serve() -> NoReturn:
             channel = _receive_socket(control)
             try:
                 background_thread("converts a REST listing", _Conversation(channel).run).start()
-            except (MemoryError, RuntimeError):  # The controller logs the closed channel and tries a new worker.
+            except MemoryError, RuntimeError:  # The controller logs the closed channel and tries a new worker.
                 channel.close()
     os._exit(0)
 

@@ -54,6 +54,16 @@ def test_existing_function_references_run_new_code(package):
     assert function_ref is module.f
 
 
+def test_type_aliases_and_generic_classes_are_replaced(package):
+    source = "type Key = {0}\nclass Box[T]:\n    def kind(self, item: T) -> Key: return '{0}'\n"
+    module = package.add_module("m", source.format("int"))
+    box = module.Box[int]()
+    package.load(m=source.format("str"))
+    assert (module.Key.__value__, box.kind(1), isinstance(box, module.Box)) == (str, "str", True)
+    package.load(m=source.format("str").partition("\n")[2])
+    assert not hasattr(module, "Key")
+
+
 def test_existing_instances_get_new_methods(package):
     source = """
     class Base:
