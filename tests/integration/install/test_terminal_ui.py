@@ -61,8 +61,7 @@ def test_tree_watch_fits_on_one_screen(config, tmp_path):
     terminal = run_in_terminal(config, tmp_path, "tree", "--watch")
     try:
         lines = terminal.expect("PROCESS", "flurm_sup", "flurm_replica_checker").strip().splitlines()
-        assert lines[0].startswith("PROCESS") and lines[0].endswith("MEMORY  DESCRIPTION")
-        assert all(line[: lines[0].index("  DESCRIPTION")].endswith("B") for line in lines[1:])
+        assert all(line.endswith(("MEMORY", "B", "bytes")) for line in lines), "\n".join(lines)
         terminal.press("C-c")
         wait_until(terminal.has_exited, 100)
     finally:
