@@ -18,7 +18,7 @@ from tests.support.client.launchers import Launchers, needs_launcher
 from tests.support.faults.daemons import RELEASE_TIMEOUT_S, Daemons
 from tests.support.faults.hot_upgrade_helpers import UPGRADE_EDITS, copy_source, explain_missing_job
 from tests.support.ports import free_ports
-from tests.support.upgrade.releases import CURRENT_SOURCE, FIRST_RELEASE
+from tests.support.upgrade.releases import CURRENT_SOURCE, FIRST_RELEASE, add_missing_system_calls
 from tests.thorough import thorough_only
 
 pytestmark = thorough_only
@@ -269,7 +269,7 @@ def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
 
 @pytest.mark.skipif(sys.executable != sys.executable, reason="the first release does not run on every build of Python")
 def test_install_fully_replaces_first_release_and_keeps_jobs(environment, distributions, git_checkout, tmp_path):
-    environment.install(export_repository(tmp_path, FIRST_RELEASE))
+    environment.install(add_missing_system_calls(export_repository(tmp_path, FIRST_RELEASE)))
     environment.run_script(f"{START_CLUSTER}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")
     environment.install(distributions["wheel"])
     assert [name for name in nesting.SIBLING_PACKAGES if (environment.packages / name).exists()] == []

@@ -150,10 +150,12 @@ def test_users_reach_neither_keys_nor_the_database_and_no_key_is_in_the_image(cl
 
 
 def test_image_has_native_components_but_no_compiler():
-    image, state = images.build_flurm_image(), "from flurm.protocol import native; print(native.state())"
+    image, state = images.build_flurm_image(), "from flurm.protocol import native; print(native.native_status())"
     assert image.run("/opt/flurm/bin/python", "-c", state) == "in use\n"
-    built = image.run("sh", "-c", "cd /opt/flurm/lib/*/site-packages/flurm/node; ls _starter spank/*.so").split()
-    assert len(built) == 2
+    built = image.run(
+        "sh", "-c", "cd /opt/flurm/lib/*/site-packages/flurm; ls */_starter */_launcher */spank/*.so"
+    ).split()
+    assert len(built) == 3
     assert image.run("sh", "-c", "command -v cc gcc || true") == ""
 
 

@@ -34,7 +34,6 @@ import ctypes, os, select
 vars(select).setdefault("EPOLLEXCLUSIVE", 1 << 28)
 vars(os).setdefault("pidfd_open", lambda pid, flags=0: ctypes.CDLL(None).pidfd_open(pid, flags))
 """
-"""The first release needs these, which conda's builds of Python lack."""
 NODE_CONFIG = """\
 node_name = "n1"
 
@@ -66,6 +65,13 @@ def extract_commit(commit: str, directory: Path, *paths: str) -> None:
     subprocess.run(["tar", "x", "--no-same-permissions", "-C", str(directory)], input=archive.stdout, check=True)
 
 
+def add_missing_system_calls(source: Path) -> Path:
+    """Make the first release's source run on conda's builds of Python, which lack two names. Return `source`."""
+    with (source / "flurm/__init__.py").open("a") as package:
+        package.write(_MISSING_SYSTEM_CALLS)
+    return source
+
+
 def _ensure_compiled_release(commit: str) -> Path:
     """Return the cached source of a release. Compiling it is slow, so that happens once for each host."""
     release = TRIXIE.directory().parent.with_name("releases") / f"{commit}.{sys.implementation.cache_tag}"
@@ -75,8 +81,7 @@ def _ensure_compiled_release(commit: str) -> Path:
         if not (release / "ready").exists():
             extract_commit(commit, release, *PACKAGES)
             if commit == FIRST_RELEASE:
-                with (release / "flurm/__init__.py").open("a") as package:
-                    package.write(_MISSING_SYSTEM_CALLS)
+                add_missing_system_calls(release)
             subprocess.run([sys.executable, "-m", "compileall", "-qf", release], check=True)
             (release / "ready").touch()
     return release

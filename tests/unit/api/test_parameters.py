@@ -19,7 +19,7 @@ def no_cluster(monkeypatch):
         raise flurm.Unreachable
 
     monkeypatch.setattr(executor, "connected", fail_to_connect)
-    monkeypatch.setattr(concurrent.futures.Executor, "map", lambda _, fn, values, timeout: list(values))
+    monkeypatch.setattr(concurrent.futures.Executor, "map", lambda _, fn, values, **options: list(values))
 
 
 def test_none_means_the_default():
