@@ -32,7 +32,7 @@ SPAN = "start=2024-01-30 end=2024-02-03"
 CONCURRENT_OPEN_SCRIPT = """
 import multiprocessing, sys
 from flurm.accounting.history.database import Database
-with multiprocessing.Pool(4) as daemons:
+with multiprocessing.get_context("fork").Pool(4) as daemons:
     daemons.starmap(exec, [("Database(url)", {"Database": Database, "url": sys.argv[1]})] * 4, chunksize=1)
 """
 

@@ -5,6 +5,7 @@ They share one file so that the default test run starts only one cluster.
 
 import asyncio
 import itertools
+import multiprocessing
 import os
 import pickle
 import re
@@ -569,3 +570,11 @@ def test_worker_follows_sys_path_changes_after_chdir(cluster, tmp_path, monkeypa
         seven = __import__("added_later").seven
         monkeypatch.chdir("added")
         assert executor.submit(seven).result() == 7
+
+
+def test_function_can_start_a_process_pool(cluster):
+    def use_pool(values):
+        with multiprocessing.Pool(2) as pool:
+            return pool.map(abs, values)
+
+    assert cluster.map(use_pool, [[-1, -2]], timeout=60) == [[1, 2]]

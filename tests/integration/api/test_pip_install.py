@@ -94,6 +94,8 @@ def export_repository(directory, commit):
     copy = directory / "repository"
     check_output("git", "init", "-q", copy)
     check_output("sh", "-ec", 'git archive "$1" | tar -x -C "$0"', copy, commit, cwd=CURRENT_SOURCE)
+    if commit == FIRST_RELEASE:
+        add_missing_system_calls(copy)
     check_output("git", "add", "-A", cwd=copy)
     check_output("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-qm", "Copy", cwd=copy)
     return f"git+{copy.as_uri()}"
@@ -269,7 +271,7 @@ def test_checkout_controller_upgrades_to_wheel(distributions, tmp_path):
 
 @pytest.mark.skipif(sys.executable != sys.executable, reason="the first release does not run on every build of Python")
 def test_install_fully_replaces_first_release_and_keeps_jobs(environment, distributions, git_checkout, tmp_path):
-    environment.install(add_missing_system_calls(export_repository(tmp_path, FIRST_RELEASE)))
+    environment.install(export_repository(tmp_path, FIRST_RELEASE))
     environment.run_script(f"{START_CLUSTER}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")
     environment.install(distributions["wheel"])
     assert [name for name in nesting.SIBLING_PACKAGES if (environment.packages / name).exists()] == []

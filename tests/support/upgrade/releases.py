@@ -65,11 +65,10 @@ def extract_commit(commit: str, directory: Path, *paths: str) -> None:
     subprocess.run(["tar", "x", "--no-same-permissions", "-C", str(directory)], input=archive.stdout, check=True)
 
 
-def add_missing_system_calls(source: Path) -> Path:
-    """Make the first release's source run on conda's builds of Python, which lack two names. Return `source`."""
+def add_missing_system_calls(source: Path) -> None:
+    """Make the first release's source run on conda's builds of Python, which lack two names."""
     with (source / "flurm/__init__.py").open("a") as package:
         package.write(_MISSING_SYSTEM_CALLS)
-    return source
 
 
 def _ensure_compiled_release(commit: str) -> Path:
