@@ -294,3 +294,24 @@ def test_unit_runs_only_code_that_belongs_to_root_and_keeps_its_library_path():
         settings = machine.exec_in("ctl1", "systemctl restart flurm; systemctl show -p Environment,LimitMEMLOCK flurm")
         assert sorted(settings.split()) == ["Environment=LD_LIBRARY_PATH=/opt/lib", "LimitMEMLOCK=infinity"]
         assert "PARTITION" in machine.exec_in("ctl1", "sinfo", "user")
+
+
+@needs_systemd_host
+def test_manuals_move_to_another_installation_keeps_running_jobs():
+    page = (PROJECT / "docs/administration/upgrading.md").read_text()
+    # The image has no compiler, so a copy stands in for the installation in the first line.
+    switch = re.findall(r"(?s)## Move to a newer Python.*?```sh\n.*?\n(.*?)```", page)[0]
+    copy = "cp -a /opt/flurm /opt/flurm-new; sed -i s,/opt/flurm/,/opt/flurm-new/, /opt/flurm-new/bin/flurm*"
+    with booted_hosts("ctl1", "node1") as machine:
+        machine.exec_in("node1", re.findall(r"flurm join \S+", machine.exec_in("ctl1", "flurm init"))[0])
+        job = machine.exec_in(
+            "node1", "cd; sbatch --parsable --wrap 'until [ -e go ]; do sleep 1; done'", "user"
+        ).strip()
+        wait_until(lambda: machine.exec_in("node1", "squeue -ho %T") == "RUNNING\n", TIMEOUT_S)
+
+        for host, unit in (("ctl1", "flurm"), ("node1", "flurmd")):
+            machine.exec_in(host, f"{copy}\n{switch}")
+            command_line = machine.exec_in(host, f"cat /proc/$(systemctl show --value -p MainPID {unit})/cmdline")
+            assert command_line.startswith("/opt/flurm-new/")
+        machine.exec_in("node1", f"cd; touch go; flurm wait {job}; srun true", "user")
+        assert "Restarts=0" in machine.exec_in("node1", f"scontrol show job {job}")
