@@ -287,7 +287,10 @@ def _print_table(request: SqueueRequest, members: list[ControllerClient], *, is_
     if request.has("steps"):
         lines = render(*build_step_table(request, _load_steps(request, members), view), header=request.header)
     else:
-        jobs = _load_jobs(request, members, is_named=is_named)
+        # Whether a start is unknown depends on running jobs and on those of other users.
+        needs_others = request.in_plain_words and request.has("start")
+        query = replace(request, filter=replace(request.filter, states=None, users=None)) if needs_others else request
+        jobs = _load_jobs(query, members, is_named=is_named)
         # Expanding a pattern can take any attribute.
         records = list(jobs) if request.has("expand_patterns") else keep_attributes(jobs, _job_reads(request))
         lines = render(*build_job_table(request, records, view), header=request.header)

@@ -53,7 +53,8 @@ class FaultInjectingCluster(HaCluster):
     def inject_exception(self, name: str, kind: MessageKind) -> set[str]:
         """Make an actor raise once, and return the names of all processes that were replaced."""
         before, trigger_file = self.pids(name), f"{CLUSTER_DIR}/{name}.raise"
-        self.sandbox.write(trigger_file, str(kind))
+        self.sandbox.write(f"{trigger_file}.new", str(kind))
+        self.sandbox.host_path(f"{trigger_file}.new").rename(self.sandbox.host_path(trigger_file))
         script = f"sbatch -o /dev/null --wrap true; test -e {trigger_file} || echo raised"
         self.wait_until(f"{kind} on {name}", lambda: self.command(script).endswith("raised"))
         after = self.wait_until("the tree is complete", lambda: self._pids_if_recovered(name, before))
