@@ -75,7 +75,7 @@ PARTS = {
     ),
     "copies": SuitePart("second copies of job directories and output", 15, "copies"),
     "inputs": SuitePart("data sets, pipelines and full disks", 6, "inputs"),
-    "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 4, "hosts"),
+    "hosts": SuitePart("flurm init, join and leave on hosts in network namespaces", 20, "hosts"),
     "images": SuitePart("jobs in container images, with rootless Podman, Apptainer and a registry", 10, "images"),
     "health": SuitePart("health checks and recovery from stuck actors", 3, "health"),
     "power": SuitePart("power saving: compared with slurmctld, in simulation and with containers", 2, "power"),
@@ -92,7 +92,7 @@ PARTS = {
     ),
     "accounting": SuitePart(
         "accounting commands compared with slurmdbd on three databases; flurmdbd; database import",
-        11,
+        13,
         "accounting",
     ),
     "clusters": SuitePart(
@@ -112,11 +112,11 @@ PARTS = {
         "resources",
     ),
     "api": SuitePart(
-        "the Python API against FLURM and Slurm; installation from a wheel, an sdist and a git URL", 3, "api"
+        "the Python API against FLURM and Slurm; installation from a wheel, an sdist and a git URL", 5, "api"
     ),
     "controller": SuitePart(
         "controller startup, shutdown, admin commands and console; benchmark smoke tests",
-        9,
+        12,
         "controller console bench docs suite",
     ),
     "first": SuitePart(
@@ -125,7 +125,7 @@ PARTS = {
         "install",
     ),
     "rest": SuitePart("the REST API and --json compared with slurmrestd; generated clients; tokens", 2, "rest"),
-    "web": SuitePart("the web UI, including Chromium tests, login and a queue of 100,000 jobs", 1, "web"),
+    "web": SuitePart("the web UI, including Chromium tests, login and a queue of 100,000 jobs", 3, "web"),
     "wire": SuitePart(
         "the wire protocol, credentials, certificates, controller traffic and malformed input",
         8,
@@ -133,16 +133,16 @@ PARTS = {
     ),
     "faults": SuitePart(
         "killed daemons, full disks, network partitions, membership changes; storage and backups",
-        6,
+        8,
         "faults storage",
     ),
     "recovery": SuitePart("job retries, fencing, stalls, quarantine and failure history", 7, "fault_tolerance"),
     "training": SuitePart(
-        "torchrun, Accelerate, Ray and Snakemake; training under power loss and other faults", 10, "training"
+        "torchrun, Accelerate, Ray and Snakemake; training under power loss and other faults", 15, "training"
     ),
     "upgrade": SuitePart(
         "compatibility with earlier releases, hot and rolling upgrades, and import from Slurm",
-        11,
+        20,
         "upgrade migrate compat/slurm/test_import.py compat/slurm/test_import_backup_controllers.py "
         "compat/slurm/test_import_busy_cluster.py"
         " integration/faults/test_hot_upgrade.py"
@@ -151,7 +151,7 @@ PARTS = {
     ),
     "simulation": SuitePart(
         "simulation of Raft and full clusters, with injected exceptions and deliberate bugs",
-        8,
+        12,
         "raft cluster simulator",
     ),
     "specs": SuitePart("TLA+ model checking and trace validation (needs Java)", 1, "specs"),

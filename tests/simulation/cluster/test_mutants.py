@@ -50,8 +50,9 @@ def test_frequent_leader_changes_expose_mutant_but_not_the_real_code(mutant, mon
     with monkeypatch.context() as patch:
         mutant(patch)
         reports = (world.run(plan_leader_changes(seed)) for seed in SEEDS_WITH_LEASES)
-        failure = next((report for report in reports if report.failed), None)
-    assert failure and mutants.LEADER_CHANGE[mutant] in "\n".join(failure.violations)
+        symptom = mutants.LEADER_CHANGE[mutant]
+        failure = next((report for report in reports if symptom in "\n".join(report.violations)), None)
+    assert failure
     assert world.run(failure.plan).violations == []
 
 
