@@ -91,7 +91,9 @@ def _merge_changes(previous: dict[Any, Any], current: dict[Any, Any]) -> dict[st
 
 def _summarize_job(job: Job, cluster: Cluster) -> dict[str, Any]:
     """Return a job's state, nodes, launch phase, restarts, hold and exit for a TLA+ trace record."""
-    allocated = cluster.names_in(job.allocation.node_mask) if job.allocation is not None else []
+    # A job that only waits for word from a lost node keeps the record of its allocation, but holds no resources.
+    is_released = job.state is JobState.PENDING and not job.completing and bool(job.lost_nodes)
+    allocated = [] if job.allocation is None or is_released else cluster.names_in(job.allocation.node_mask)
     return {
         "state": job.state.name,
         "completing": cluster.names_in(job.completing),

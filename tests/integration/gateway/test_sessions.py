@@ -305,7 +305,7 @@ def test_dev_job_passes_its_owners_sweep_that_fills_the_quota(host):
         sweep = host.check("flurm submit --parsable --gpus 1 --array 1-3 sleep 999", "alice").strip()
         wait_until(lambda: state_of(host, f"{sweep}_1") == "RUNNING", TIMEOUT_S)
         with in_background(host, "alice", "exec flurm dev -w node1 --gpus 1") as dev:
-            dev.wait_for("QOSMaxGRESPerUser .a quota")
+            dev.wait_for("pending: GPU or device limit of its user reached")
             host.check(f"flurm cancel {sweep}_1", "alice")
             dev.wait_for("is running on node1")
     finally:
