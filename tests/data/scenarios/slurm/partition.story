@@ -63,8 +63,9 @@ B = alice: sbatch -p one -w n1 --wrap 'sleep 300'
 C = alice: sbatch -p debug -w n1 --wrap 'sleep 300'
 wait $C RUNNING
 wait $B PENDING Resources
-D = alice: sbatch -p one -n 5 --wrap 'sleep 300'
-wait $D PENDING PartitionConfig
+alice: sbatch -p one -n 5 --wrap 'sleep 300'
+@22.05 until PartitionConfig in alice: squeue -h -o %r
+@26.05 until PartitionConfig in alice: squeue -h -o %r
 alice: squeue -h -S i -o '%i|%P|%T|%r|%N'
 root: scancel $A
 wait $B RUNNING
