@@ -199,6 +199,7 @@ def test_follower_shows_the_samples_and_a_new_leader_keeps_a_gpu_occupied(lab):
     wait_until(lambda: f"sleep (pid {pid})" in fetch_page(followers[0], "/gpus"), TIMEOUT_S / 2)
     as_visitor = "import urllib.request as r; print(r.urlopen('http://localhost:9090/gpus').read().decode())"
     assert "outside FLURM:</span> a process" in followers[0].check(f"python -c {shlex.quote(as_visitor)}", "bob")
+    wait_for_gpus(lab, lambda gpus: gpus[0]["state"] == "occupied")
     lab.submit("alice", f"--gpus {GPUS_PER_NODE} -w gpu1 -N1 /mnt/train.sh 90")
     lab.wait_for_jobs("", ["Resources"], "%r")
     lab.controller.power_off()
