@@ -63,7 +63,7 @@ def test_voters_follow_the_number_of_machines_and_keep_jobs_history_and_code(net
     lab[voter].check(queue, "alice")
     lab[voter].check("flurm leave")
     lab.wait_for_voters(spare, spare)
-    assert "spares" not in lab[spare].check("flurm cluster status")
+    wait_until(lambda: "spares" not in lab[spare].check("flurm cluster status"), TIMEOUT_S)
     states = lab[spare].check("flurm sacct -nXP --name queued -o state; flurm scancel --name queued", "alice")
     assert set(states.split()) <= {"COMPLETED", "RUNNING", "PENDING"}
     assert lab[spare].check("flurm sinfo -ho %N") == f"{spare}\n"
