@@ -166,6 +166,7 @@ def test_client_of_munged_cannot_state_a_name(munged):
         assert credential.realm.rstrip(b"\0") == realm and Realm.decode(KEY, credential) == Realm()
 
 
+@needs_munge
 def test_unmunge_output_matches_munged(server, munged):
     def fields(path: str) -> list[str]:
         _, printed = unmunge(path, munge(path, "-t", "77", "-g", str(os.getgid()), "-s", "hello"))
