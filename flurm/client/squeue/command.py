@@ -291,6 +291,8 @@ def _print_table(request: SqueueRequest, members: list[ControllerClient], *, is_
         needs_others = request.in_plain_words and request.has("start")
         query = replace(request, filter=replace(request.filter, states=None, users=None)) if needs_others else request
         jobs = _load_jobs(query, members, is_named=is_named)
+        if needs_others and len(request.filter.selectors or ()) == 1:  # That query only showed that the job exists.
+            jobs = _load_jobs(SqueueRequest({**request.options, "all": None}, JobFilter()), members, is_named=is_named)
         # Expanding a pattern can take any attribute.
         records = list(jobs) if request.has("expand_patterns") else keep_attributes(jobs, _job_reads(request))
         lines = render(*build_job_table(request, records, view), header=request.header)

@@ -138,6 +138,10 @@ class Scheduler:
                     task.greenlet.throw()
         finally:
             self._unwinding = False
+        self._release_if_idle()
+
+    def _release_if_idle(self) -> None:
+        """Let the garbage collector have this scheduler if no task is left."""
         if not any(self._tasks.values()):
             _schedulers_with_tasks.discard(self)
 
@@ -249,6 +253,7 @@ class Scheduler:
             self.running = None
             if task.greenlet.dead:
                 self._tasks.get(task.owner, {}).pop(task, None)
+                self._release_if_idle()
         return True
 
     def _advance_time(self, deadline_s: float | None) -> bool:

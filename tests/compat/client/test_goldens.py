@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.client.flurm_client_cluster import FlurmClientCluster, find_system_python
+from tests.support.client.flurm_client_cluster import FlurmClientCluster, find_public_python
 from tests.support.client.launchers import MODES
 from tests.support.slurm import golden
 from tests.support.slurm.record_goldens import diff_transcripts
@@ -81,7 +81,7 @@ def skip_reason() -> str | None:
     for program in ("slurmctld", "slurmd", "munged", "unshare", "nsenter", "ip"):
         if shutil.which(program) is None:
             return f"{program} is not installed"
-    return None if find_system_python() else "needs a Python that unprivileged users can run"
+    return None if find_public_python() else "needs a Python that unprivileged users can run"
 
 
 @pytest.fixture(scope="module", params=MODES)

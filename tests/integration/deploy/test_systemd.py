@@ -287,7 +287,7 @@ def test_unit_runs_only_code_that_belongs_to_root_and_keeps_its_library_path():
         for path in ("/opt", "/opt/flurm/pyvenv.cfg", "/opt/lib", f"{PYTHON_PREFIX}/lib/python{PYTHON_VERSION}/json"):
             output = machine.exec_in("ctl1", f"chown user {path}; ! {init} && chown root {path}")
             assert "belongs to user 1000" in output
-            assert "python3 -m venv /opt/flurm" in output
+            assert "python3.15 -m venv /opt/flurm" in output
             assert machine.exec_in("ctl1", "find /etc -name flurm.service -o -name flurm.toml") == ""
 
         machine.exec_in("ctl1", f"cd /usr/bin; rm srun sbatch sinfo; {init}")

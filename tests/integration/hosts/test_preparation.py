@@ -160,6 +160,6 @@ def test_commands_are_not_installed_from_a_directory_that_a_user_can_write():
         ctl.check("mkdir /run/alice; chown alice /run/alice; ln -s $(dirname $(command -v flurm))/.. /run/alice/venv")
         output = ctl.check("/run/alice/venv/bin/python -m flurm.cli.main init 2>&1")
         assert "/run/alice belongs to user 1001" in output
-        assert "python3 -m venv /opt/flurm" in output
+        assert "python3.15 -m venv /opt/flurm" in output
         assert ctl.run("command -v srun").exit != 0
         assert resolve(ctl, "ctl") == {ctl.address}

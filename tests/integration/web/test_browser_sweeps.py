@@ -98,6 +98,7 @@ class TestRunningSweep:
         )
         assert run_command(lab, "show", job).startswith(summary) and run_command(lab, "why", job).startswith(summary)
         assert "(Resources)" in run_command(lab, "squeue") and "unknown" in run_command(lab, "queue", "--start")
+        assert "unknown" in run_command(lab, "queue", "--start", "-j", f"{job}_6")
         logs = run_with_notices("logs", job)
         assert logs.startswith(f"flurm: job {job}_1:\ntraining with 0.5\nflurm: job {job}_2:\ntraining with fail<b>\n")
         assert re.search(r"flurm: job \d+_\[?6]? is pending: waits for free resources\n$", logs)

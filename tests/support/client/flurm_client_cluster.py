@@ -23,7 +23,7 @@ state_dir = "{CLUSTER_DIR}/client-state"
 """
 
 
-def find_system_python() -> str | None:
+def find_public_python() -> str | None:
     """Return the path of this Python outside its virtual environment if any user can run it, or None."""
     python = Path(sys.executable).resolve()
     return str(python) if all(path.stat().st_mode & 0o001 for path in python.parents) else None
@@ -45,9 +45,9 @@ class FlurmClientCluster(RealCluster):
         paths = f"{SOURCE}:{sysconfig.get_paths()['purelib']}"
         for name in COMMANDS:
             script = f"#!/bin/sh\nexport FLURM_CONF={CONFIG} PYTHONPATH={paths}\n"
-            program = f"{find_system_python()} -m flurm.client.main"
+            program = f"{find_public_python()} -m flurm.client.main"
             if self._is_warm and name in native_launcher.COMMANDS:
-                program = f"{native_launcher.PROGRAM} {find_system_python()} -P '{native_launcher.FRESH_CODE}' {name}"
+                program = f"{native_launcher.PROGRAM} {find_public_python()} -P '{native_launcher.FRESH_CODE}' {name}"
             script += f'exec {program} {name} "$@"\n'
             self.sandbox.write(f"{BIN}/{name}", script, mode=0o755)
 

@@ -13,7 +13,7 @@ from flurm.upgrade import trust
 from flurm.util.interpreter import interpreter_environment, needed_library_path
 
 ADVICE = (
-    "install FLURM as root with the system's Python, for example `python3 -m venv /opt/flurm && /opt/flurm/bin/pip "
+    "install FLURM as root with a system-wide Python, such as `python3.15 -m venv /opt/flurm && /opt/flurm/bin/pip "
     "install .` in its source directory, and run /opt/flurm/bin/flurm"
 )
 PROBE_TIMEOUT_S = 120.0
