@@ -102,6 +102,10 @@ _VERSION_7 = _VERSION_2 | {
         {_VERSION_2[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
         max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority""",
 }
+_VERSION_8 = _VERSION_7 | {
+    Settings: f"{_VERSION_7[Settings]} has_lab_defaults share_gpus_between_users room_for_cpu_jobs",
+    NodeConfig: f"{_VERSION_7[NodeConfig]} topology suspend_time",
+}
 
 
 def _attributes(record: type, stored_fields: str) -> dict[str, str]:
@@ -111,7 +115,10 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
 
 
 _VERSION_2_FIELDS = {record: _attributes(record, names) for record, names in _VERSION_2.items()}
-KNOWN_FIELDS = {7: {record: _attributes(record, names) for record, names in _VERSION_7.items()}}
+KNOWN_FIELDS = {
+    version: {record: _attributes(record, names) for record, names in table.items()}
+    for version, table in {7: _VERSION_7, 8: _VERSION_8}.items()
+}
 """For each live machine version except the newest, the attribute names of each record by stored name."""
 
 

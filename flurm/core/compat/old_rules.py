@@ -245,5 +245,16 @@ VERSION_7 = rule_table(
     replace(reservation_updates.has_cores_for_each_node, v7.has_cores_for_each_node),
 )
 
-OLD_RULES = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6, 7: VERSION_7}
+VERSION_8 = rule_table()
+
+OLD_RULES = {
+    1: VERSION_1,
+    2: VERSION_2,
+    3: VERSION_3,
+    4: VERSION_4,
+    5: VERSION_5,
+    6: VERSION_6,
+    7: VERSION_7,
+    8: VERSION_8,
+}
 """The table of each supported version except the newest."""
