@@ -6,5 +6,3 @@ then `scheduler_engine` and `node_manager`.
 Every module defines an actor. Helpers belong in `flurm.controller`, `flurm.node.daemon` or `flurm.accounting.daemon`.
 This package may import those and the layers below them, but not `supervisors`.
 """
-
-import flurm  # noqa: F401  # makes the former module paths of this package importable

@@ -15,5 +15,3 @@ In addition, `credential` handles job and step credentials and `hostlist` handle
 
 From the rest of FLURM, this package imports only `flurm.util`.
 """
-
-import flurm  # noqa: F401  # makes the former module paths of this package importable

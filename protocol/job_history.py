@@ -1,7 +1,7 @@
 """FLURM's additions to DBD_GET_JOBS_COND, with which accounting sends only what a listing or a sum needs.
 
-A `Selection` travels in the filter's `format_list`. slurmdbd and release 0.3.0 ignore it and send every record that
-matches the filter, so a client must get the same result from those.
+A `Selection` travels in the filter's `format_list`. slurmdbd ignores it and sends every record that matches the
+filter, so a client must get the same result from those.
 
 A *folded* record stands for several alike ones. Its `script`, which is otherwise empty unless the filter asks for
 scripts, holds their `Totals`.

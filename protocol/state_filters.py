@@ -1,7 +1,7 @@
 """The filters by job state that a request for a listing can name in its `ShowFlag.STATES`.
 
-The four bits hold 0 for all jobs, a base state plus 1, or one of the constants below. Slurm and release 0.3.0 ignore
-them, and a filter may cover more states than the client wants, so a client also filters the reply.
+The four bits hold 0 for all jobs, a base state plus 1, or one of the constants below. Slurm ignores them, and a filter
+may cover more states than the client wants, so a client also filters the reply.
 """
 
 from __future__ import annotations

@@ -18,7 +18,6 @@ from flurm.controller.ha import proposals
 from flurm.controller.join.credential import HostCredential
 from flurm.controller.join.tokens import CONTROLLER
 from flurm.core.commands import EnrolHost
-from flurm.core.compat import capabilities
 from flurm.core.nodes.host_credentials import is_rotating
 from flurm.core.records.cluster import EnrolledHost, format_host_id
 
@@ -49,7 +48,7 @@ class ControllerKeys(KeySync):
             return
         current, rotation = key_id(key), cluster.key_rotation
         host = cluster.hosts.get(format_host_id(CONTROLLER, config.member_name))
-        is_automatic = config.is_automatic_host and capabilities.supports_automatic_hosts(cluster)
+        is_automatic = config.is_automatic_host
         if host and host.is_leaving and is_automatic:
             return
         if host and host.sealed_keys and rotation and rotation.old_key_id == current:

@@ -45,12 +45,11 @@ def write_authorities(state_dir: str, certificates: Iterable[bytes]) -> None:
 
 
 def move_old_authorities(state_dir: str) -> None:
-    """Move the CA of an upgraded host, and leave a link for a return to 0.3.0. Raises OSError or StorageError."""
+    """Move the CA of an upgraded host. Raises OSError or StorageError."""
     old = Path(state_dir, OLD_AUTHORITIES_FILE)
     if old.is_file() and not old.is_symlink():
         write_authorities(state_dir, [old.read_bytes()])
         old.unlink()
-        old.symlink_to(AUTHORITIES_FILE)
 
 
 def is_renewal_due(config: Config) -> bool:

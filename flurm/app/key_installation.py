@@ -63,7 +63,7 @@ def renew_certificate(config: Config, timeout_s: float) -> None:
 
 def _write_identity(config: Config, ca_certificates: bytes, identity: bytes) -> None:
     write_authorities(config.state_dir, [ca_certificates])
-    if identity:  # 0.3.0 replaces the CA without issuing any.
+    if identity:  # The keys that 0.3.0 stored for a host that was off have none.
         write_atomically(Path(config.state_dir, HOST_IDENTITY_FILE), [identity], 0o600)
 
 

@@ -29,7 +29,6 @@ from flurm.config import Config, ConfigError, load
 from flurm.config.load import reload_with
 from flurm.config.managed import rules
 from flurm.config.managed.cache import DEFAULT_TEXT, SOURCE_NAME, ClusterConfig, read_cache
-from flurm.config.managed.editing import has_key
 from flurm.config.reconfigure import keys_needing_restart
 from flurm.config.toml_source import TomlSource
 from flurm.controller.environment import ControllerSystem
@@ -37,7 +36,6 @@ from flurm.controller.ha import proposals
 from flurm.controller.ha.config_sync import is_config_stale
 from flurm.core import configuration
 from flurm.core.commands import Configure
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.nodes.numbering import is_dynamic
 from flurm.core.records.cluster import Cluster, ConfigRevision
@@ -124,11 +122,6 @@ class ManagedConfig:
         if current.is_seed:
             raise _refusal("the first revision is still being committed; try again")
         rules.check_cluster_text(revision.text, current.text)
-        for key in (
-            () if capabilities.supports_gpu_parts(cluster) else ("share_gpus_between_users", "room_for_cpu_jobs")
-        ):
-            if has_key(revision.text, key) and not has_key(current.text, key):
-                raise _refusal(f"{key} can be set once all controllers have been upgraded")
         running = self._env.config
         config = reload_with(running, replace(current, text=revision.text))
         # The host's own keys may hide a mistake that would stop the other hosts.
@@ -136,8 +129,6 @@ class ManagedConfig:
         for key in rules.FIXED_KEYS if running.host_role else ("cluster_name", "slurm_user"):
             if getattr(before, key) != getattr(after, key):
                 raise _refusal(f"{key} cannot be changed after the cluster was created")
-        if has_key(revision.text, "voter_timeout") and not capabilities.supports_automatic_hosts(cluster):
-            raise _refusal("voter_timeout can be set once all controllers have been upgraded")
         _check_declared_nodes(running, config, cluster)
         command, warnings = self._build_command(config, revision, cluster)
         warnings += _check_outcome(cluster, command, force=force)

@@ -9,7 +9,6 @@ import msgspec
 from flurm.bridge.host_addresses import AddressTable, HostAddress, find_plain_nodes
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.records import Config, ControllerAddress
-from flurm.core.compat.capabilities import supports_tls
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration
 from protocol import messages as wire
@@ -43,7 +42,7 @@ def current_cluster_config(config: Config, cluster: Cluster, members: Configurat
         text, revision = config.cluster_text or DEFAULT_TEXT, 0
     else:
         text, revision = cluster.config_history[-1].text, cluster.config_history[-1].number
-    uses_tls = config.host_role is not None and supports_tls(cluster)
+    uses_tls = config.host_role is not None
     plain_nodes = find_plain_nodes(cluster) if uses_tls else ()
     return ClusterConfig(text, revision, tuple(controllers), uses_tls=uses_tls, plain_nodes=plain_nodes)
 

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.core import commands as c
-from flurm.core.compat.capabilities import supports_inputs
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_administrator
 from flurm.core.records.cluster import Cluster
@@ -26,9 +25,9 @@ MAX_REPORTS_PER_S = 20
 
 def refuse_if_unsupported(cluster: Cluster, feature: str) -> Rejected | None:
     """Return the rejection of a feature that needs data sets or inputs, or None if the cluster has them."""
-    if supports_inputs(cluster):
+    if cluster.settings.has_lab_defaults:
         return None
-    return Rejected(Refusal.NOT_SUPPORTED, f"{feature} needs a cluster without a slurm.conf, and upgraded controllers")
+    return Rejected(Refusal.NOT_SUPPORTED, f"{feature} needs a cluster without a slurm.conf")
 
 
 def list_data(cluster: Cluster, user: str, of_all_users: bool) -> wire.DataListing:

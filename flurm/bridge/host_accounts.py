@@ -10,7 +10,6 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.config.records import Config
 from flurm.core.commands import RecordAccounts
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -31,7 +30,7 @@ def status_for(cluster: Cluster, host: str, *, is_controller: bool = False) -> U
     A controller reports first, because the uids in an upgraded cluster's records are those of its controllers.
     """
     if (directory := cluster.directory) is None:
-        return UserStatus() if is_controller and capabilities.supports_user_names(cluster) else None
+        return UserStatus() if is_controller else None
     report = directory.hosts.get(host)
     return UserStatus(directory.revision, len(directory.users), report.digest if report else "")
 

@@ -11,7 +11,6 @@ from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.config import notifications
 from flurm.core import destinations
 from flurm.core.commands import AddDestination, ProbeDestination, RemoveDestination
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_administrator
 from flurm.core.records.enums import Refusal
@@ -74,8 +73,7 @@ def _add(request: AddRequest, context: Context) -> Action:
     if problem := notifications.find_problem(context.config, request.service, origin):
         return Rejected(Refusal.ACCESS_DENIED, problem)
     destination = Destination(request.name, request.service, origin, Secret(fields), request.sends_output)
-    if capabilities.supports_user_names(context.cluster):
-        destination = destination.with_(user_name=context.caller_name)
+    destination = destination.with_(user_name=context.caller_name)
     return to_job_manager(AddDestination(context.uid, destination, now_s=context.now_s))
 
 

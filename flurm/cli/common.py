@@ -179,10 +179,6 @@ class ControlPermissionError(NoControlAccessError):
     """The control socket belongs to another user."""
 
 
-class UnknownRequestError(click.ClickException):
-    """The controller's release does not know a request."""
-
-
 class _UnixConnection(http.client.HTTPConnection):
     """An HTTP connection over the control socket.
 
@@ -224,14 +220,14 @@ def control_request(
     """Send an HTTP request to the running controller and return its decoded JSON response.
 
     `socket_path` defaults to the control socket. `body` is sent as JSON. Raises NotRunningError,
-    ControlPermissionError or UnknownRequestError.
+    ControlPermissionError or ClickException.
     """
     connection = _UnixConnection(socket_path or Path(config.state_dir) / CONTROL_SOCKET, timeout_s)
     try:
         connection.request(method, path, json.dumps(body) if body is not None else None)
         response = connection.getresponse()
         if response.status == HTTPStatus.NOT_FOUND:
-            raise UnknownRequestError(
+            raise click.ClickException(
                 "the controller runs an older release that does not know this request: upgrade it first with "
                 "`flurm upgrade`, or use the `flurm` command of the release that `flurm versions` shows"
             )

@@ -9,7 +9,7 @@ from typing import Any
 import click
 import msgspec
 
-from flurm.cli.common import NotRunningError, UnknownRequestError, control_request
+from flurm.cli.common import NotRunningError, control_request
 from flurm.config import Config
 from flurm.console.formatting import format_value
 from protocol import admin_requests as admin
@@ -31,10 +31,6 @@ def ask[Reply](config: Config, request: admin.AdminRequest[Reply]) -> Reply:
         response = control_request(
             config, path, method="POST", body=msgspec.structs.asdict(request), timeout_s=timeout_s
         )
-    except UnknownRequestError:
-        if not isinstance(request, _UPGRADE_REQUESTS):
-            raise
-        response = _ask_release_0_3(config, request)
     except NotRunningError as error:
         if error.is_listening or not config.is_automatic_host:
             raise
@@ -67,17 +63,3 @@ def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options:
         config, "/control/eval", method="POST", body=body, timeout_s=timeout_s + RESPONSE_MARGIN_S
     )
     return response
-
-
-# Only for upgrades from release 0.3.0, whose controllers have the console calls but not the requests. Delete the rest
-# of this file once 0.3.0 is no longer the previous release.
-_UPGRADE_REQUESTS = (
-    admin.ListReleases, admin.PlanUpgrade, admin.Upgrade, admin.Rollback, admin.GetUpgradeOutcome,
-    admin.RunUpgradeStep, admin.GetClusterStatus, admin.TransferLeadership,
-    admin.CheckBackupDirectory, admin.CreateBackup,
-)  # fmt: skip
-
-
-def _ask_release_0_3(config: Config, request: admin.AdminRequest[Any]) -> dict[str, Any]:
-    source = f"{request.call_name()}(**{msgspec.structs.asdict(request)!a})"
-    return evaluate(config, source, timeout_s=request.time_limit_s, json=True)

@@ -127,9 +127,6 @@ class Fleet:
         reply = self.ask(member, request, OUTCOME_TIMEOUT_S if what == "outcome" else UPGRADE_TIMEOUT_S)
         return f"{reply.said}\n{reply.method}".strip()
 
-    run = start
-    """Only for `flurm upgrade --cluster` of 0.3.0, which looks this name up before it calls `start`."""
-
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
         """Handle another controller's upgrade request in a background thread (internal)."""
         request = _request_decoder.decode(payload)

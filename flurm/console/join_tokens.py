@@ -14,7 +14,6 @@ from flurm.console.refused import CallRefusedError
 from flurm.controller.join import tokens
 from flurm.controller.join.server import JoinServer
 from flurm.core import commands as c
-from flurm.core.compat import capabilities
 from flurm.core.records.cluster import Cluster
 from flurm.tls.files import CertificateError, read_certificates
 
@@ -35,8 +34,6 @@ class JoinTokens(ConsoleObject):
                 f"join token: expected 1 to {MAX_TTL_S} seconds and 1 to {MAX_USES} uses, found {ttl_s} seconds and "
                 f"{uses} uses"
             )
-        if role == tokens.AUTO and not capabilities.supports_automatic_hosts(self._cluster):
-            raise CallRefusedError("join token: the role auto can be used once all controllers have been upgraded")
         listener, config = self._join_listener(), self._system.env.config
         try:
             key = listener.signing_key(role)

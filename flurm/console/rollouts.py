@@ -15,7 +15,6 @@ from flurm.console.releases import Releases
 from flurm.controller.join import rotation
 from flurm.controller.join.rollout import find_rollout
 from flurm.core import commands as c
-from flurm.core.compat import capabilities
 from flurm.core.nodes.rollout import rollback_of
 from flurm.core.records.cluster import EnrolledHost
 from flurm.core.records.rollout import HostProgress, Package, Rollout, Stage
@@ -96,10 +95,6 @@ class Rollouts(ConsoleObject):
         if env.config.host_role is None or env.join_server is None:
             raise CallRefusedError(
                 "this cluster was not set up with `flurm init`; upgrade it with a directory from `flurm release make`"
-            )
-        if not capabilities.supports_rollouts(self._cluster):
-            raise CallRefusedError(
-                "a controller still runs 0.3.0; upgrade it with a directory from `flurm release make`"
             )
         return rotation.find_recipients(self._cluster, env.published.members.members, env.join_server.munge_key)
 

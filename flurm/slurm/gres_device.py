@@ -93,6 +93,6 @@ def build_gres_report(
             )
         )  # fmt: skip
     if offers_parts and (sizes := [str(gpu.memory_mib) for gpu in present if gpu.name == GPU and gpu.files]):
-        # A controller of release 0.3.0 ignores a line without a count. `links` carries the memory of each GPU.
+        # The controller decides the count. `links` carries the memory of each GPU.
         records.append(GresFound(cpu_cnt=cpus, plugin_id=plugin_id(MILLIGPU), name=MILLIGPU, links=",".join(sizes)))
     return GresFoundList(version, records)

@@ -54,10 +54,8 @@ class JobRuns(msgspec.Struct, kw_only=True):
     stall_timeout_s: int = 0
     gpu_usage: dict[int, tuple[int, int]] = {}
     """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
-    idle_runs: dict[int, IdleGpus | None] = {}
-    """Only from a 0.3.0 controller: the evidence, by run number, of IDLE_GPUS runs that it lists as failed."""
     full_disks: dict[int, FullDisk] = {}
-    """Only on the wire: `JobRun.full_disk` by run number. A 0.3.0 client would reject a run with that field."""
+    """Only from a controller of 0.4.0, which sends `JobRun.full_disk` here, by run number."""
 
     @property
     def display_id(self) -> str:
@@ -87,8 +85,6 @@ class RunComment(msgspec.Struct, omit_defaults=True):
 
 def encode_reply_item(job: JobRuns) -> str:
     """Return one element of the controller's JSON reply."""
-    if disks := {run.number: run.full_disk for run in job.runs if run.full_disk}:
-        job = msgspec.structs.replace(job, runs=tuple(run.with_(full_disk=None) for run in job.runs), full_disks=disks)
     return json.dumps(msgspec.to_builtins(job))
 
 
@@ -96,11 +92,6 @@ def decode_reply(text: str) -> list[JobRuns]:
     """Parse the controller's reply, a JSON array of the results of `encode_reply_item`."""
     jobs = msgspec.convert(json.loads(text), list[JobRuns], str_keys=True)
     for job in jobs:
-        idle_runs, job.idle_runs = job.idle_runs, {}
-        job.runs = tuple(
-            run.with_(cause=RunCause.IDLE_GPUS, idle_gpus=idle_runs[run.number]) if run.number in idle_runs else run
-            for run in job.runs
-        )
         if disks := job.full_disks:
             job.runs, job.full_disks = tuple(run.with_(full_disk=disks.get(run.number)) for run in job.runs), {}
     return jobs

@@ -2,7 +2,7 @@
 
 Filtering has two stages. structlog's filter cheaply drops events below the lowest level in use, and the
 `filter_by_module_level` processor then checks the module's level. A package's level applies to its modules, and the
-longest matching name wins. A module also matches the names that it had in earlier releases.
+longest matching name wins.
 """
 
 from __future__ import annotations

@@ -10,7 +10,6 @@ from flurm.bridge.jobs.submission import build_het_submit, build_scriptless_subm
 from flurm.bridge.replies import rc_response
 from flurm.config.records import Config
 from flurm.core.commands import KillJob, SubmitJob
-from flurm.core.compat.capabilities import supports_tls
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.records.burst_buffer import BufferStage
@@ -65,8 +64,7 @@ def _build_allocation_command(record: wire.JobDescription, context: Context) -> 
         return Rejected(Refusal.X11_NOT_AVAIL)
     host, pin = split_pin(record.resp_host)
     spec = command.spec.with_(response_host=context.peer[0] or host or "", notice_port=record.other_port)
-    spec = spec.with_(response_pin=pin if supports_tls(context.cluster) else "")
-    spec = spec.with_(origin_cluster=remote_cluster_name(record.origin_cluster, context.cluster))
+    spec = spec.with_(response_pin=pin, origin_cluster=remote_cluster_name(record.origin_cluster, context.cluster))
     x11 = X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
     return command.with_(spec=spec.with_(x11=x11) if record.x11 else spec)
 

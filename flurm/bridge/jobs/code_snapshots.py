@@ -11,7 +11,6 @@ import secrets
 
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.identities import job_user_identity
-from flurm.core.compat.capabilities import supports_venvs
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
@@ -19,7 +18,7 @@ from flurm.slurm.sanitize import sanitize_text
 from protocol.code_snapshots import InvalidSnapshotError, is_inner_path, requested_snapshot
 from protocol.job_directory import EMPTY_SNAPSHOT, job_directory_name
 from protocol.messages import JobDescription
-from protocol.venvs import LOCK_NAME, requested_venv
+from protocol.venvs import requested_venv
 
 
 def with_code_snapshot(
@@ -45,21 +44,10 @@ def with_code_snapshot(
     base = sanitize_text(re.sub("^~|%u", lambda match: values[match[0]], config.job_directory)).rstrip("/")
     directory = f"{base}/{job_directory_name(JOB_ID_PLACEHOLDER, secrets.token_hex(3))}"
     digest, inner = requested or (EMPTY_SNAPSHOT, "")
-    if isinstance(venv := _resolve_venv(record, context), Rejected):
-        return venv
+    venv = requested_venv(record.spank_job_env) or None
+    if venv and not is_inner_path(venv.encode(errors="replace")):
+        return Rejected(Refusal.INVALID_ARGUMENT, "the job's lock or requirements file is not in its snapshot")
     return (
         spec.with_(code=CodeSnapshot(digest, config.job_directory_is_shared, venv)),
         script.with_(job_dir=directory, work_dir=f"{directory}/{inner}" if inner else directory),
     )
-
-
-def _resolve_venv(record: JobDescription, context: Context) -> str | Rejected | None:
-    if not (path := requested_venv(record.spank_job_env)):
-        return None
-    if not is_inner_path(path.encode(errors="replace")):
-        return Rejected(Refusal.INVALID_ARGUMENT, "the job's lock or requirements file is not in its snapshot")
-    if supports_venvs(context.cluster):
-        return path
-    # Until then, a project with a lock runs as it did in the previous release.
-    is_lock = path.rpartition("/")[2] == LOCK_NAME
-    return None if is_lock else Rejected(Refusal.NOT_SUPPORTED, "--requirements needs all controllers to be upgraded")

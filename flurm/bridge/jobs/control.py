@@ -17,7 +17,6 @@ from flurm.bridge.jobs.partition_access import filter_allowed_partitions
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.reservations import check_reservation_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
-from flurm.core.compat import capabilities
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, resolve_target, task_id_limit
 from flurm.core.jobs.budget import RequestBudget, excess_work
@@ -507,8 +506,6 @@ def requeue(record: wire.RequeueJob, context: Context) -> Action:
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     if record.flags & STOP_WAITING_FLAG:
-        if not capabilities.supports_lost_runs(context.cluster):
-            return Rejected(Refusal.DISABLED)
         return to_job_manager(RequeueJob(now_s=context.now_s, user_id=context.uid, target=target, stops_waiting=True))
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)
     hold = special or bool(record.flags & JobStateFlag.REQUEUE_HOLD)

@@ -7,7 +7,6 @@ from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.jobs import fault_tolerance, submission
 from flurm.bridge.replies import ResponseForm, rc_response, to_wire
 from flurm.core.commands import SetCrontab, SubmitJob
-from flurm.core.compat import capabilities
 from flurm.core.effects import CrontabSet, Rejected
 from flurm.core.jobs import scrontab, validation
 from flurm.core.jobs.budget import RequestBudget
@@ -71,7 +70,7 @@ def update_crontab(request: wire.CrontabUpdateRequest, context: Context) -> RpcR
             return to_wire(ResponseForm.RETURN_CODE, CrontabSet(refusal=job, lines=schedule.lines), context)
         entries.append((schedule, job.with_(blobs={})))
         blobs.update(job.blobs)
-    name = context.user_name(request.uid) if capabilities.supports_user_names(context.cluster) else None
+    name = context.user_name(request.uid)
     return to_job_manager(SetCrontab(context.uid, request.uid, text, tuple(entries), blobs, name, now_s=context.now_s))
 
 

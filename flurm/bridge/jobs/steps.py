@@ -20,7 +20,6 @@ from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import rc_response
 from flurm.config.select_types import slurmd_select_plugin
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
-from flurm.core.compat.capabilities import supports_tls
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs import task_licenses
 from flurm.core.jobs.budget import SCHEDULING_BUDGET
@@ -286,7 +285,6 @@ def _build_step_spec(record: wire.StepCreateRequest, context: Context) -> StepSp
     flags, memory = record.flags, record.pn_min_memory if record.pn_min_memory != NO_VAL64 else 0
     amount = memory & ~MEM_PER_CPU
     host, pin = split_pin(record.host)
-    pin = pin if supports_tls(context.cluster) else ""
     return StepSpec(
         srun=Srun(_truncate(host), record.srun_pid, context.peer[0], record.port, context.version, pin),
         name=_truncate(record.name),

@@ -23,8 +23,6 @@ from flurm.core.commands import (
     StepEnded,
     UpdateNode,
 )
-from flurm.core.compat import capabilities
-from flurm.core.compat.capabilities import supports_tls
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
@@ -353,7 +351,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         unpacks_code=bool(record.flags & CODE_FLAG),
         runs_images=bool(record.flags & IMAGES_FLAG),
         runs_gpu_images=bool(record.flags & GPU_IMAGES_FLAG),
-        serves_tls=bool(record.flags & TLS_FLAG) and supports_tls(context.cluster),
+        serves_tls=bool(record.flags & TLS_FLAG),
         daemon_start_s=record.slurmd_start_time,
     )
 
@@ -391,8 +389,8 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
 
 
 def _ended_s(delay_s: int, context: Context) -> int:
-    """Return when work ended whose report was delayed this long, or 0 if a command cannot carry that yet."""
-    return max(1, context.now_s - delay_s) if capabilities.supports_reported_end_times(context.cluster) else 0
+    """Return when work ended whose report was delayed this long."""
+    return max(1, context.now_s - delay_s)
 
 
 def _is_unknown_fenced_run(command: BatchEnded, cluster: Cluster) -> bool:

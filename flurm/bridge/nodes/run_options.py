@@ -1,6 +1,5 @@
 """The options that a job's nodes must enforce during its current run."""
 
-from flurm.core.compat.capabilities import supports_inputs, supports_output_start
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
@@ -35,7 +34,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
             options["code"]["work_dir"] = restore_text(job.script.work_dir or job.script.job_dir)
         if cluster.settings.has_lab_defaults and not job.spec.code.is_on_shared_storage:
             options["code"]["nodes"] = fold(job.node_names)
-        if supports_inputs(cluster):
+        if cluster.settings.has_lab_defaults:
             options["waits_for_room"] = True
         if job.spec.inputs:
             options["input_dir"] = restore_text(job.script.work_dir or "")
@@ -55,7 +54,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
 def awaits_output_start(job: Job, cluster: Cluster) -> bool:
     """Return whether a job's first run appends to its output files, and its node is yet to report their sizes."""
     is_unknown = job.spec.open_mode == OpenMode.APPEND and not job.restarts and job.output_start is None
-    return is_unknown and job.is_batch and supports_output_start(cluster) and is_supervised(job, cluster)
+    return is_unknown and job.is_batch and is_supervised(job, cluster)
 
 
 def is_supervised(job: Job, cluster: Cluster) -> bool:

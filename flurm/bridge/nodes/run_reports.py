@@ -6,7 +6,6 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.nodes.run_options import time_left_s
 from flurm.core.commands import BatchEnded, RecordFullDisk, RecordOutputEnd, RecordOutputStart
-from flurm.core.compat.capabilities import supports_inputs, supports_output_start
 from flurm.core.effects import Done
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
@@ -29,10 +28,12 @@ def handle_run_message(message: RunReport, context: Context) -> RpcResponse | Ac
         case RunTimedOut(job_id, run) if job and is_current and job.is_interactive:  # A batch script reports itself.
             host = job.batch_host or ""
             return to_job_manager(BatchEnded(job_id, host, 0, run=run, cause=RunCause.TIMEOUT, now_s=now_s))
-        case DiskFull(job_id, run, node, path, free_bytes, needed_bytes) if is_current and supports_inputs(cluster):
+        case DiskFull(job_id, run, node, path, free_bytes, needed_bytes) if (
+            is_current and cluster.settings.has_lab_defaults
+        ):
             disk = FullDisk(node, path, free_bytes, needed_bytes)
             return to_job_manager(RecordFullDisk(job_id, run, disk, now_s=now_s))
-        case OutputOpened(job_id, 0, stdout_bytes, stderr_bytes) if supports_output_start(cluster):
+        case OutputOpened(job_id, 0, stdout_bytes, stderr_bytes):
             return to_job_manager(RecordOutputStart(job_id, stdout_bytes, stderr_bytes, now_s=now_s))
         case OutputOpened(job_id, run, stdout_bytes, stderr_bytes) if job:
             stdout_end = stdout_bytes if _runs_share_file(job, job.script.std_out) else None

@@ -23,7 +23,6 @@ from flurm.config.managed.cache import read_cache
 from flurm.config.munge_key import SYSTEM_KEY
 from flurm.controller.join.enrolment import listening_ports
 from flurm.controller.join.tokens import AUTO, CONTROLLER, NODE
-from flurm.core.compat.capabilities import AUTOMATIC_HOSTS_VERSION
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
 from protocol import admin_requests as admin
@@ -195,14 +194,6 @@ def _warn_about_other_clusters(config: Config) -> None:
         )
 
 
-def _first_role(config: Config) -> str:
-    """Return the role of the hosts that run jobs. Controllers of the previous release cannot place voters."""
-    is_lab = (
-        config.embedded_node and ask(config, admin.GetClusterStatus())["machine_version"] >= AUTOMATIC_HOSTS_VERSION
-    )
-    return AUTO if is_lab else NODE
-
-
 def _print_join_commands(config: Config, is_new: bool) -> None:
     kind = "spare controller" if is_spare(config.state_dir) else "controller"
     click.echo(f"{config.member_name} is a {kind} of cluster {config.cluster_name}, at {config.slurmctld_host}.")
@@ -210,7 +201,7 @@ def _print_join_commands(config: Config, is_new: bool) -> None:
         click.echo("A controller runs no jobs, so the cluster needs at least one compute node.")
         if is_new:
             click.echo("To run jobs on this host too, start over now: `flurm leave --force; flurm init --with-node`.")
-    for role in (_first_role(config), CONTROLLER):
+    for role in (AUTO if config.embedded_node else NODE, CONTROLLER):
         token = ask(config, admin.CreateJoinToken(TOKEN_TTL_S, TOKEN_USES[role], role))
         hosts = (
             "host that should only be a controller, if any"

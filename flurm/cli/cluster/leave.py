@@ -19,7 +19,6 @@ from flurm.config import Config, ConfigError, load
 from flurm.config.directories import is_spare
 from flurm.config.managed.editing import unset_key
 from flurm.controller.join.tokens import CONTROLLER, NODE
-from flurm.core.compat.capabilities import AUTOMATIC_HOSTS_VERSION
 from flurm.storage.files import write_atomically
 from flurm.util.deferred_signals import defer_signals
 from protocol import admin_requests as admin
@@ -70,7 +69,9 @@ def command(config_path: Path | None, node_only: bool, force: bool) -> None:
 
 def _leave_cluster(config: Config) -> None:
     try:
-        if _is_placed_automatically(config):
+        if config.is_automatic_host:
+            if not is_spare(config.state_dir):
+                requests.is_member(config)  # This fails unless the controller runs, without which no handover ends.
             _leave_as_automatic_host(config)
             return
         voters = requests.list_voters(config) if config.host_role == CONTROLLER else []
@@ -86,13 +87,6 @@ def _leave_cluster(config: Config) -> None:
             requests.delete_node(config)  # A reconfiguration may have made its daemon register again.
     except (RpcError, click.ClickException) as error:
         raise click.ClickException(f"{error}. To clean up only this host, use --force") from error
-
-
-def _is_placed_automatically(config: Config) -> bool:
-    if not config.is_automatic_host or is_spare(config.state_dir):
-        return config.is_automatic_host
-    requests.is_member(config)  # This fails unless the controller is running, without which no handover would end.
-    return bool(ask(config, admin.GetClusterStatus())["machine_version"] >= AUTOMATIC_HOSTS_VERSION)
 
 
 def _leave_as_automatic_host(config: Config) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import ControlPermissionError, UnknownRequestError
+from flurm.cli.common import ControlPermissionError
 from flurm.cli.control import ask
 from flurm.config import Config
 from flurm.console.formatting import format_value
@@ -40,11 +40,7 @@ def upgrade(config: Config, package: Path, timeout_s: float) -> None:
 
 def roll_back(config: Config) -> bool:
     """Undo the latest upgrade on all hosts. Return False if it did not use a package. Raises ClickException."""
-    try:
-        rollout_id = ask(config, admin.UndoRollout())
-    except UnknownRequestError:  # The controller runs 0.3.0.
-        return False
-    if rollout_id:
+    if rollout_id := ask(config, admin.UndoRollout()):
         status = _watch(config, rollout_id)
         if any(row["error"] for row in status["hosts"]):
             raise click.ClickException(_summarize(status))

@@ -30,7 +30,6 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import proposals
 from flurm.controller.peers import PeerError, Responder
 from flurm.core import commands
-from flurm.core.compat import capabilities
 from flurm.core.effects import Done
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, Row
@@ -105,8 +104,8 @@ class EmbeddedBackend(AccountingBackend):
 
     @property
     def marks_coordinator_limits(self) -> bool:
-        """Whether all controllers can store which limits coordinators set."""
-        return capabilities.supports_coordinator_limits(self._env.published.cluster)
+        """Whether associations record the limits that coordinators set, as the controllers' own do."""
+        return True
 
     def registry(self) -> Registry:
         """Return the users, accounts, associations and QOS from the replicated cluster state."""

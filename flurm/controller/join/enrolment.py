@@ -211,7 +211,6 @@ class Enrolment:
             own_ports,
             port_range,
             own_srun_ports,
-            enrols_hosts=True,
             gateway_port=config.gateway_port,
         )
 

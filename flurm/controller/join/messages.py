@@ -85,7 +85,7 @@ class JoinRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
     public_key: bytes = b""
     """The credential of a node or login host."""
     is_automatic: bool = False
-    """Whether the host has recognized a token of the role auto. One that runs 0.3.0 takes it for a node's."""
+    """Whether the host has recognized a token of the role auto. The leader refuses one that has not."""
     host_id: str = ""
     signature: bytes = b""
     upgrade: UpgradeReport = UpgradeReport()
@@ -103,8 +103,6 @@ class Inspection(msgspec.Struct, frozen=True):
     srun_port_range: str = ""
     leader_srun_ports: tuple[int, ...] = ()
     """The ports of that range on which the leader listens for the check."""
-    enrols_hosts: bool = False
-    """Always set. A host that runs 0.3.0 sends no credential without it."""
     gateway_port: int = 0
     """The port of each controller's gateway. If it is closed, the host gets only a warning."""
 

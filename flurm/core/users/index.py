@@ -132,7 +132,7 @@ def have_all_hosts_reported(cluster: Cluster) -> bool:
 def nodes_without_account(cluster: Cluster, uid: int) -> int:
     """Return the mask of the nodes that cannot run a user's jobs.
 
-    A node that reports no accounts, such as one of release 0.3.0, takes the cluster uid for its own. It gets only the
+    A node that reports no accounts, such as one that runs slurmd, takes the cluster uid for its own. It gets only the
     jobs of users who have that uid wherever they have an account.
     """
     if (index := index_of(cluster)) is None or (name := index.user_names.get(uid)) is None:

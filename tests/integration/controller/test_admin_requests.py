@@ -13,7 +13,7 @@ import pytest
 
 import flurm
 from flurm.cli import control
-from flurm.cli.common import UnknownRequestError, control_request
+from flurm.cli.common import control_request
 from flurm.config.discovery import CONTROL_SOCKET
 from flurm.console.calls import build_namespace
 from flurm.console.evaluate import find_call
@@ -43,7 +43,7 @@ def test_every_request_is_served_only_on_the_socket_of_the_controllers_user(appl
 
 
 def test_console_call_outside_the_table_is_no_request(application):
-    with pytest.raises(UnknownRequestError):
+    with pytest.raises(click.ClickException, match="older release"):
         control_request(application.config, admin.PATH + "sys.suspend", method="POST", body={"name": "flurm_tracer"})
 
 
@@ -63,14 +63,6 @@ def test_request_can_name_a_file_that_is_not_utf_8(application, tmp_path):
     (directory := tmp_path / "caf\udce9").mkdir()
     info = directory.stat()
     assert control.ask(application.config, admin.CheckBackupDirectory(str(directory), info.st_dev, info.st_ino))
-
-
-def test_controller_without_the_requests_serves_only_those_of_an_upgrade(application, monkeypatch):
-    expected = control.ask(application.config, admin.ListReleases())
-    monkeypatch.setattr(admin, "TABLE", {})
-    assert control.ask(application.config, admin.ListReleases()) == expected
-    with pytest.raises(click.ClickException, match="upgrade it first"):
-        control.ask(application.config, admin.ListNodes())
 
 
 def test_only_eval_and_the_remote_console_send_source():

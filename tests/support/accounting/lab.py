@@ -2,7 +2,6 @@
 
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.store import AccountingStore
-from flurm.core.compat import capabilities
 from tests.support.accounting.harness import AccountingHarness
 from tests.support.core.shared_lab import SharedLab
 
@@ -16,4 +15,4 @@ class AccountingLab(SharedLab, AccountingHarness):
 
     @property
     def marks_coordinator_limits(self):
-        return capabilities.supports_coordinator_limits(self.cluster)
+        return True

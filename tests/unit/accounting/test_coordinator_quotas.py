@@ -141,12 +141,6 @@ def test_unsetting_a_users_quota_keeps_her_limit(lab):
     assert count_started(lab, BOB, "vision") == 1
 
 
-@pytest.mark.old_machine_version
-def test_her_limit_is_refused_while_it_would_be_stored_as_a_quota(lab):
-    lab.cluster = lab.cluster.with_(machine_version=7)
-    assert_refused(lab, lambda: limit_gpus(lab, ALICE, 1, "vision", "bob"))
-
-
 @pytest.mark.parametrize(
     ("uid", "account", "is_moved"),
     [(ALICE, "default", False), (ALICE, "video", True), (BOB, "default", True), (ROOT, "default", True)],

@@ -153,12 +153,3 @@ def test_cpu_frequency_from_slurmd_is_no_delay(lab):
     lab.now_s += RUN_S
     report_end(lab, job_id, BATCH_STEP, 50)
     assert recorded_s(lab, job_id) == [RUN_S] * 2
-
-
-@pytest.mark.old_machine_version
-def test_end_time_is_not_logged_before_version_8(lab):
-    lab.cluster = lab.cluster.with_(machine_version=7)
-    job_id = start_with_step(lab, digest="script")
-    for step_id in (0, BATCH_STEP):
-        report_end(lab, job_id, step_id)
-    assert [command.ended_s for command in lab.log[-2:]] == [0, 0]

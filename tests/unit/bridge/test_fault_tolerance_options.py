@@ -265,9 +265,3 @@ def test_heterogeneous_job_with_retries_is_accepted_without_fencing():
     record = wire.JobDescriptionList([leader, make_job_description(script=None)])
     call = dispatch_with_voters("REQUEST_SUBMIT_BATCH_HET_JOB", record, lab_state(), 3)
     assert call.command.spec.fault_tolerance == FaultTolerance(retries=2)
-
-
-@pytest.mark.old_machine_version
-def test_forced_retry_is_not_proposed_to_older_controllers():
-    request = wire.RequeueJob(job_id_str="1", flags=table.STOP_WAITING_FLAG)
-    assert dispatch("REQUEST_JOB_REQUEUE", request, state=STATE.with_(machine_version=7)).code is Refusal.DISABLED

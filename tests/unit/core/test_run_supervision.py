@@ -132,15 +132,6 @@ def test_only_a_first_run_that_appends_reports_where_its_output_begins():
     assert world.do(c.RecordOutputStart(99, 1, 1, now_s=world.now_s)) == Done()
 
 
-@pytest.mark.old_machine_version
-def test_start_of_the_first_run_is_not_recorded_beside_the_previous_release():
-    world = upgrade(upgrade(World(), "n1"))
-    job_id = world.start(open_mode=OpenMode.APPEND)
-    world.cluster = world.cluster.with_(machine_version=7)
-    assert "reports_output" not in launch_options(world, job_id)
-    assert isinstance(send(world, encode_request(OutputOpened(job_id, 0, 80, 5))).command, c.RecordOutputEnd)
-
-
 @pytest.mark.parametrize(("step_peak", "script_peak"), [(9, 5), (5, 9)])
 def test_peak_memory_of_a_run_is_that_of_its_largest_step(step_peak, script_peak):
     world = World()
