@@ -1,9 +1,8 @@
-"""The documented way to upgrade a Compose deployment that was configured with slurm.conf and key volumes."""
+"""A Compose deployment that was configured with slurm.conf and key volumes is refused, and keeps its state."""
 
 from __future__ import annotations
 
 import json
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -13,7 +12,6 @@ import pytest
 from tests.support.deploy import images
 from tests.support.deploy.docker_host import DockerHost, compose_config
 from tests.support.upgrade.releases import SECOND_RELEASE
-from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = [
@@ -49,29 +47,13 @@ def test_new_image_refuses_old_manifests(old_project, tmp_path):
         assert "move to the current ones" in host.try_shell("docker compose up ctl-1").stderr
 
 
-def test_upgrade_and_later_restart_keep_jobs_history_accounts_and_homes(machine):
+def test_new_manifests_refuse_old_volumes_and_leave_them_unchanged(machine):
     new = json.dumps(compose_config()).replace(str(images.DEPLOY), "/mnt/new")
-    page = (images.PROJECT / "docs/administration/upgrading.md").read_text()
     shutil.copytree(images.DEPLOY, machine.host_path("/mnt/new"))
-    machine.exec_in("login", "sacctmgr -i add account physics")
-    machine.exec_in("login", "sbatch --wait -o first --wrap 'echo before'", "user")
-    held = machine.exec_in("login", "sbatch --parsable --hold -N2 -o second --wrap 'srun echo after'", "user")
     assert "this deployment uses slurm.conf" in machine.try_shell("./update").stderr
-    machine.check_shell("set -e\n" + re.search(r"# before the upgrade\n(.*?)```", page, re.DOTALL)[1])
+    machine.check_shell("docker compose stop")
+    before = sorted(machine.volume("ctl-1").glob("raft/*"))
 
     machine.set_project(json.loads(new))
-    marker = machine.volume("ctl-1") / "upgrade"
-    marker.unlink()
-    assert "may lack the cluster's latest changes" in machine.try_shell("docker compose up ctl-1").stderr
-    marker.touch()
-    machine.check_shell("sed -i s/batch/other/ /mnt/new/shared/cluster.toml")
-    assert "lack PartitionName=batch, so" in machine.try_shell("docker compose up ctl-1").stderr
-    machine.check_shell(f"cp {images.DEPLOY}/shared/cluster.toml /mnt/new/shared && {UP}")
-    wait_until(lambda: all("is now a controller" in machine.log(name) for name in ("ctl-2", "ctl-3")), 300)
-
-    machine.check_shell(f"docker compose stop && {UP}")
-    machine.exec_in("login", f"scontrol release {held}", "user")
-    wait_until(lambda: machine.exec_in("login", "sacct -aS now-1day -nXPo state") == "COMPLETED\n" * 2, 300)
-    assert machine.exec_in("login", "cat first second", "user").split() == ["before", "after", "after"]
-    assert "physics" in machine.exec_in("login", "sacctmgr -nP list account")
-    assert machine.exec_in("ctl-3", "flurm cluster status").count("voter") == 2
+    assert "convert it with the image of 0.4.0" in machine.try_shell("docker compose up ctl-1").stderr
+    assert before and sorted(machine.volume("ctl-1").glob("raft/*")) == before

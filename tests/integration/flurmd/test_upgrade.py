@@ -16,6 +16,7 @@ from tests.support.node.harness import wait_until
 from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
     RELEASE_0_3_0,
+    RELEASE_0_4_0,
     SECOND_RELEASE,
     pythonpath_prefix,
     unpack_release,
@@ -48,7 +49,10 @@ def old_cluster(tmp_path, commit):
         yield cluster
 
 
-@pytest.mark.parametrize(("commit", "restart"), [(SECOND_RELEASE, True), (RELEASE_0_3_0, True), (RELEASE_0_3_0, False)])
+@pytest.mark.parametrize(
+    ("commit", "restart"),
+    [(SECOND_RELEASE, True), (RELEASE_0_3_0, True), (RELEASE_0_4_0, True), (RELEASE_0_4_0, False)],
+)
 def test_steps_of_previous_release_can_be_signalled_and_report_their_exit_codes(old_cluster, restart):
     cluster = old_cluster
     with contextlib.closing(FakeSrun(cluster.signer, srun_step_id(8))) as srun:

@@ -174,13 +174,14 @@ def test_restored_backup_gets_its_voters_back(network):
     assert lab["one"].check("flurm squeue -ho %i") == f"{job_id}\n"
 
 
-def test_cluster_of_the_previous_release_grows_after_its_upgrade(tmp_path):
+def test_cluster_of_0_3_0_grows_after_its_upgrade(tmp_path):
     old = f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path / 'old', RELEASE_0_3_0)))} python -m flurm.cli.main"
     with Network(tmp_path, has_slurm=False) as network:
         one, two, three = map(network.add, ("one", "two", "three"))
         old_join = JoinCommands.parse(one.check(f"{old} init --with-node")).node
         two.check(f"{old} {old_join.removeprefix('flurm ')}")
         one.check(f"{old} stop; flurm start")
+        two.check("flurmd --replace")
         join = one.init().node
         assert "needs the cluster's release" in three.run(f"{old} {join.removeprefix('flurm ')}").stderr
         assert "no machine may fail" in three.check(join)

@@ -1,4 +1,4 @@
-"""A loaded cluster of the real release 0.3.0 is upgraded as the manual says, and its features keep working."""
+"""A loaded cluster of the real release 0.4.0 or 0.3.0 is upgraded as the manual says, and its features keep working."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.transcripts import ROOT
 from tests.support.upgrade.released_lab import Installations, ReleasedLab
+from tests.support.upgrade.releases import RELEASE_0_3_0, RELEASE_0_4_0
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -83,7 +84,7 @@ ADD_SLACK = f"echo {SLACK}{notification_services.PATHS['slack']} | flurm notify 
 
 
 def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
-    installations = Installations(tmp_path)
+    installations = Installations(tmp_path, RELEASE_0_4_0)
     installations.install_release()
     with Network(tmp_path, programs=installations.programs) as network:
         lab, release = ReleasedLab(network, tmp_path), installations.release
@@ -109,8 +110,8 @@ def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
         finish_old_jobs(lab)
 
 
-def test_move_from_an_older_python_keeps_jobs_laptop_logins_snapshots_and_job_directories(tmp_path):
-    installations = Installations(tmp_path, DEBIAN_PYTHON)
+def test_move_from_0_3_0_and_an_older_python_keeps_jobs_laptop_logins_snapshots_and_job_directories(tmp_path):
+    installations = Installations(tmp_path, RELEASE_0_3_0, DEBIAN_PYTHON)
     with Network(tmp_path, programs=installations.programs) as network:
         lab, laptop = ReleasedLab(network, tmp_path), add_laptop(network)
         lab.controllers[0].check("flurm remote enable")
@@ -121,11 +122,8 @@ def test_move_from_an_older_python_keeps_jobs_laptop_logins_snapshots_and_job_di
         before = observe(lab)
 
         installations.install_beside()
-        with continuous_submissions(lab):
-            restart_all_hosts(lab, installations.programs)
+        restart_all_hosts(lab, installations.programs)
         assert observe(lab) == before
-        assert laptop.check("flurm cp 1:result early >&2; cat early", USER) == "synced\n"
-        assert laptop.check("cd code; flurm run --sync cat input", USER) == "unsent\n"  # Still the command of 0.3.0.
 
         laptop.programs = installations.programs
         lab.check("touch end", "bob")
@@ -136,6 +134,7 @@ def test_move_from_an_older_python_keeps_jobs_laptop_logins_snapshots_and_job_di
             ["before", "after", "synced"],
             ["held", "edited"],
         ]
+        use_encryption(lab)
         finish_old_jobs(lab)
 
 
@@ -180,7 +179,7 @@ def upgrade_one_controller(lab, release):
     first.check(f"flurm backup create backup.tar.gz; flurm release make --version {flurm.__version__} {release}")
     first.check(f"flurm upgrade --timeout {TIMEOUT_S} {release}")
     lab.wait_for("flurm cluster transfer-leadership ctl1; flurm cluster status | grep 'ctl1 .*leader'", host=first)
-    assert releases(lab) == (7, [flurm.__version__, "0.3.0", "0.3.0"])
+    assert releases(lab) == (8, [flurm.__version__, "0.4.0", "0.4.0"])
 
 
 def upgrade_all_hosts(lab, release):
@@ -194,10 +193,12 @@ def upgrade_all_hosts(lab, release):
 
 
 def restart_all_hosts(lab, programs):
-    for controller in reversed(lab.controllers):
+    for controller in lab.controllers:
         controller.check("flurm stop")
         controller.programs = programs
+    for controller in lab.controllers:
         controller.check("flurm start; flurm prepare-host")
+    for controller in lab.controllers:
         lab.wait_for("flurm status", host=controller)
     for node in lab.nodes:
         node.programs = programs

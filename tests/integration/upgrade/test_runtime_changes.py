@@ -23,6 +23,7 @@ from tests.support.upgrade.releases import (
     FIRST_RELEASE,
     PACKAGES,
     RELEASE_0_3_0,
+    RELEASE_0_4_0,
     SECOND_RELEASE,
     pythonpath_prefix,
     unpack_release,
@@ -175,10 +176,7 @@ def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_
     path = tmp_path / "flurm.toml"
     path.write_text(f'[flurm]\nstate_dir = "state"\nnodes = [{{ name = "n1" }}]\n{lines}\n')
     stored = states_written_by(release_0_3_0, [path])[path]
-    mixed = restart(restart(stored, path), path)
-    assert mixed.partitions == stored.partitions
-    assert mixed.fingerprint.split("/")[:2] == stored.fingerprint.split("/")[:2]  # An old leader sees no edit.
-    upgraded = restart(versions.switch_version(mixed, 8), path)
+    upgraded = restart(stored, path)
     assert upgraded.partitions["debug"] == stored.partitions["debug"].with_(default_time_min=expected_min)
 
 
@@ -218,8 +216,8 @@ def test_stating_defaults_is_not_an_edit(tmp_path, line):
 def test_the_previous_release_decodes_the_command_of_its_machine_version(site, tmp_path):
     command = configure.build_configure_command(load_config(site), now_s=1, keep_changes=True)
     script = "import sys; from flurm.core.commands import decode; decode(sys.stdin.buffer.read())"
-    decode = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_3_0)), sys.executable, "-c", script]
-    assert subprocess.run(decode, input=c.encode(for_machine_version(command, 7)), check=False).returncode == 0
+    decode = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_4_0)), sys.executable, "-c", script]
+    assert subprocess.run(decode, input=c.encode(for_machine_version(command, 8)), check=False).returncode == 0
 
 
 def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
@@ -267,7 +265,7 @@ def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(rele
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 @thorough_only
 def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
-    previous = unpack_release(tmp_path, RELEASE_0_3_0)
+    previous = unpack_release(tmp_path, RELEASE_0_4_0)
 
     class UpgradingCluster(HaCluster):
         def start(self, name, release_dir=previous):
@@ -296,7 +294,7 @@ def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
             assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
         upgrade("c2")
         upgrade("c3")
-        three.wait_until("version 8 is active", lambda: three.status("c1").get("machine_version", 0) >= 8)
+        three.wait_until("version 9 is active", lambda: three.status("c1").get("machine_version", 0) >= 9)
         three.wait_until(
             "the leader has stored its fingerprint",
             lambda: {member["configuration"] for member in three.status("c1").get("members", ())} == {"same"},

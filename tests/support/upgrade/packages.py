@@ -13,13 +13,16 @@ from pathlib import Path
 
 import flurm
 from tests.support.hosts.network import Host
-from tests.support.upgrade.releases import CURRENT_SOURCE
+from tests.support.upgrade.releases import CURRENT_SOURCE, extract_commit
 
 
 class Packages:
-    """The wheel, and a virtual environment that has it installed and borrows its dependencies from this one."""
+    """The wheel, and a virtual environment that has it installed and borrows its dependencies from this one.
 
-    def __init__(self, directory: Path) -> None:
+    With `installed_commit`, the environment has that release instead.
+    """
+
+    def __init__(self, directory: Path, installed_commit: str | None = None) -> None:
         self.directory, self.venv = directory, directory / "venv"
         self.programs = self.venv / "bin"
         directory.chmod(0o755)
@@ -28,7 +31,10 @@ class Packages:
         self._run(sys.executable, "-m", "venv", "--without-pip", self.venv)
         (self.site,) = self.venv.glob("lib/*/site-packages")
         (self.site / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
-        self._run(self.programs / "python", "-m", "pip", "install", "-q", "--no-deps", "--ignore-installed", self.wheel)
+        installed = self.wheel
+        if installed_commit:
+            extract_commit(installed_commit, installed := directory / "source")
+        self._run(self.programs / "python", "-m", "pip", "install", "-q", "--no-deps", "--ignore-installed", installed)
 
     def build(self, version: str, additions: dict[str, str] | None = None, requires: str = "") -> Path:
         """Return a wheel with another version, text appended to some files, and another dependency."""

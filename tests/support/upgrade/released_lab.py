@@ -1,7 +1,7 @@
-"""A lab that release 0.3.0 has set up with its own `flurm init` and `flurm join`, from an installation by pip.
+"""A lab that an earlier release has set up with its own `flurm init` and `flurm join`, from an installation by pip.
 
 The controllers are ctl1, ctl2 and ctl3. The node gpu1 has four simulated GPUs, and cpu1 has none. All
-hosts share one virtual environment, which at first has only 0.3.0 and its dependencies. This needs a package index.
+hosts share one virtual environment, which at first has only that release and its dependencies. This needs a package index.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
-from tests.support.upgrade.releases import CURRENT_SOURCE, RELEASE_0_3_0, extract_commit
+from tests.support.upgrade.releases import CURRENT_SOURCE, extract_commit
 from tests.support.waiting import wait_until
 
 _NODE = """
@@ -24,12 +24,12 @@ printf '[flurm.slurmd]\\ncpus = 16\\nmemory = 16000\\n' > /etc/flurm/flurm.toml
 
 
 class Installations:
-    """A virtual environment with 0.3.0, and beside it the directory `release` for the current code."""
+    """A virtual environment with an earlier release, and beside it the directory `release` for the current code."""
 
-    def __init__(self, directory: Path, python: str = sys.executable) -> None:
+    def __init__(self, directory: Path, commit: str, python: str = sys.executable) -> None:
         self.directory, self.programs, self.release = directory, directory / "venv/bin", directory / "release"
         directory.chmod(0o755)
-        extract_commit(RELEASE_0_3_0, directory / "source")
+        extract_commit(commit, directory / "source")
         subprocess.run([python, "-m", "venv", self.programs.parent], check=True)
         self._pip("install", directory / "source")
 
@@ -38,7 +38,7 @@ class Installations:
         self._pip("install", "--target", self.release, CURRENT_SOURCE)
 
     def install_current(self) -> None:
-        """Replace 0.3.0 in the virtual environment."""
+        """Replace the earlier release in the virtual environment."""
         self._pip("install", CURRENT_SOURCE)
 
     def install_beside(self) -> None:

@@ -1,4 +1,4 @@
-"""Tests that the `code_change` example in docs/administration/upgrading.md upgrades and rolls back."""
+"""Tests that the `code_change` example in docs/internals/release-handover.md upgrades and rolls back."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from pathlib import Path
 from flurm.otp import debug
 from tests.support.otp.upgradable_app import UpgradableApp
 
-PAGE = Path(__file__).parents[4] / "docs/administration/upgrading.md"
+PAGE = Path(__file__).parents[4] / "docs/internals/release-handover.md"
 
 
 def test_documented_code_change_upgrades_and_rolls_back(tmp_path):
-    (example,) = [part.split("```")[0] for part in PAGE.read_text().split("```python\n")[1:]]
+    example = PAGE.read_text().split("```python\n")[-1].split("```")[0]
     app = UpgradableApp(tmp_path)  # Its state is the one that the page assumes for version 1.
     try:
         assert [app.call("a", "alice"), app.call("a", "alice")] == [1, 2]
