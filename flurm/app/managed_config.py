@@ -164,7 +164,7 @@ class ManagedConfig:
         ):
             now_s = int(time.time())
             command = configure.build_reconfigure_command(reading, self._env.config, now_s=now_s, keep_changes=False)
-            self._commit(runtime_changes.preserve_unless_redefined(command, cluster))
+            self._commit(runtime_changes.preserve_unless_redefined(command, reading.config, cluster))
 
     def _current(self) -> ClusterConfig:
         config, published = self._env.config, self._env.published
@@ -184,9 +184,10 @@ class ManagedConfig:
         command = configure.build_reconfigure_command(
             reading, self._env.config, now_s=revision.time_s, keep_changes=False
         )
-        command = runtime_changes.preserve_unless_redefined(command, cluster).with_(revision=revision)
+        is_reset = runtime_changes.redefines(command, cluster)
+        command = runtime_changes.preserve_unless_redefined(command, config, cluster).with_(revision=revision)
         reset = "the change redefines nodes or partitions, so it resets what `scontrol` has changed in them"
-        return command, [] if command.keep_changes else [reset]
+        return command, [reset] if is_reset else []
 
     def _commit_seed(self) -> ClusterConfig | None:
         """Commit the settings with which the cluster was created, if necessary, and return the new cache."""

@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from flurm.bridge.detected_hardware import without_hardware
 from flurm.bridge.fingerprints import compute_fingerprint, is_same_config
 from flurm.bridge.node_rank import rank_nodes
 from flurm.bridge.nodes.prologs_health_checks import awaits_prologs
@@ -71,6 +72,16 @@ def build_configure_command(config: Config, *, now_s: int, keep_changes: bool) -
 
     `keep_changes` asks to preserve the changes that were made at run time with scontrol.
     """
+    command = _build_unstamped_command(config, now_s)
+    fingerprint = compute_fingerprint(command, config)
+    if config.detected_keys:
+        written = without_hardware(config)
+        digests = compute_fingerprint(_build_unstamped_command(written, now_s), written)
+        fingerprint = digests._replace(generation=fingerprint.generation, portable=fingerprint.portable)
+    return command.with_(keep_changes=keep_changes, fingerprint=str(fingerprint))
+
+
+def _build_unstamped_command(config: Config, now_s: int) -> Configure:
     settings = _build_settings(config)
     nodes = tuple(node_from_config(entry, index, now_s) for index, entry in enumerate(config.nodes))
     if settings.power is not None:
@@ -80,16 +91,14 @@ def build_configure_command(config: Config, *, now_s: int, keep_changes: bool) -
         )
     partitions = tuple(_partition_from_config(entry, config) for entry in config.partitions)
     settings = settings.with_(newer_fields=tuple(sorted(newer_fields_in(nodes) | newer_fields_in(partitions))))
-    unstamped = Configure(
+    return Configure(
         now_s=now_s,
         settings=settings,
         nodes=rank_nodes(nodes, config),
         partitions=partitions,
-        keep_changes=keep_changes,
         accounting=build_accounting_settings(config),
         scheduling=build_scheduling_settings(config),
     )
-    return unstamped.with_(fingerprint=str(compute_fingerprint(unstamped, config)))
 
 
 def build_reconfigure_command(loaded: LoadedConfig, running: Config, *, now_s: int, keep_changes: bool) -> Configure:

@@ -35,7 +35,10 @@ class Fingerprint(NamedTuple):
     portable: str
     """See `portable_digest`."""
     definitions: str = ""
-    """A digest of everything that `scontrol` can override: nodes, partitions and power saving exclusions."""
+    """A digest of everything that `scontrol` can override: nodes, partitions and power saving exclusions.
+
+    Like the next two, it omits detected hardware (`flurm.bridge.detected_hardware`).
+    """
     settings: str = ""
     shared: str = ""
     """A digest of the remaining keys that all controllers must agree on."""

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace
 
-from flurm.bridge import configure
+from flurm.bridge import configure, detected_hardware
 from flurm.bridge.fingerprints import Fingerprint, has_portable_digest
 from flurm.config.reconfigure import config_mtime_s
 from flurm.config.records import Config, PartitionConfig
@@ -41,19 +41,25 @@ def preserve(command: Configure, config: Config, cluster: Cluster) -> Configure:
     if _is_edited(command, config, cluster):
         # The portable digest does not cover an edit of a newer key.
         return command.with_(keep_changes=new.generation != stored.generation)
-    fingerprint = str(new._replace(generation=stored.generation))
-    not_deleted = tuple(partition for partition in command.partitions if partition.name in cluster.partitions)
-    return command.with_(fingerprint=fingerprint, partitions=not_deleted)
+    return _keep_changes(command, config, cluster)
 
 
-def preserve_unless_redefined(command: Configure, cluster: Cluster) -> Configure:
+def preserve_unless_redefined(command: Configure, config: Config, cluster: Cluster) -> Configure:
     """Adjust a `Configure` command to keep scontrol's changes if it defines the same nodes and partitions."""
+    return command if redefines(command, cluster) else _keep_changes(command, config, cluster)
+
+
+def redefines(command: Configure, cluster: Cluster) -> bool:
+    """Return whether a command defines other nodes or partitions than the cluster's configuration."""
+    return Fingerprint.parse(command.fingerprint).definitions != Fingerprint.parse(cluster.fingerprint).definitions
+
+
+def _keep_changes(command: Configure, config: Config, cluster: Cluster) -> Configure:
     new, stored = Fingerprint.parse(command.fingerprint), Fingerprint.parse(cluster.fingerprint)
-    if new.definitions != stored.definitions:
-        return command
     not_deleted = tuple(partition for partition in command.partitions if partition.name in cluster.partitions)
     fingerprint = str(new._replace(generation=stored.generation))
-    return command.with_(fingerprint=fingerprint, partitions=not_deleted, keep_changes=True)
+    command = command.with_(fingerprint=fingerprint, partitions=not_deleted, keep_changes=True)
+    return detected_hardware.apply_new_hardware(command, config, cluster)
 
 
 def is_applied(command: Configure, cluster: Cluster) -> bool:
@@ -77,7 +83,8 @@ def _is_edited(command: Configure, config: Config, cluster: Cluster) -> bool:
     if new.definitions == stored.definitions or has_portable_digest(command.settings, config, stored.portable):
         return False
     # Another release may derive other settings from the same files, so hash the settings that it has stored.
-    return not has_portable_digest(_stored_settings(command, cluster), config, stored.portable)
+    earlier = detected_hardware.with_stored_hardware(config, cluster)
+    return not has_portable_digest(_stored_settings(command, cluster), earlier, stored.portable)
 
 
 def _stored_settings(command: Configure, cluster: Cluster) -> Settings:

@@ -341,6 +341,7 @@ class _ConfigBuilder:
                 config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name=name))
             else:
                 declared = (*declared, self._build_local_node(config))
+                config = msgspec.structs.replace(config, detected_keys=("nodes",))
         config = msgspec.structs.replace(config, nodes=declared, embedded_node=embedded)
         if site:
             return msgspec.structs.replace(config, partitions=site.partitions)
@@ -351,6 +352,8 @@ class _ConfigBuilder:
             and not config.proportional_defaults
         ):
             config = msgspec.structs.replace(config, def_mem_per_cpu=nodes.default_memory_per_cpu(declared))
+            if config.detected_keys:
+                config = msgspec.structs.replace(config, detected_keys=("nodes", "def_mem_per_cpu"))
         partitions = self._build_partitions(config) or (nodes.build_default_partition(config),)
         if adds_local_node:
             partitions = tuple(nodes.with_local_node(config.slurmd, item) for item in partitions)

@@ -19,7 +19,7 @@ from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.lexer import Lexer
 
 _UNREPORTED_KEYS = (
-    frozenset({"source", "warnings", "cluster_text", "is_seed", "partitions_without_default_time"})
+    frozenset({"source", "warnings", "cluster_text", "is_seed", "partitions_without_default_time", "detected_keys"})
     | frozenset(SiteSettings.__struct_fields__) - RESTART_SETTINGS
 )
 """Keys not reported as changes. Settings derived from the raw text in `slurm` are covered by its change."""

@@ -368,6 +368,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     partitions: tuple[PartitionConfig, ...] = ()
     partitions_without_default_time: tuple[str, ...] = ()
     """Without a slurm.conf, the partitions to which neither `default_time` nor `default_time_limit` applies."""
+    detected_keys: tuple[str, ...] = ()
+    """The keys that follow this machine's hardware: "nodes" for the last node, and "def_mem_per_cpu"."""
     partition_defaults: dict[str, str] = {}
     """The default fault tolerance options in command-line syntax, by partition."""
     slurm: dict[str, str] = {}

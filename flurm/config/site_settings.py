@@ -225,12 +225,13 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     use_client_ids: bool = False
     user_resv_delete: bool = False
 
-    def min_memory_percent(self, *, is_cloud: bool) -> float:
+    def min_memory_percent(self, *, is_cloud: bool, is_lab: bool = False) -> float:
         """Return the percentage of its configured RealMemory that a node must have.
 
         The default is lower for cloud nodes, which have slightly less memory than their instance type advertises.
+        In a lab, `flurm init` declares the memory that it detects, of which another kernel may leave less.
         """
-        return self.node_reg_mem_percent or (90.0 if is_cloud else 100.0)
+        return self.node_reg_mem_percent or (90.0 if is_cloud else 95.0 if is_lab else 100.0)
 
     @property
     def prolog_limit_s(self) -> int:

@@ -155,7 +155,8 @@ def _runs_jobs_as_deleted_node(
 def _min_memory_percent(name: str, context: Context) -> float:
     """Return the percentage of its configured memory that a node must report."""
     node = context.cluster.nodes.get(name)
-    return context.config.min_memory_percent(is_cloud=node is not None and NodeFlag.CLOUD in node.flags)
+    is_cloud = node is not None and NodeFlag.CLOUD in node.flags
+    return context.config.min_memory_percent(is_cloud=is_cloud, is_lab=context.cluster.settings.has_lab_defaults)
 
 
 def _explicit_reason(node: Node | None) -> str | None:

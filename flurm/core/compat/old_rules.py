@@ -5,7 +5,7 @@ later versions, so a rule is listed only under the last version before it change
 """
 
 from flurm.core import configuration, pools, rejection_texts, request_dedup
-from flurm.core.compat import v2, v3, v4, v5, v6, v7
+from flurm.core.compat import v2, v3, v4, v5, v6, v7, v8
 from flurm.core.compat.dispatch import replace, rule_table
 from flurm.core.compat.v1 import configuration as v1_configuration
 from flurm.core.compat.v1 import dependencies as v1_dependencies
@@ -245,7 +245,9 @@ VERSION_7 = rule_table(
     replace(reservation_updates.has_cores_for_each_node, v7.has_cores_for_each_node),
 )
 
-VERSION_8 = rule_table()
+VERSION_8 = rule_table(
+    replace(registration.min_tmp_disk_percent, v8.min_tmp_disk_percent),
+)
 
 OLD_RULES = {
     1: VERSION_1,

@@ -63,7 +63,8 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if _changes_matching_jobs(cluster, cluster.nodes[node.name], node):
         cluster = cluster.with_(shape_version=cluster.shape_version + 1)
     fault, drain_reason = (
-        command.topology_fault or _check_resources(node.with_(used_gres=()) if has_powered_up else node, command),
+        command.topology_fault
+        or _check_resources(cluster, node.with_(used_gres=()) if has_powered_up else node, command),
         command.drain_reason,
     )
     if (
@@ -247,7 +248,7 @@ def evict_jobs(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int
     return cluster, tuple(effects)
 
 
-def _check_resources(node: Node, command: RegisterNode) -> str | None:
+def _check_resources(cluster: Cluster, node: Node, command: RegisterNode) -> str | None:
     """Return a drain reason if a node reports less CPU, memory, disk or GRES than configured, else None."""
     facts = command.facts
     if facts.cpus < node.cpus:
@@ -257,9 +258,15 @@ def _check_resources(node: Node, command: RegisterNode) -> str | None:
             f"Low RealMemory (reported:{facts.real_memory_mib} < {min_percent:.2f}% of "
             f"configured:{node.real_memory_mib})"
         )
-    if facts.tmp_disk_mib < node.tmp_disk_mib:
+    if 100 * facts.tmp_disk_mib < min_tmp_disk_percent(cluster, command) * node.tmp_disk_mib:
         return f"Low TmpDisk (reported:{facts.tmp_disk_mib} < configured:{node.tmp_disk_mib})"
     return None if command.reported_gres is None else gres_validation.validate(node, command.reported_gres)
+
+
+@versioned
+def min_tmp_disk_percent(cluster: Cluster, command: RegisterNode) -> float:
+    """Return the percentage of its TmpDisk that a node must have. The size of a tmpfs follows that of the memory."""
+    return command.min_memory_percent if cluster.settings.has_lab_defaults else 100
 
 
 @versioned

@@ -180,6 +180,21 @@ def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_
     assert upgraded.partitions["debug"] == stored.partitions["debug"].with_(default_time_min=expected_min)
 
 
+@pytest.mark.parametrize("lost_mib", [0, 1])
+@pytest.mark.parametrize("lines", ["", "proportional_defaults = true"])
+def test_single_machine_of_the_previous_release_keeps_changes_also_with_new_hardware(
+    tmp_path, monkeypatch, lines, lost_mib
+):
+    path = tmp_path / "flurm.toml"
+    path.write_text(f'[flurm]\nstate_dir = "state"\n{lines}\n')
+    stored = states_written_by(unpack_release(tmp_path, RELEASE_0_4_0), [path])[path]
+    (before,) = stored.nodes.values()
+    monkeypatch.setattr("flurm.config.machine.total_memory", lambda: before.real_memory_mib - lost_mib << 20)
+    upgraded = restart(versions.switch_version(restart(stored, path), versions.NEWEST_VERSION), path)
+    assert upgraded.partitions["debug"].max_time_min == 77
+    assert upgraded.nodes[before.name].real_memory_mib == before.real_memory_mib - lost_mib
+
+
 def test_keys_that_the_first_release_ignored_take_effect(states, site):
     cluster = restart(states[FIRST_RELEASE][site], site)
     assert cluster.partitions["debug"].max_cpus_per_socket == 2

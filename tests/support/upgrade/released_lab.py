@@ -1,7 +1,8 @@
 """A lab that an earlier release has set up with its own `flurm init` and `flurm join`, from an installation by pip.
 
 The controllers are ctl1, ctl2 and ctl3. The node gpu1 has four simulated GPUs, and cpu1 has none. All
-hosts share one virtual environment, which at first has only that release and its dependencies. This needs a package index.
+hosts share one virtual environment, which at first has only that release and its dependencies. This needs a
+package index.
 """
 
 from __future__ import annotations

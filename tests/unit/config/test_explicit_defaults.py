@@ -41,7 +41,10 @@ def load_text(directory: Path, text: str, machine: Machine = ROOT):
 
 
 def differing_fields(first, second) -> set[str]:
-    names = set(first.__struct_fields__) - {"partitions_without_default_time"}  # That records what was stated.
+    names = set(first.__struct_fields__) - {
+        "partitions_without_default_time",
+        "detected_keys",
+    }  # They record what was stated.
     return {name for name in names if getattr(first, name) != getattr(second, name)}
 
 
