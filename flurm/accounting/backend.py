@@ -101,6 +101,11 @@ class AccountingBackend(ABC):
         """Whether associations record the limits that coordinators set, to tell them from quotas."""
         return False
 
+    @property
+    def moves_jobs_from_default(self) -> bool:
+        """Whether the jobs and usage of a user who leaves the account `default` follow them."""
+        return False
+
     def queue_events(self, index: int, time_s: int, events: Sequence[AccountingEvent]) -> None:
         """Queue the accounting events of one Raft log entry without blocking."""
         self.store.outbox.add(index, time_s, events)

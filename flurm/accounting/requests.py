@@ -15,6 +15,7 @@ from flurm.accounting.registry import (
     accounts,
     associations,
     clusters,
+    default_account,
     federations,
     filters,
     qos,
@@ -266,7 +267,7 @@ def _dispatch(message_type: int, record: Any, session: ClientSession) -> Any:
 
 
 def _authorize_and_run(request: RequestSpec, record: Any, session: ClientSession) -> Any:
-    """Check the client's role and PrivateData, call the request's handler, and check its effect on quotas."""
+    """Check the client's role and PrivateData, call the request's handler, and apply the rules of `fair_sharing`."""
     txn = session.txn
     is_limited = txn.admin_level < AdminLevel.OPERATOR
     is_coordinator = request.role is Role.COORDINATORS and txn.can_manage_any()
@@ -275,6 +276,10 @@ def _authorize_and_run(request: RequestSpec, record: Any, session: ClientSession
     if txn.is_hidden(request.private_data):
         raise PersistentRpcError(Errno.ESLURM_ACCESS_DENIED)
     before, result = txn.registry, request.handler(record, session)
-    if is_limited and session.backend.config.fair_sharing:
-        quota_guard.check_quotas_kept(before, txn.registry)
+    if session.backend.config.fair_sharing and txn.registry is not before:
+        default_account.update_members(
+            before, txn, may_remove=not is_limited and session.backend.moves_jobs_from_default
+        )
+        if is_limited:
+            quota_guard.check_quotas_kept(before, txn.registry)
     return result

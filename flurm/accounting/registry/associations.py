@@ -266,7 +266,10 @@ def remove_rows(rows: list[Association], txn: RegistryTransaction) -> wire.DbdLi
         if not accounts:
             txn.put(user.with_(default_accounts={c: a for c, a in user.default_accounts.items() if c != row.cluster}))
         elif user.default_accounts.get(row.cluster) == row.account not in accounts:
-            without_default.append(f"C = {row.cluster:<15} A = {row.account:<10} U = {row.user:<9}")
+            if (fallback := txn.provisional_account) and fallback in accounts:
+                txn.put(user.with_(default_accounts=user.default_accounts | {row.cluster: fallback}))
+            else:
+                without_default.append(f"C = {row.cluster:<15} A = {row.account:<10} U = {row.user:<9}")
     return list_reply(without_default, Errno.ESLURM_NO_REMOVE_DEFAULT_ACCOUNT) if without_default else None
 
 

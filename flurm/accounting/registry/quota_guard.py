@@ -7,7 +7,7 @@ an association or a user, or move an account. The check therefore looks at a req
 from __future__ import annotations
 
 from flurm.accounting.registry.transaction import access_denied_error
-from flurm.core.policy.quotas import quota_in, quotas_by_user
+from flurm.core.policy.quotas import DEFAULT_ACCOUNT, quota_in, quotas_by_user
 from flurm.core.records.registry import Association, Registry
 
 
@@ -20,6 +20,8 @@ def check_quotas_kept(before: Registry, after: Registry) -> None:
         quota = quota_in(old) if old else {}
         if row.deleted:  # Another association of the user may hold the same quota.
             is_kept = quota.items() <= remaining[row.cluster].get(row.user, {}).items()
+        elif old is None and row.account == DEFAULT_ACCOUNT and quota_in(row):  # It came along from the last account.
+            is_kept = quota_in(row) == quotas_by_user(before, row.cluster).get(row.user)
         else:
             is_kept = quota_in(row) == quota
         if not is_kept:

@@ -30,6 +30,7 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import proposals
 from flurm.controller.peers import PeerError, Responder
 from flurm.core import commands
+from flurm.core.compat import capabilities
 from flurm.core.effects import Done
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, Row
@@ -106,6 +107,11 @@ class EmbeddedBackend(AccountingBackend):
     def marks_coordinator_limits(self) -> bool:
         """Whether associations record the limits that coordinators set, as the controllers' own do."""
         return True
+
+    @property
+    def moves_jobs_from_default(self) -> bool:
+        """Whether all controllers let the jobs and usage of a user who leaves the account `default` follow them."""
+        return capabilities.supports_leaving_default(self._env.published.cluster)
 
     def registry(self) -> Registry:
         """Return the users, accounts, associations and QOS from the replicated cluster state."""

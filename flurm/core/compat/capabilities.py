@@ -4,3 +4,10 @@ During a rolling upgrade, controllers of the previous release cannot decode or e
 bridge, the scheduler and the actors ask these predicates before they use one. Rules of the state machine never do: they
 are replaced as a whole (`flurm.core.compat.dispatch`). What `versions.OLDEST_LIVE_VERSION` has needs no predicate.
 """
+
+from flurm.core.records.cluster import Cluster
+
+
+def supports_leaving_default(cluster: Cluster) -> bool:
+    """Return whether the jobs and usage of a user who leaves the account `default` move to the new one."""
+    return cluster.machine_version >= 9

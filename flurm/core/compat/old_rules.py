@@ -30,6 +30,7 @@ from flurm.core.jobs import (
     expedite,
     fair_sharing,
     interactive,
+    leaving_default,
     lifecycle,
     plans,
     qos_lists,
@@ -247,6 +248,8 @@ VERSION_7 = rule_table(
 
 VERSION_8 = rule_table(
     replace(registration.min_tmp_disk_percent, v8.min_tmp_disk_percent),
+    replace(leaving_default.move_usage_and_jobs, v8.move_usage_and_jobs),
+    replace(leaving_default.in_present_account, v8.in_present_account),
 )
 
 OLD_RULES = {

@@ -1,9 +1,23 @@
 """The rules of machine version 8 that version 9 changed."""
 
+from collections.abc import Sequence
+
 from flurm.core.commands import RegisterNode
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import JobSpec
+from flurm.core.records.registry import Row
 
 
 def min_tmp_disk_percent(cluster: Cluster, command: RegisterNode) -> float:
     """Require all of the configured TmpDisk, also without a slurm.conf."""
     return 100
+
+
+def move_usage_and_jobs(cluster: Cluster, rows: Sequence[Row], now_s: int) -> Cluster:
+    """Leave the usage and the jobs of a user who is removed from `default` with that account."""
+    return cluster
+
+
+def in_present_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """Requeue a job in `default` even if its user has left that account."""
+    return spec

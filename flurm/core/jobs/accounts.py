@@ -5,7 +5,7 @@ from functools import cache, partial
 from flurm.core.commands import AccountingAcked, ChangeRegistry
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
-from flurm.core.jobs import qos_lists
+from flurm.core.jobs import leaving_default, qos_lists
 from flurm.core.jobs.implicit_time_limit import refresh_pending_jobs
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.policy import quotas, usage
@@ -86,7 +86,8 @@ def fill_missing_defaults(cluster: Cluster, now_s: int) -> Cluster:
 
 
 def with_late_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Fill in the account defaults of a requeued job that ended before its association was known."""
+    """Fill in the account defaults of a requeued job that ended before its association was known or changed."""
+    spec = leaving_default.in_present_account(cluster, spec)
     return with_account_defaults(cluster, spec) if _lacks_defaults(cluster, spec) else spec
 
 
@@ -188,7 +189,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
         cluster = invalidate_plans(cluster)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.base_version + 1)
     field = "copied_registry" if cluster.accounting.backend == "daemon" else "own_registry"
-    cluster = usage.drop_removed_usage(cluster.with_(**{field: registry}), cluster.registry, command.rows)
+    changed = leaving_default.move_usage_and_jobs(cluster.with_(**{field: registry}), command.rows, command.now_s)
+    cluster = usage.drop_removed_usage(changed, cluster.registry, command.rows)
     if any(isinstance(row, Association) for row in command.rows):
         cluster = fill_missing_defaults(cluster, command.now_s)
     if modifies_rows and any(isinstance(row, Qos) for row in command.rows):

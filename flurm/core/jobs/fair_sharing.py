@@ -37,13 +37,17 @@ def with_user(cluster: Cluster, uid: int, login: str | None) -> Cluster:
     name, user = ascii_lower(cluster.settings.cluster_name), find_submitter(cluster, uid, login)
     if name not in cluster.registry.sites or (user is not None and name in user.default_accounts):
         return cluster
-    registry, user = cluster.registry, user or User(ascii_lower(login or str(uid)), uid)
+    user = user or User(ascii_lower(login or str(uid)), uid)
+    return _store(cluster, in_default_account(cluster.registry, name, user))
+
+
+def in_default_account(registry: Registry, cluster_name: str, user: User) -> Registry:
+    """Return the registry with a user in the account `default`, which also becomes the user's default."""
     if not registry.has(Account(DEFAULT_ACCOUNT)):
         registry = registry.with_rows([Account(DEFAULT_ACCOUNT, "users without another account", DEFAULT_ACCOUNT)])
-    registry = _with_association(registry, Association(name, DEFAULT_ACCOUNT, parent=ROOT))
-    registry = _with_association(registry, Association(name, DEFAULT_ACCOUNT, user.name))
-    user = user.with_(default_accounts=user.default_accounts | {name: DEFAULT_ACCOUNT})
-    return _store(cluster, registry.with_rows([user]))
+    registry = _with_association(registry, Association(cluster_name, DEFAULT_ACCOUNT, parent=ROOT))
+    registry = _with_association(registry, Association(cluster_name, DEFAULT_ACCOUNT, user.name))
+    return registry.with_rows([user.with_(default_accounts=user.default_accounts | {cluster_name: DEFAULT_ACCOUNT})])
 
 
 @versioned

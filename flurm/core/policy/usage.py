@@ -137,21 +137,28 @@ def drop_removed_usage(cluster: Cluster, before: Registry, rows: Sequence[Row]) 
 
     They start from zero if they are added again. An association's usage moves to its nearest remaining account.
     """
-    cluster_name, table, qos_usage = ascii_lower(cluster.settings.cluster_name), cluster.usage, cluster.qos_usage
+    cluster_name, qos_usage = ascii_lower(cluster.settings.cluster_name), cluster.qos_usage
     associations = [row for row in rows if isinstance(row, Association) and row.cluster == cluster_name]
     qos_rows = [row for row in rows if isinstance(row, Qos)]
     for removed in _removed_rows(before.associations, associations):
-        if (used := table.get(removed.id)) is not None:
+        if removed.id in cluster.usage:
             ancestors = (cluster.registry.association(cluster_name, item.account) for item in before.lineage(removed))
-            table = table.delete(removed.id)
-            if parent := next(filter(None, ancestors), None):
-                parent_used = table.get(parent.id, {})
-                table = table.set(
-                    parent.id, parent_used | {key: parent_used.get(key, 0.0) + n for key, n in used.items()}
-                )
+            parent = next(filter(None, ancestors), None)
+            cluster = move_usage(cluster, removed.id, parent.id if parent else None)
     for qos in _removed_rows(before.qos, qos_rows):
         qos_usage = qos_usage.delete(qos.id) if qos.id in qos_usage else qos_usage
-    return cluster.with_(usage=table, qos_usage=qos_usage)
+    return cluster.with_(qos_usage=qos_usage)
+
+
+def move_usage(cluster: Cluster, source_id: int, target_id: int | None) -> Cluster:
+    """Take all usage from one association, and add it to another one if that is given."""
+    if (used := cluster.usage.get(source_id)) is None:
+        return cluster
+    table = cluster.usage.delete(source_id)
+    if target_id is not None:
+        before = table.get(target_id, {})
+        table = table.set(target_id, before | {key: before.get(key, 0.0) + n for key, n in used.items()})
+    return cluster.with_(usage=table)
 
 
 def _removed_rows[UsageRow: (Association, Qos)](before: Map[str, UsageRow], rows: list[UsageRow]) -> list[UsageRow]:

@@ -2,6 +2,7 @@
 
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.store import AccountingStore
+from flurm.core.compat import capabilities
 from tests.support.accounting.harness import AccountingHarness
 from tests.support.core.shared_lab import SharedLab
 
@@ -16,3 +17,7 @@ class AccountingLab(SharedLab, AccountingHarness):
     @property
     def marks_coordinator_limits(self):
         return True
+
+    @property
+    def moves_jobs_from_default(self):
+        return capabilities.supports_leaving_default(self.cluster)

@@ -22,6 +22,7 @@ def lab(tmp_path):
     for uid in (ALICE, BOB, CAROL):
         lab.kill(lab.sbatch(uid), uid)
     lab.add("vision", "alice", "bob")
+    lab.add("default", "alice", "bob")
     lab.add("video", parent="vision")
     lab.add("clips", parent="video")
     lab.add_coordinator("vision", "alice")
@@ -98,10 +99,9 @@ def test_she_cannot_change_a_quota(lab, target, row, gpus):
             Dbd.DBD_MODIFY_ASSOCS,
             w.DbdModifyAssocs(cond("clips"), w.DbAssocMembers(parent_acct="vision")),
         ),
-        ("user ben", Dbd.DBD_REMOVE_ASSOCS, cond("vision", "ben")),
         ("user ben", Dbd.DBD_REMOVE_USERS, user_filter("ben")),
     ],
-    ids=["account", "its parent", "move", "last association", "user"],
+    ids=["account", "its parent", "move", "user"],
 )
 def test_she_cannot_remove_what_holds_a_quota(lab, target, msg_type, record):
     lab.add("vision", "ben")
@@ -110,7 +110,7 @@ def test_she_cannot_remove_what_holds_a_quota(lab, target, msg_type, record):
 
 
 def test_she_can_remove_a_user_whose_quota_remains(lab):
-    lab.add("video", "bob")
+    lab.add("video", "bob", as_uid=ALICE)
     lab.set_quota("user bob", gpus=2)
     commit(lab, ALICE, Dbd.DBD_REMOVE_ASSOCS, cond("video", "bob"))
     assert (lab.registry().association("cluster", "video", "bob"), count_started(lab, BOB, "default")) == (None, 2)
@@ -146,7 +146,7 @@ def test_unsetting_a_users_quota_keeps_her_limit(lab):
     [(ALICE, "default", False), (ALICE, "video", True), (BOB, "default", True), (ROOT, "default", True)],
 )
 def test_she_moves_another_users_job_only_among_her_accounts(lab, uid, account, is_moved):
-    lab.add("video", "bob")
+    lab.add("video", "bob", as_uid=ALICE)
     job_id = lab.sbatch(BOB, account="vision")
     reply = lab.send(MessageType.REQUEST_UPDATE_JOB, w.JobDescription(job_id_str=str(job_id), account=account), uid)
     assert lab.job(job_id).spec.account == (account if is_moved else "vision")
