@@ -92,7 +92,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         for account, usage in _sort_by_cpus(accounts)
         for line in ((account, None, usage), *((account, *item) for item in _sort_by_cpus(users[account])))
     ]
-    shares = list(_share_rows(page))
+    shares = [] if page.viewer.uid == authorization.ANONYMOUS_UID else list(_share_rows(page))
     hides_jobs = authorization.is_hidden_from_caller(context, PrivateData.JOBS)
     return {
         "report": page.gathered.get("report"),
