@@ -102,6 +102,7 @@ class AccountChanges:
         self._check_allowed()
         is_free = not (_find(pwd.getpwuid, order.uid) or _find(grp.getgrgid, order.uid))
         uid = ("--uid", str(order.uid)) if is_free and order.uid < RESERVED_UIDS.start else ()
+        self._check_home(order.name, order.uid if uid else None)
         record.is_created = True  # A crash after `useradd` must not turn the account into an adopted one.
         self._save()
         try:
@@ -115,6 +116,17 @@ class AccountChanges:
             raise AccountError("useradd succeeded, but the name service does not know the account yet")
         log.info("created an account", user=order.name, uid=entry.pw_uid)
         return entry
+
+    def _check_home(self, name: str, uid: int | None) -> None:
+        """Refuse a home that is already there, unless it belongs to `uid`. `useradd` would take it as it is."""
+        defaults = dict(line.partition("=")[::2] for line in self._run("useradd", "--defaults").splitlines())
+        home = Path(defaults.get("HOME") or "/home", name)
+        if not home.exists(follow_symlinks=False):
+            return
+        if (owner := home.stat(follow_symlinks=home.exists()).st_uid) != uid:
+            raise AccountError(
+                f"{home} exists and belongs to uid {owner}; move it away, or create the account with `useradd` yourself"
+            )
 
     def _remove(self, order: AccountOrder, record: AccountRecord, entry: pwd.struct_passwd | None) -> None:
         if entry is None or not is_ordinary_uid(entry.pw_uid):

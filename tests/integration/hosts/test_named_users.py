@@ -149,6 +149,16 @@ def test_name_never_maps_to_a_system_account(lab):
         assert "is a system account" in lab.one.run(f"flurm users add {name}").stderr
 
 
+def test_leftover_home_of_another_uid_is_not_given_to_a_new_user(lab):
+    home = lab.node1.check("useradd --create-home --uid 1700 frank; echo ~frank; userdel frank").strip()
+    result = lab.one.run("flurm users add frank")
+    assert f"{home} exists and belongs to uid 1700" in result.stdout + result.stderr
+    assert lab.node1.run("id frank").exit
+    lab.node1.check(f"mv {home} {home}.old")
+    lab.one.check("flurm users add frank")
+    assert lab.node1.check(f"stat -c %U {home}") == "frank\n"
+
+
 def test_leader_without_the_account_serves_her_as_before(lab):
     lab.one.check("flurm config set ScronParameters=enable notify_allow=slack")
     wait_for(lab.node1, "alice", "flurm scrontab -l 2>&1", "no crontab")
