@@ -3,7 +3,8 @@
 import os
 import pwd
 
-SLURM_USER_LINE = "SlurmUser=64030\n"
+SLURM_UID = 64030
+SLURM_USER_LINE = f"SlurmUser={SLURM_UID}\n"
 """For the slurm.conf of an in-memory cluster.
 
 Without it, the user who runs the tests is the cluster's administrator, and may have the UID of a test's Alice or Bob.

@@ -20,9 +20,15 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import JobCondFlag
 from protocol.versions import NEWEST
 from tests.support.core.world import World
+from tests.support.identities import SLURM_UID
 
 UIDS = {"root": 0, "ann": 71001, "ben": 71002}
 ANN, BEN = UIDS["ann"], UIDS["ben"]
+
+
+def _uid_of(name):
+    """Resolve a name or a number. If SlurmUser were unknown, whoever runs the tests would be the administrator."""
+    return int(name) if name.isdecimal() else UIDS.get(name)
 
 
 class AccountingHarness(World, AccountingBackend):
@@ -31,7 +37,7 @@ class AccountingHarness(World, AccountingBackend):
     config = None
 
     def __init__(self, directory, **slurm):
-        self.config = Config(slurm=slurm)
+        self.config = Config(slurm=slurm, slurm_user=str(SLURM_UID))
         AccountingBackend.__init__(self, AccountingStore(directory, cluster="cluster"))
         World.__init__(self)
 
@@ -64,7 +70,7 @@ class AccountingHarness(World, AccountingBackend):
         def request(msg_type=Dbd.DBD_FINI, record=None):
             """Send one request (by default a commit) and return the reply. Raise an exception on an error reply."""
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("flurm.slurm.name_service.uid_of", UIDS.get)
+                patch.setattr("flurm.slurm.name_service.uid_of", _uid_of)
                 reply_type, body = handle_request(
                     msg_type, w.DbdFini(commit=1) if msg_type == Dbd.DBD_FINI else record, session
                 )
