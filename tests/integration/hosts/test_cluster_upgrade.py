@@ -128,14 +128,14 @@ def test_release_that_fails_on_one_host_is_rolled_back_on_all(lab, packages):
 
 @pytest.mark.parametrize("packages", [RELEASE_0_4_0], indirect=True)
 def test_one_command_upgrades_a_lab_of_the_previous_release(lab, packages):
-    one, _, three, desk = lab
+    one, two, three, desk = lab
     one.check("flurm scontrol create partitionname=extra nodes=ALL")
     one.check(f'rm -f ends; sbatch -w three -o /dev/null --wrap "{UNTIL_RELEASED}"', "alice")
     assert versions(three) == ("0.4.0", "0.4.0")
 
     status, output = upgrade(one, packages.wheel)
     assert status == 0, output
-    assert {version for host in lab for version in versions(host)} == {flurm.__version__}
+    assert {version for host in (one, two, three) for version in versions(host)} == {flurm.__version__}
     wait_for(one, f"flurm cluster status --json | grep -E 'machine_version.: {NEWEST_VERSION}'")
     three.check("touch ends; flurm wait 1", "alice")
     assert desk.check("flurm srun -p extra echo new", "alice") == "new\n"

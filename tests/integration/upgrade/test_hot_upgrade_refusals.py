@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
 import pytest
 
 from flurm import nesting
@@ -66,6 +69,7 @@ def test_only_the_previous_release_accepts_the_current_code(tmp_path_factory, co
     build_release(new, "flurm", "9.0", PACKAGES)
     with Daemons(command_prefix=pythonpath_prefix(old)) as cluster:
         assert cluster.evaluate("__import__('flurm').__file__").startswith(str(old))
-        result = cluster.run("upgrade", "--dry-run", str(new))
+        command = [*pythonpath_prefix(old), sys.executable, "-m", "flurm.cli.main", "upgrade", "--dry-run", new]
+        result = subprocess.run([*command, "--config", cluster.config], capture_output=True, text=True, check=False)
         assert (result.returncode, text in result.stdout + result.stderr) == (exit_status, True), result
         assert_job_completes(cluster)

@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import shlex
 import signal
 from pathlib import Path
 
@@ -55,8 +56,12 @@ class UpgradingCluster(HaCluster):
             self.start(name)
             self.wait_until(f"{name} serves", lambda: self.is_serving(name))
 
+    def transfer_command(self, name, through):
+        program = f"{shlex.join(self.command_prefix(through))} {BIN_DIR}/flurm"
+        return f"{program} cluster transfer-leadership {name} --config {self.config_path(through)}"
+
     def make_leader(self, name):
-        transfer = f"{BIN_DIR}/flurm cluster transfer-leadership {name} --config {self.config_path(name)}"
+        transfer = self.transfer_command(name, name)
         self.wait_until(f"{name} leads", lambda: self.sandbox.run(transfer) and self.wait_for_leader() == name)
 
     def submit(self, options="", gate_path="/", exit_code=0):
@@ -153,7 +158,7 @@ def test_controller_refuses_clients_beside_older_ones_and_serves_once_a_majority
         cluster.start("c1")
         status = f"{BIN_DIR}/flurm status --config {cluster.config_path('c1')}"
         cluster.wait_until("c1 says why", lambda: versions.OLD_PEERS_ADVICE in cluster.sandbox.run(status).stdout)
-        cluster.command(f"{BIN_DIR}/flurm cluster transfer-leadership c1 --config {cluster.config_path('c2')} || true")
+        cluster.command(f"{cluster.transfer_command('c1', 'c2')} || true")
         cluster.wait_until("c1 logs why", lambda: versions.OLD_PEERS_ADVICE in cluster.logs())
         cluster.wait_for_leader(("c2", "c3"), other_than="c1")
         cluster.run_short_jobs()

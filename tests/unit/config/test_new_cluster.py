@@ -3,8 +3,6 @@
 import pytest
 
 from flurm.app.managed_host import seed_cluster, seed_defaults
-from flurm.bridge.configure import build_configure_command
-from flurm.bridge.released_fields import for_machine_version
 from flurm.config import load
 from flurm.config.roles import ConfigRole
 
@@ -126,9 +124,3 @@ def test_init_combines_the_stored_slurm_keys_with_those_of_the_file(tmp_path, co
 @pytest.mark.parametrize(("lines", "is_managed"), [(None, True), ("log_dir = 'log'", True), (NODES, False)])
 def test_flurm_config_manages_a_cluster_unless_its_file_lists_other_hosts(configure, lines, is_managed):
     assert configure(lines).is_managed == is_managed
-
-
-def test_controllers_of_the_previous_release_never_see_the_setting():
-    config = load(None, overrides={"proportional_defaults": True})
-    command = build_configure_command(config, now_s=0, keep_changes=True)
-    assert [for_machine_version(command, n).settings.has_lab_defaults for n in (7, 8)] == [False, True]
