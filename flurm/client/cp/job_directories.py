@@ -68,7 +68,7 @@ class JobDirectory:
     ) -> None:
         """Find the nodes that the job has run on, or use only `node`. Raises CommandError or RpcError."""
         self._name, self._work_dir = jobs.format_job_id(job), job.work_dir or "/"
-        self._submit_s, self._ahead, self.marker = job.submit_time, ahead, new_marker()
+        self._ahead, self.marker = ahead, new_marker()
         if job.user_id != controller.uid and controller.uid != 0:
             raise CommandError(f"job {self._name} belongs to another user")
         if not job.batch_flag:
@@ -123,7 +123,6 @@ class JobDirectory:
                 f"copying from {first.node}; use --node for the separate files on {hostlist.fold_sorted(others)}"
             )
         origin = Origin(
-            submit_s=self._submit_s,
             load_originals=cache(lambda: guard.manifests.read(first) if self.has_snapshot else {}),
             locate=lambda entry: entry.partition("/")[2] if path == "." else posixpath.join(source.directory, entry),
             named_path=source.pattern,

@@ -1,16 +1,12 @@
 """The decision whether a job's file may replace a local one.
 
-It compares three versions: the job's, the local one, and the original in the job's snapshot.
-
-    the job's file   the local file                                   result
-    the original     any                                              kept
-    changed or new   the original, the same, or an unedited fetch     replaced
-    new              never fetched, and empty or older than the job   replaced
-    changed or new   any other                                        kept as a conflict, or replaced with --force
+Without --force, `flurm cp` replaces only a file that it could bring back. It compares three versions: the job's, the
+local one, and the original in the job's snapshot. `ACTIONS` is the table in the manual.
 """
 
 from __future__ import annotations
 
+import enum
 import hashlib
 import os
 import stat
@@ -20,15 +16,44 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.cp.fetched_files import FetchedFiles, stamp_of
-from flurm.client.cp.originals import Originals, OriginalsReader, Version
+from flurm.client.cp.originals import Original, Originals, OriginalsReader, Version
 from flurm.util.file_copy.pages import FAILED, KEPT, Entry
 from protocol.code_snapshots import CHUNK_BYTES
+
+
+class Theirs(enum.Enum):
+    """What the job has done to its file."""
+
+    UNCHANGED = "Unchanged from the snapshot"
+    CHANGED = "Changed or new"
+
+
+class Ours(enum.Enum):
+    """Whether the local file could be brought back after it has been replaced."""
+
+    RECOVERABLE = "Empty, equal, as in the snapshot, or as you fetched it"
+    UNIQUE = "Any other"
+
+
+class Action(enum.Enum):
+    """What happens to the local file."""
+
+    KEEP = "Yours stays, even with `--force`. The command names it if it differs."
+    REPLACE = "It is replaced."
+    CONFLICT = "Yours stays and is named, and the exit status is 1. `--force` replaces it."
+
+
+ACTIONS = {
+    (Theirs.UNCHANGED, Ours.RECOVERABLE): Action.KEEP,
+    (Theirs.UNCHANGED, Ours.UNIQUE): Action.KEEP,
+    (Theirs.CHANGED, Ours.RECOVERABLE): Action.REPLACE,
+    (Theirs.CHANGED, Ours.UNIQUE): Action.CONFLICT,
+}
 
 
 class Origin(NamedTuple):
     """Where the files of one copy come from."""
 
-    submit_s: int
     load_originals: Callable[[], Originals | None]
     """Returns the job's snapshot, which is empty if it had none, or None if it is unknown."""
     locate: Callable[[str], str]
@@ -54,29 +79,34 @@ class EditGuard:
         return None
 
     def _refuse(self, origin: Origin, entry: Entry, theirs: _File, ours: _File, key: str) -> Entry | None:
-        originals, fetched_stamp = origin.load_originals(), self._fetched.find(key)
-        original = (originals or {}).get(origin.locate(entry.path))
-        if original and original.target and "/" not in entry.path and theirs.matches(original.target.version):
-            original = original.target  # A source that is a link arrives as the file to which it leads.
-        is_unedited_fetch = fetched_stamp == stamp_of(ours.status)
-        if original and theirs.matches(original.version):
-            if ours.matches(original.version):
+        original, is_as_fetched = (
+            _find_original(origin, entry, theirs),
+            self._fetched.find(key) == stamp_of(ours.status),
+        )
+        is_original = original is not None and ours.matches(original.version)
+        is_recoverable = not ours.status.st_size or is_as_fetched or is_original or ours.equals(theirs)
+        is_unchanged = original is not None and theirs.matches(original.version)
+        if original and is_unchanged and not is_original:
+            # A later result can equal the original. And success must not pass off another file as the named one.
+            is_rewritten = is_as_fetched and original.mtime_ns not in (None, theirs.status.st_mtime_ns)
+            is_unchanged = not (is_rewritten or entry.path == origin.named_path)
+        row = Theirs.UNCHANGED if is_unchanged else Theirs.CHANGED, Ours.RECOVERABLE if is_recoverable else Ours.UNIQUE
+        match ACTIONS[row]:
+            case Action.KEEP if is_original:
                 return Entry(KEPT, entry.path)
-            if is_unedited_fetch and original.mtime_ns not in (None, theirs.status.st_mtime_ns):
-                return None  # The job has written a result that equals the original.
-            if entry.path == origin.named_path:  # Success would pass off another file as the job's.
-                return self._conflict(entry, ours, "differs")
-            return Entry(KEPT, entry.path, f"the job has not changed it, so the local {ours.path} stays")
-        if is_unedited_fetch or (original and ours.matches(original.version)) or ours.equals(theirs):
-            return None
-        is_unrelated = originals is not None and original is None and fetched_stamp is None
-        if is_unrelated and (ours.status.st_mtime < origin.submit_s or not ours.status.st_size):  # Scripts use mktemp.
-            return None
-        return self._conflict(entry, ours, "has changes of its own")
+            case Action.KEEP:
+                return Entry(KEPT, entry.path, f"the job has not changed it, so the local {ours.path} stays")
+            case Action.CONFLICT if not self._is_forced:
+                text = f"the local {ours.path} differs and may be the only copy, so it stays; --force replaces it"
+                return Entry(FAILED, entry.path, text)
+        return None
 
-    def _conflict(self, entry: Entry, ours: _File, problem: str) -> Entry | None:
-        text = f"the local {ours.path} {problem}, so it stays; --force replaces it"
-        return None if self._is_forced else Entry(FAILED, entry.path, text)
+
+def _find_original(origin: Origin, entry: Entry, theirs: _File) -> Original | None:
+    original = (origin.load_originals() or {}).get(origin.locate(entry.path))
+    if original and original.target and "/" not in entry.path and theirs.matches(original.target.version):
+        return original.target  # A source that is a link arrives as the file to which it leads.
+    return original
 
 
 class _File:

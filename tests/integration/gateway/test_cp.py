@@ -61,7 +61,7 @@ def test_download_keeps_later_edits(project):
     project.write("train.py", "edited")
     project.write("notes", "mine")
     result = project.run(f"flurm cp {job}:. .")
-    assert result.exit == 1 and "the local notes has changes of its own" in result.stderr
+    assert result.exit == 1 and "the local notes differs" in result.stderr
     assert project.check("cat train.py notes loss") == "edited\nmine\n1\n"
     project.check(f"echo 2 > ../loss; flurm cp ../loss {job}:; flurm cp {job}:loss .; flurm cp --force {job}:. .")
     assert project.check("cat train.py notes loss") == "edited\njob\n2\n"

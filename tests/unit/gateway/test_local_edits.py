@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import random
 import time
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,7 +11,7 @@ import pytest
 
 from flurm.client.cp import fetched_files, job_directories
 from flurm.client.cp.fetched_files import FetchedFiles
-from flurm.client.cp.local_edits import EditGuard
+from flurm.client.cp.local_edits import ACTIONS, EditGuard, Ours, Theirs
 from flurm.client.cp.transfer import Copier
 from flurm.util.file_copy import operations, pages
 from protocol.constants import NO_VAL
@@ -22,7 +23,7 @@ FILES = {"train.py": b"version 1", "results/loss": b"0.9"}
 
 
 class Job:
-    """A job that was submitted a minute ago from the current directory, and whose node is this host."""
+    """A job that was submitted from the current directory, and whose node is this host."""
 
     def __init__(self, tmp_path, monkeypatch):
         self.local, self.remote, self.record = tmp_path / "code", tmp_path / "job-7-abcdef", tmp_path / "state/db"
@@ -39,7 +40,6 @@ class Job:
     def fetch(self, source=".", destination=".", *, force=False):
         """Return the number of failures."""
         info = JobInfo(job_id=7, array_task_id=NO_VAL, user_id=1, batch_flag=1, work_dir=str(self.remote))
-        info.submit_time = int(time.time()) - 60
         self.notices = []
         self.copier = Copier(self.notices.append, lambda totals: None)
         with contextlib.closing(FetchedFiles(self.record, self.notices.append)) as fetched:
@@ -91,7 +91,9 @@ def test_file_that_both_have_changed_is_kept_and_named_unless_forced(job, name, 
     write_tree(job.remote, {name: "0.5" * 200, "results/z": "other"})
     destination = "results" if source == "results/*" else "."
     assert job.fetch(source, destination) == 1
-    assert job.notices[0].endswith(f"the local {name} has changes of its own, so it stays; --force replaces it")
+    assert job.notices[0].endswith(
+        f"the local {name} differs and may be the only copy, so it stays; --force replaces it"
+    )
     assert read_tree(job.local) == FILES | {name: b"0.1", "results/z": b"other"}
     assert job.fetch(source, destination, force=True) == 0 and read_tree(job.local) == read_tree(job.remote)
 
@@ -111,11 +113,34 @@ def test_edit_of_a_fetched_file_is_kept_even_if_it_is_older_than_the_job(job):
     assert job.fetch() == 1 and Path("notes").read_text() == "edited"
 
 
-@pytest.mark.parametrize(("text", "age_s"), [("of last week", 600), ("", 0), ("weights", 0)])
-def test_local_file_without_later_work_is_replaced(job, text, age_s):
+@pytest.mark.parametrize("age_s", [0, 7 * 86400])
+@pytest.mark.parametrize(("text", "result"), [("", "weights"), ("weights", "weights"), ("mine", "mine")])
+def test_file_from_no_snapshot_or_job_is_replaced_only_if_nothing_is_lost(job, text, result, age_s):
     os.utime(write_tree(job.local, {"model": text}) / "model", (time.time() - age_s,) * 2)
     write_tree(job.remote, {"model": "weights"})
-    assert job.fetch() == 0 and Path("model").read_text() == "weights"
+    assert (job.fetch(), Path("model").read_text()) == (result != "weights", result)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_no_fetch_destroys_content_that_only_this_computer_has(job, seed):
+    rng, elsewhere = random.Random(seed), {b"", *FILES.values()}
+    for step in range(40):
+        name, content = rng.choice([*FILES, "model", "results/new"]), rng.choice([b"", b"0.9", b"%03d" % step])
+        tree = rng.choice([job.local, job.remote])
+        os.utime(write_tree(tree, {name: content}) / name, (rng.uniform(0, time.time()),) * 2)
+        elsewhere |= {content} if tree == job.remote else set()
+        unique = {path: data for path, data in read_tree(job.local).items() if data not in elsewhere}
+        source, destination = rng.choice([(".", "."), ("*", "."), ("results", "."), ("train.py", name)])
+        job.fetch(source, destination)
+        assert unique.items() <= read_tree(job.local).items()
+
+
+def test_manual_has_the_table_of_the_code():
+    manual = (Path(__file__).parents[3] / "docs/user-guide/results.md").read_text()
+    for (theirs, ours), action in ACTIONS.items():
+        local = "Any" if theirs is Theirs.UNCHANGED else ours.value
+        assert f"| {theirs.value} | {local} | {action.value} |" in manual
+    assert len(ACTIONS) == len(Theirs) * len(Ours)
 
 
 @pytest.mark.parametrize("manifest", [None, "damaged"], ids=["made by 0.3.0", "damaged"])
