@@ -65,6 +65,10 @@ class GetFaultTolerance(msgspec.Struct, Request[FaultTolerance]):
     """A request for the leader's view of the controllers."""
 
 
+class MayConvertFiles(msgspec.Struct, Request[bool]):
+    """A node's question whether it may convert the files of earlier releases, to which the cluster cannot return."""
+
+
 class GetJobRuns(msgspec.Struct, Request[BatchScript]):
     """A request for the runs of a job or of an array's tasks. `flurm.slurm.run_records` decodes the reply."""
 
@@ -221,6 +225,7 @@ TO_CONTROLLER = _by_address(
         is_relayed=True),
     Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
         max_json_bytes=16 << 20),
+    Extension(MayConvertFiles, "convert", Callers.DAEMONS, "Ask whether a node may convert its stored files"),
     Extension(LocateGateways, "gateway", Callers.ANY_USER, "Get the gateways' addresses and CA"),
     Extension(GetFaultTolerance, "tolerance", Callers.ANY_USER, "Get how many controllers may fail", is_relayed=True),
     Extension(personal_credentials.IssueRequest, "code", Callers.ANY_USER, "Issue a one-time login code",

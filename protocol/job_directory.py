@@ -5,12 +5,14 @@ Standard library only.
 
 import re
 
+from flurm.util.file_copy.pages import PRIVATE_NAME
+
 MARKER_NAME = ".flurm-snapshot"
 """The file in a job directory that records which snapshot has been unpacked."""
 MANIFEST_NAME = ".flurm-manifest"
 """The snapshot's compressed manifest, which tells what the job has changed. The controllers' copy expires."""
-SUBMISSION_NAME = ".flurm-submission"
-"""The job's script, variables and options, for `flurm rerun` after the controllers have dropped them."""
+SUBMISSION_NAME = PRIVATE_NAME
+"""The entry of a copy with the job's submission (`flurm.unpacking.submission_files`). No command delivers it."""
 ORIGINALS_NAME = ".flurm-originals"
 """The versions of the files as they were put there before the job started. Those need no second copy."""
 EARLIER_NAME = ".flurm-earlier"

@@ -49,6 +49,11 @@ SPEC = Supervisor(
             "actors.flurmd.storage:StorageKeeper",
             description="holds and fetches data sets, and watches full disks",
         ),
+        Child(
+            "flurmd_conversions",
+            "actors.flurmd.conversions:Converter",
+            description="converts the files of earlier releases",
+        ),
         Child("flurmd_handler_pool", "supervisors.flurmd_handler_pool:SPEC"),
     ),
 )

@@ -21,8 +21,8 @@ from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
 from flurm.client import batch_submit
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.client.fault_tolerance import prefer_variables
 from flurm.client.hostfiles import NODE_LIST_OPTIONS
+from flurm.client.job_variables import classify_python_env, set_explicit_variables
 from flurm.client.options import Argument, ParsedOptions, UsageError
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
@@ -87,9 +87,7 @@ def build_job_description(
         raise ValueError(add_format_hint(strip_cli_prefix(error))) from None
     for unknown in check_purged_dependencies(dependencies, controller):
         log.warning("after: dependency job %s is unknown or was purged; the new job will not wait for it", unknown)
-    inherited = [item for item in job.environment if item and item.partition("=")[0] not in env]
-    job.environment = [*inherited, *(f"{name}={value}" for name, value in env.items())]
-    prefer_variables(job, env)
+    set_explicit_variables(job, env, classify_python_env(env))
     if sys.getfilesystemencoding() != "utf-8":
         _restore_os_bytes(job)
     return job

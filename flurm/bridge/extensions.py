@@ -21,6 +21,7 @@ from flurm.bridge.handler_results import Action, RpcResponse
 from flurm.bridge.jobs import copies, retained_jobs, run_history
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
+from flurm.core.compat.capabilities import supports_file_conversions
 from protocol import extensions, job_copies
 from protocol.constants import MessageType
 from protocol.data_sets import DataRequest, ListFullDisks, StorageRequest
@@ -64,6 +65,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     DataRequest: data_sets.handle_request,
     ListFullDisks: data_sets.list_full_disks,
     StorageRequest: data_sets.handle_node_request,
+    extensions.MayConvertFiles: lambda _, context: extensions.encode_reply(supports_file_conversions(context.cluster)),
     extensions.LocateGateways: gateway_location.handle_request,
     extensions.GetFaultTolerance: fault_tolerance.handle_request,
     IssueRequest: personal_credentials.issue_code,

@@ -17,7 +17,7 @@ from flurm.cli.jobs import job_hints
 from flurm.client import batch_submit, job_monitor, jobs
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
-from flurm.client.fault_tolerance import prefer_variables
+from flurm.client.job_variables import set_explicit_variables
 from flurm.client.main import run
 from flurm.client.options import Option, ParsedOptions, UsageError, flag, parse, recent, with_arg
 from flurm.client.sbatch.directives import split_hetjob_script
@@ -26,6 +26,7 @@ from flurm.client.text_files import require_utf8, to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.client.version_negotiation import NegotiatingClient
 from protocol import fault_tolerance
+from protocol.job_variables import ExplicitNames
 from protocol.messages import JobDescription, JobInfo
 
 PASSTHROUGH_SETTINGS = {
@@ -195,13 +196,12 @@ def build_script_job(
     script: Script, options: ParsedOptions, args: Sequence[str], controller: ControllerClient
 ) -> JobDescription:
     """Build the description of a job that runs a script, with the options that were parsed from `args`."""
+    names = name_variables(options)
     options, variables = split_variables(options)
     submit_line = f"{click.get_current_context().command_path} {shlex.join(args)}"
     job = batch_submit.build_submission(script, options, submit_line, controller, print_notice, print_notice)
     _record_origin_without_snapshot(job, controller)
-    inherited = [item for item in job.environment if item and item.partition("=")[0] not in variables]
-    job.environment = [*inherited, *(f"{name}={value}" for name, value in variables.items())]
-    prefer_variables(job, variables)
+    set_explicit_variables(job, variables, names)
     return job
 
 
@@ -210,6 +210,14 @@ def split_variables(options: ParsedOptions) -> tuple[ParsedOptions, dict[str, st
     options = [(name, value and to_slurm_value(name, value)) for name, value in options if name != "config"]
     variables = dict(_parse_variable(value or "") for name, value in options if name == "env")
     return [option for option in options if option[0] != "env"], variables
+
+
+def name_variables(options: ParsedOptions) -> ExplicitNames:
+    """Return which variables of --env have a value on the command line, and which get it from the shell."""
+    texts = ((value or "").partition("=") for name, value in options if name == "env")
+    has_value = {name: bool(equals) for name, equals, _ in texts}
+    parameters = frozenset(filter(has_value.get, has_value))
+    return ExplicitNames(parameters, frozenset(has_value) - parameters)
 
 
 def _record_origin_without_snapshot(job: JobDescription, controller: ControllerClient) -> None:

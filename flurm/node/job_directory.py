@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from flurm.node import output_records, spool
 from flurm.node.venvs.store import Store
 from flurm.portable.files import list_mount_points
-from flurm.unpacking import cache_files
+from flurm.unpacking import cache_files, submission_files
 from flurm.util.disk_space import free_bytes
 from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
@@ -151,14 +151,17 @@ def copy_files(request: dict[str, Any], block_fd: int) -> None:
     if request.get("is_read_only") and operation.get("do") not in operations.READ_ONLY:
         raise OSError(errno.EROFS, "the directory may only be read")
     (root := Path(request["path"])).stat()
+    if operation.get("is_submission") and (path := submission_files.find(root)):
+        root, operation = path.parent, operation | {"do": "read", "path": "", "pattern": path.name}
     with open(block_fd, "ab", closefd=False) as block:
         block.write(operations.encode(*operations.execute(root, operation, data, OWN_NAMES)))
 
 
 def remove_tree(request: dict[str, Any], block_fd: int) -> None:
-    """Remove a job's directory, environment and cache, as its user. A link in its place stays. Raises OSError."""
+    """Remove a job's directory and what lies beside it, as its user. A link in its place stays. Raises OSError."""
     Store(path := Path(request["path"])).remove_job()
     cache_files.remove(path)
+    submission_files.remove(path)
     if path.is_symlink() or not path.is_dir():
         return
     prefix = os.fsencode(os.path.realpath(path)) + b"/"

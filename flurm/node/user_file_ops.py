@@ -24,6 +24,7 @@ from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.node.small_files import read_small_files
 from flurm.portable.sockets import NO_SIGNAL
+from flurm.unpacking import submission_files
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import UserIdentity
@@ -45,6 +46,7 @@ _OPERATIONS: dict[str, Callable[[dict[str, Any], int], None]] = {
     "batch": partial(run_batch, {"read": read_output_chunk, "copy": copy_files}),
     "measure": measure_trees,
     "remove_all": remove_trees,
+    "move_submissions": submission_files.move_out,
     "free": write_free_bytes,
 }
 

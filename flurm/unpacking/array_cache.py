@@ -2,7 +2,7 @@
 
     header        the sizes of the next two parts, and the SHA-256 of the submission
     manifest      compressed, as the controllers store it
-    submission    the content of `SUBMISSION_NAME`
+    submission    as `submission_files` stores it
     files         their contents, in the order of the manifest
 
 The file is not synced, and its user can change it. Every part is therefore checked whenever it is read. A task that
@@ -21,17 +21,17 @@ from itertools import accumulate
 from pathlib import Path
 from typing import BinaryIO
 
-from flurm.unpacking import cache_files
+from flurm.unpacking import cache_files, submission_files
 from flurm.unpacking.filling import fill, lock_directory, write_marker
-from flurm.util.atomic_write import replace_file, temp_path_for
+from flurm.util.atomic_write import temp_path_for
 from flurm.util.disk_space import NoRoomError, room_for
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest, decode_manifest
-from protocol.job_directory import MANIFEST_NAME, SUBMISSION_NAME, UNPACKING, marker_text
+from protocol.job_directory import MANIFEST_NAME, UNPACKING, marker_text
 
 SPARE_COPIES = 4
 """The cache is saved only if the disk has room for so many copies of it, since the tasks need the space more."""
 _HEADER = struct.Struct(">II32s")
-_UNUSABLE = (OSError, NoRoomError, InvalidSnapshotError)
+_UNUSABLE = (OSError, NoRoomError, InvalidSnapshotError, ValueError)
 
 
 def save(directory: Path, digest: str, submission: bytes) -> None:
@@ -70,7 +70,7 @@ def fill_from_cache(
             if previous not in (b"", UNPACKING):
                 return previous == marker_text(digest, 0)
             fill(source, os.fsencode(directory), marker, previous, None, records_originals=records_originals)
-            replace_file(directory / SUBMISSION_NAME, source.submission, mode=0o600)
+            submission_files.save(directory, source.submission)
             write_marker(marker, marker_text(digest, 0))
             return True
     return False

@@ -27,13 +27,18 @@ _TASK_ID = re.compile("_[0-9]+")
 
 def locate(directory: Path, *, creates_parent: bool = False) -> Path:
     """Return the file for the array of a task's directory. Raises OSError, also if another user could change it."""
-    root = directory.parent / f".snapshots-{os.geteuid()}"
-    if creates_parent and not os.access(root, os.F_OK):
+    return private_sibling(directory, ".snapshots", creates=creates_parent) / _TASK_ID.sub("", directory.name)
+
+
+def private_sibling(directory: Path, stem: str, *, creates: bool) -> Path:
+    """Return a directory beside a job's that only its user can enter. Raises OSError."""
+    root = directory.parent / f"{stem}-{os.geteuid()}"
+    if creates and not os.access(root, os.F_OK):
         root.mkdir(0o700, parents=True, exist_ok=True)
     info = root.lstat()
     if info.st_uid != os.geteuid() or not stat.S_ISDIR(info.st_mode) or info.st_mode & 0o077:
         raise OSError(errno.EPERM, "it is not a private directory of the job's user", str(root))
-    return root / _TASK_ID.sub("", directory.name)
+    return root
 
 
 @contextlib.contextmanager

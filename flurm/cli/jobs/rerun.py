@@ -11,18 +11,19 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
-from flurm.client import batch_submit, fault_tolerance, job_monitor
+from flurm.client import batch_submit, fault_tolerance, job_monitor, job_variables
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids, parse_job_target
 from flurm.client.options import ParsedOptions
 from flurm.client.rerun.directories import Directories
-from flurm.client.rerun.overrides import apply_overrides, set_variables
+from flurm.client.rerun.overrides import apply_overrides
 from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sync import venv
 from flurm.client.sync.upload import SnapshotGoneError, confirm_snapshot
 from protocol import code_snapshots, venvs
 from protocol.errno import Errno
+from protocol.job_variables import replace_spank_entry
 from protocol.messages import JobDescription, JobInfo
 
 
@@ -36,8 +37,9 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
     The new job has the same code snapshot, Python environment, variables, inputs and options, but no dependencies or
     begin time. Job options override the recorded ones, and --sync replaces the code.
 
-    This works for as long as the job's directory exists. A job without a snapshot runs the files as they are now, and
-    can be submitted again for seven days on a new cluster (job_retention).
+    This works for as long as the job's directory exists. Values that the job took from your shell are kept for seven
+    days on a new cluster (job_retention), and then come from this shell. A job without a snapshot runs the files as
+    they are now, and can be submitted again only within that time.
 
     \b
     Examples:
@@ -51,11 +53,17 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
         fault_tolerance.require_support(controller, "`flurm rerun`")
         records = _fetch_finished_records(name, controller)
         directories = Directories(name, records, controller)
-        request = _rebuild_request(name, records, directories, controller)
+        submission = _find_submission(records, directories, controller)
+        request = submission.build_request(_select_tasks(name, records, directories, submission))
+        names = job_variables.read_explicit_names(request).updated(job_commands.name_variables(given))
         given, variables = job_commands.split_variables(given)
+        if expired := [each for each in submission.shell_names if each not in variables]:
+            is_remote_login = controller.is_remote_login
+            job_variables.supply_expired_variables(request, expired, names.required, is_remote_login=is_remote_login)
         options = apply_overrides(request, given)
-        set_variables(request, variables)
-        fault_tolerance.prefer_variables(request, variables)
+        job_variables.set_explicit_variables(request, variables, names)
+        # Without the entry, the supplied variables would count as explicit, because they come last.
+        request.spank_job_env = replace_spank_entry(request.spank_job_env, names)
         if "sync" in options:
             _replace_code(request, options, given, controller)
         else:
@@ -93,23 +101,26 @@ def _fetch_finished_records(name: str, controller: ControllerClient) -> list[Job
     return records
 
 
-def _rebuild_request(
-    name: str, records: list[JobInfo], directories: Directories, controller: ControllerClient
-) -> JobDescription:
-    """Return the job's description from the controllers, or else from its directory."""
+def _find_submission(records: list[JobInfo], directories: Directories, controller: ControllerClient) -> Submission:
+    """Return the job's submission from the controllers, or else from its nodes."""
     # A single task may have been updated apart from its array.
     is_single = len(records) == 1 and not records[0].array_task_str
     job_id = records and (records[0].job_id if is_single else records[0].array_job_id or records[0].job_id)
     text = fetch_submission_text(job_id, controller) if job_id else None
-    submission = Submission.parse(text) if text else directories.read_submission()
+    return Submission.parse(text) if text else directories.read_submission()
+
+
+def _select_tasks(name: str, records: list[JobInfo], directories: Directories, submission: Submission) -> list[int]:
     if records:
         tasks = {task for job in records for task in array_task_ids(job)}
     else:
-        tasks = {int(task) for item in directories.found if (task := item.job.partition("_")[2])}
+        tasks = {
+            int(task) for item in (*directories.found, *directories.copies) if (task := item.job.partition("_")[2])
+        }
     is_whole_array = name == str(records[0].array_job_id) if records else "_" not in name
     if is_whole_array and (unknown := submission.tasks - len(tasks)) > 0:
         job_commands.print_notice(f"nothing is left of {unknown} of the tasks, so they are left out")
-    return submission.build_request(sorted(tasks))
+    return sorted(tasks)
 
 
 def _provide_snapshot(request: JobDescription, directories: Directories, controller: ControllerClient) -> None:

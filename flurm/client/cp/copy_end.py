@@ -14,7 +14,7 @@ from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import CopyError
 from flurm.util.tree_copy.listing import ORIGINAL, Entry
 from flurm.util.tree_copy.restoring import read_pieces
-from protocol.job_directory import OWN_NAMES
+from protocol.job_directory import OWN_NAMES, SUBMISSION_NAME
 
 _KINDS = {
     listing.DIRECTORY: pages.DIRECTORY,
@@ -65,7 +65,8 @@ class CopyEnd:
             absolute = posixpath.join(self._root, entry.path).rstrip("/")
             path = absolute.removeprefix(prefix)
             is_selected = path != absolute and pages.is_selected(path.partition("/")[0], pattern)
-            if is_selected and not (entry.path in OWN_NAMES and path != pattern):
+            is_withheld = entry.path in OWN_NAMES and path != pattern
+            if is_selected and not is_withheld and SUBMISSION_NAME not in entry.path.split("/"):
                 yield entry._replace(path=path)
 
     def _read(self, directory: str, pattern: str) -> Iterator[Message]:

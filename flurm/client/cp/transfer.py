@@ -95,11 +95,11 @@ def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> t
     return reply, data
 
 
-def read_file(end: End, name: str, max_bytes: int) -> bytes:
+def read_file(end: End, name: str, max_bytes: int, **arguments: Any) -> bytes:
     """Return a file below an end's directory, or as much of it as there is. Raises CommandError."""
     content, cursor = b"", list[str | int]()
     while True:
-        page, data = call(end, **read_file_request(name, cursor))
+        page, data = call(end, **read_file_request(name, cursor), **arguments)
         content += data
         if page.cursor is None or not data or len(content) > max_bytes:
             return content

@@ -9,20 +9,20 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.util.file_copy.pages import is_inner_link
+from flurm.util.file_copy.pages import PRIVATE_NAME, is_inner_link
 from flurm.util.tree_copy.listing import MAX_DEPTH
 from protocol.data_sets import MAX_BYTES, MAX_FILES
 from protocol.sizes import format_size
 
 
 class LeftOut(NamedTuple):
-    """The container of all paths other than one file's name, or of none."""
+    """The container of all paths other than one file's name, or of only the files that are never delivered."""
 
     only: str = ""
 
     def __contains__(self, path: object) -> bool:
         """Return whether a path is not part of the data set."""
-        return bool(self.only) and path != self.only
+        return path != self.only if self.only else str(path).rpartition("/")[2] == PRIVATE_NAME
 
 
 class Source(NamedTuple):
@@ -37,6 +37,8 @@ class Source(NamedTuple):
 def inspect_source(text: str) -> Source:
     """Measure a file or directory. Raises CommandError."""
     path, size, files = Path(os.path.realpath(text)), 0, 0
+    if path.name == PRIVATE_NAME:
+        raise CommandError(f"{text} has the variables of a job's submitter, so it cannot be a data set")
     try:
         top = path.stat() if text else os.stat(text)  # noqa: PTH116
         is_directory = stat.S_ISDIR(top.st_mode)
@@ -59,7 +61,7 @@ def inspect_source(text: str) -> Source:
 def _sizes(directory: str, relative: str, device: int) -> Iterator[int]:
     """Yield the size of each entry below a directory. Raises CommandError or OSError."""
     with os.scandir(directory) as found:
-        entries = list(found)
+        entries = [entry for entry in found if entry.name != PRIVATE_NAME]
     for entry in entries:
         status, path = entry.stat(follow_symlinks=False), f"{relative}/{entry.name}"
         if stat.S_ISLNK(status.st_mode):

@@ -33,7 +33,7 @@ from flurm.util.tree_copy.calls import CopyError
 from flurm.util.tree_copy.restoring import restore_tree
 from protocol.fault_tolerance import reported_inputs
 from protocol.hostlist import expand
-from protocol.job_directory import MARKER_NAME, OWN_NAMES, digest_in_marker, run_in_marker
+from protocol.job_directory import MARKER_NAME, OWN_NAMES, SUBMISSION_NAME, digest_in_marker, run_in_marker
 from protocol.job_inputs import JobPath
 
 WriteSnapshot = Callable[[str, Path, set[str]], None]
@@ -59,7 +59,8 @@ class _Elsewhere(NamedTuple):
     path: str
 
     def __contains__(self, other: object) -> bool:
-        return not (_is_within(str(other), self.path) or _is_within(self.path, str(other)))
+        is_related = _is_within(str(other), self.path) or _is_within(self.path, str(other))
+        return not is_related or posixpath.basename(str(other)) == SUBMISSION_NAME
 
 
 def _is_within(path: str, outer: str) -> bool:

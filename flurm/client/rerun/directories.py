@@ -10,31 +10,34 @@ import hashlib
 import os
 import posixpath
 from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property
-from itertools import islice
+from functools import cached_property, partial
+from itertools import chain, islice
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.copies import exchange_with
 from flurm.client.cp.job_directories import NodeEnd
 from flurm.client.cp.transfer import End, LocalEnd, read_file
 from flurm.client.directory_cleanup import Found, Nodes, select_named
 from flurm.client.errors import CommandError
 from flurm.client.nodes import load_nodes
+from flurm.client.rerun import stored
 from flurm.client.rerun.submission import Submission
 from flurm.client.sync.expiry import directory_of
 from flurm.client.sync.upload import store_snapshot
 from flurm.net.gateway_client import GatewayError
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
+from flurm.util.tree_copy.calls import direct
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
-from protocol.job_directory import MANIFEST_NAME, SUBMISSION_NAME
+from protocol.job_copies import directory_copy_name
+from protocol.job_directory import MANIFEST_NAME
 from protocol.messages import JobInfo
 
 MAX_DIRECTORIES = 8
 """The number of a job's directories in which each file is looked for."""
 MAX_CONCURRENT_READS = 4
-MAX_SUBMISSION_BYTES = 256 << 20
 
 
 class Directories:
@@ -48,9 +51,17 @@ class Directories:
     @cached_property
     def found(self) -> list[Found]:
         """The directories that exist on the nodes that answer."""
-        # Another user could have edited the submission in theirs, and root would then submit it.
+        return self._find(for_copies=False)
+
+    @cached_property
+    def copies(self) -> list[Found]:
+        """The copies on the nodes that answer."""
+        return [item for item in self._find(for_copies=True) if not item.directory.name.endswith("-output")]
+
+    def _find(self, *, for_copies: bool) -> list[Found]:
+        # Another user could have edited the submission of theirs, and root would then submit it.
         names = [node.name or "" for node in load_nodes(self._controller)]
-        nodes = Nodes(self._controller, names, self._controller.uid, self._problems.append)
+        nodes = Nodes(self._controller, names, self._controller.uid, self._problems.append, for_copies=for_copies)
         found = [item for item in nodes.find([self._name]) if item.exists]
         if not self._records:
             return select_named(found, self._name)
@@ -58,15 +69,13 @@ class Directories:
         return [item for item in found if item.directory.name in wanted]
 
     def read_submission(self) -> Submission:
-        """Return the submission that the job's node has kept."""
-        for end in self._ends():
+        """Return the submission that the job's node has kept, or else that in a copy."""
+        for read in chain((partial(stored.read_from_node, end) for end in self._ends()), self._copy_readers()):
             try:
-                return Submission.parse(read_file(end, SUBMISSION_NAME, MAX_SUBMISSION_BYTES))
+                return read()
             except CommandError as error:
                 self._problems.append(str(error))
-            except ValueError:
-                self._problems.append(f"{SUBMISSION_NAME} is missing or damaged on {end.node}")
-        if not (self._records or self.found or self._problems):
+        if not (self._records or self.found or self.copies or self._problems):
             raise CommandError(f"job {self._name} does not exist, or both its record and its directory are gone")
         raise self._failure("script and options (job_retention)")
 
@@ -99,6 +108,11 @@ class Directories:
     def _ends(self) -> Iterator[NodeEnd]:
         for item in islice(self.found, MAX_DIRECTORIES):
             yield NodeEnd(self._controller, item.nodes[0], item.directory.job_id, item.directory.name)
+
+    def _copy_readers(self) -> Iterator[Callable[[], Submission]]:
+        for item in islice(self.copies, MAX_DIRECTORIES):
+            name = directory_copy_name(item.directory.name, 0)
+            yield partial(stored.read_from_copy, direct(exchange_with(self._controller, item.nodes[0], name)))
 
     def _failure(self, what: str) -> CommandError:
         if any(job.user_id != self._controller.uid for job in self._records):

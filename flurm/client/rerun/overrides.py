@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from itertools import chain
 
 from flurm.client import fault_tolerance
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import expand_hostfiles
+from flurm.client.job_variables import set_variables
 from flurm.client.options import ParsedOptions
 from flurm.client.sbatch.environment import option_env
 from flurm.client.sbatch.options import collect_options, resolve_options
@@ -21,6 +22,7 @@ from flurm.client.sbatch.request import Script, build_base_description
 from protocol.code_snapshots import requested_snapshot
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag
 from protocol.fault_tolerance import SPANK_PREFIX, format_arguments, merge_values, requested_options
+from protocol.job_variables import parse_environment
 from protocol.messages.job_submit import JobDescription
 
 _FIXED_OPTIONS = ("export", "propagate", "no_sync", "clusters", "wait")
@@ -67,21 +69,11 @@ def apply_overrides(job: JobDescription, given: ParsedOptions) -> Mapping[str, s
         setattr(job, name, getattr(changed, name))
     job.bitflags = _merge_flags(job.bitflags, plain.bitflags, changed.bitflags, changes_counts=changes_counts)
     tasks = changed.num_tasks if changed.bitflags & JobFlag.NTASKS_SET else None
-    variables = option_env(options, job.name or "", tasks) | _to_dict(changed.environment)
+    variables = option_env(options, job.name or "", tasks) | parse_environment(changed.environment)
     set_variables(job, variables, removed=tuple(chain(*replaced.values())))
     _apply_paths(job, changed, options)
     _merge_flurm_options(job, given)
     return options
-
-
-def set_variables(job: JobDescription, variables: Mapping[str, str], removed: tuple[str, ...] = ()) -> None:
-    """Set variables in a job's environment, after removing those with some prefixes."""
-    kept = {name: value for name, value in _to_dict(job.environment).items() if not name.startswith(removed)}
-    job.environment = [f"{name}={value}" for name, value in {**kept, **variables}.items()]
-
-
-def _to_dict(environment: Iterable[str | None]) -> dict[str, str]:
-    return {name: value for name, _, value in (entry.partition("=") for entry in environment if entry)}
 
 
 def _earlier_gpus(job: JobDescription) -> dict[str, str | None]:

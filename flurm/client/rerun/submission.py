@@ -1,19 +1,21 @@
-"""A job's submission as `flurm.bridge.jobs.resubmission` reports it, and its copy in the job's directory."""
+"""A job's submission as `flurm.bridge.jobs.resubmission` reports it, and the form that its node keeps."""
 
 from __future__ import annotations
 
 import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.util.atomic_write import replace_file
+from flurm.unpacking import submission_files
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
-from protocol.job_directory import SUBMISSION_NAME, job_of_directory
+from protocol.job_directory import job_of_directory
+from protocol.job_variables import SHELL_NAMES_KEY
 from protocol.messages.job_info import BatchScript, JobIdRequest
 from protocol.messages.job_submit import JobDescription
 
@@ -24,6 +26,8 @@ class Submission(NamedTuple):
     description: dict[str, Any]
     tasks: int
     max_running: int
+    shell_names: Sequence[str] = ()
+    """The variables whose values have expired."""
 
     @classmethod
     def parse(cls, text: str | bytes) -> Submission:
@@ -31,7 +35,7 @@ class Submission(NamedTuple):
         try:
             fields = json.loads(text)
             JobDescription(**fields["description"])
-            return cls(*(fields[name] for name in cls._fields))
+            return cls(fields["description"], fields["tasks"], fields["max_running"], fields.get(SHELL_NAMES_KEY, ()))
         except (KeyError, TypeError) as error:
             raise ValueError(f"it is not the record of a submission: {error}") from None
 
@@ -56,13 +60,12 @@ def fetch_submission_text(job_id: int, controller: ControllerClient) -> str | No
 
 
 def keep_submission(directory: Path, controller: ControllerClient) -> bytes:
-    """Write a job's submission to its directory, where it outlasts `job_retention`. Raises OSError or RpcError.
+    """Store a job's submission beside its directory, where it outlasts `job_retention`. Raises OSError or RpcError.
 
-    Return what was written, which is nothing if the directory already had it.
+    Return what was written, which is nothing if it was stored already.
     """
-    if (path := directory / SUBMISSION_NAME).exists() and path.stat().st_size:
+    if submission_files.exists(directory):
         return b""
     job_id = int(job_of_directory(directory.name).partition("_")[0])
-    if submission := (fetch_submission_text(job_id, controller) or "").encode():
-        replace_file(path, submission, mode=0o600)  # The job's variables may hold secrets.
-    return submission
+    text = fetch_submission_text(job_id, controller)
+    return submission_files.save(directory, text.encode()) if text else b""

@@ -12,6 +12,7 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids
+from flurm.client.rerun.stored import find_submission
 from flurm.client.sweeps.metrics import MAX_VALUES, Metrics, Value, read_metrics
 from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.script import parse_sweep
@@ -99,7 +100,9 @@ def build_table(records: Iterable[wire.JobInfo], sweep: Sweep | None, metrics: M
         rows.append(TaskResult(name, state, parameters, *metrics.get(job.job_id, Metrics({}))))
     names = list(dict.fromkeys(name for row in rows for name in row.metrics))
     notes = [f"only the first {MAX_VALUES} metrics are shown"] * (len(names) > MAX_VALUES)
-    notes += ["the job's script is no longer stored, so its parameters are unknown"] * (sweep is None)
+    notes += ["the job's script is no longer stored or cannot be reached, so its parameters are unknown"] * (
+        sweep is None
+    )
     return ResultTable(sweep.names if sweep else [], names[:MAX_VALUES], rows, notes)
 
 
@@ -115,13 +118,13 @@ def fetch_results(name: str, controller: ControllerClient) -> ResultTable:
 
 def fetch_table(records: Sequence[wire.JobInfo], controller: ControllerClient) -> ResultTable:
     """Return the table for some of the records of one of the caller's jobs. Raises CommandError or RpcError."""
-    sweep = _fetch_sweep(records[0].array_job_id, controller) if records[0].array_job_id else Sweep()
+    sweep = _fetch_sweep(records, controller) if records[0].array_job_id else Sweep()
     return build_table(records, sweep, read_metrics(records, controller))
 
 
-def _fetch_sweep(job_id: int, controller: ControllerClient) -> Sweep | None:
+def _fetch_sweep(records: Sequence[wire.JobInfo], controller: ControllerClient) -> Sweep | None:
     for flags in (0, int(ShowFlag.SUBMISSION)):  # Only the submission is kept after the job has been purged.
-        request = wire.JobIdRequest(job_id=job_id, show_flags=flags)
+        request = wire.JobIdRequest(job_id=records[0].array_job_id, show_flags=flags)
         try:
             text = controller.fetch(wire.BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data or ""
         except RpcError as error:
@@ -129,4 +132,5 @@ def _fetch_sweep(job_id: int, controller: ControllerClient) -> Sweep | None:
                 raise
         else:
             return parse_sweep(json.loads(text)["description"]["script"] if flags else text)
-    return None
+    submission = find_submission(records, controller)
+    return submission and parse_sweep(submission.description.get("script") or "")

@@ -22,7 +22,7 @@ from flurm.client.errors import CommandError
 from flurm.client.sync.git import Repository, find_top
 from flurm.client.sync.ignore import FLURM_FILE, GIT_FILE, IgnoreFile, ignores, read_ignore_file
 from flurm.util.file_copy.pages import TEMP_PREFIX
-from protocol.job_directory import OWN_NAMES
+from protocol.job_directory import OWN_NAMES, SUBMISSION_NAME
 
 MAX_UNTRACKED = 20_000
 """The number of untracked entries after which git is asked, even if the walk could go on."""
@@ -85,7 +85,8 @@ class _Walk:
     def _select(self, directory: str, entry: os.DirEntry[str], rules: _Rules) -> _Candidate | None:
         name, is_directory = entry.name, entry.is_dir(follow_symlinks=False)
         is_ignored = ignores(rules.flurm_files, entry.path, is_directory)
-        if is_ignored or entry.path in self._left_out or (directory == self._root and name in OWN_NAMES):
+        is_own = name in OWN_NAMES and (directory == self._root or name == SUBMISSION_NAME)
+        if is_ignored or is_own or entry.path in self._left_out:
             return None
         if is_ignored is False:
             is_git_data = name == ".git"

@@ -182,10 +182,13 @@ def main() -> int:
     is_cacheable = is_array_task(directory) and not int(run) and INPUTS_VARIABLE not in os.environ
     try:
         with room_for(directory, 0):
+            submission = b""
+            # It comes first, so that every copy has it. The job can do without; `flurm rerun` says if it is missing.
+            with contextlib.suppress(OSError, RpcError, ValueError):
+                submission = keep_submission(Path(directory), connect())
             result = unpack(source, digest, Path(directory), int(run), open_restorer, _open_inputs())
-            with contextlib.suppress(RpcError):  # The job can do without, and `flurm rerun` says if it is missing.
-                if (submission := keep_submission(Path(directory), connect())) and is_cacheable:
-                    array_cache.save(Path(directory), digest, submission)
+            if submission and is_cacheable:
+                array_cache.save(Path(directory), digest, submission)
         print(result, flush=True)
     except NoRoomError as error:
         print(json.dumps({"path": error.path, "free_bytes": error.free, "needed_bytes": error.needed}), flush=True)

@@ -11,3 +11,8 @@ from flurm.core.records.cluster import Cluster
 def supports_leaving_default(cluster: Cluster) -> bool:
     """Return whether the jobs and usage of a user who leaves the account `default` move to the new one."""
     return cluster.machine_version >= 9
+
+
+def supports_file_conversions(cluster: Cluster) -> bool:
+    """Return whether the cluster can no longer return to release 0.4.0, which needs the nodes' files as they are."""
+    return cluster.machine_version >= 9

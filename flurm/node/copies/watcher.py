@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.portable.files import is_on_network_file_system, list_mount_points
+from flurm.unpacking import submission_files
 from flurm.util.file_copy.operations import Fields, Message, decode, encode
 from flurm.util.tree_copy import pauses
 from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, Call, CopyError, decode_reply
@@ -99,6 +100,7 @@ class Watcher:
         self._finder = pauses.PauseFinder(request["outputs"])
         self._originals: dict[str, list[int]] | None = None
         self._left_out: set[str] = set()
+        self._attached: dict[str, str] = {}
         self._digest: int | None = None
         self._copied: tuple[int | None, float] = None, 0.0
         """The digest of the tree in the holder's latest generation, and its time."""
@@ -117,6 +119,9 @@ class Watcher:
         if command["is_new_holder"]:
             self._copied = None, 0.0
         self._left_out = {names.ORIGINALS_NAME, names.EARLIER_NAME, *self._mount_points()}
+        self._attached = _find_submission(self._root)
+        if not self._attached:
+            self._left_out.add(names.SUBMISSION_NAME)
         ending, finder, everything = command["ending"], self._finder, Moment(restless=self._never_closed)
         if ending and (ending["is_clean"] or ending["is_torn"]):
             self._plan = [(everything, ending["is_clean"])]
@@ -143,7 +148,7 @@ class Watcher:
             for moment, is_whole in self._plan:
                 result = send_tree(
                     self._root, self._call, moment, left_out=self._left_out, originals=self._originals,
-                    commit=command["commit"] | {"is_whole": is_whole},
+                    commit=command["commit"] | {"is_whole": is_whole}, attached=self._attached,
                 )  # fmt: skip
         except ChangedError as error:
             self._finder.note_changed(error.path)
@@ -172,6 +177,14 @@ class Watcher:
         return [
             point.removeprefix(prefix) for point in map(os.fsdecode, list_mount_points()) if point.startswith(prefix)
         ]
+
+
+def _find_submission(root: str) -> dict[str, str]:
+    try:
+        path = submission_files.find(Path(root))
+    except OSError:  # The job's files matter more, and `flurm rerun` says if the submission is missing.
+        return {}
+    return {names.SUBMISSION_NAME: str(path)} if path else {}
 
 
 def _load_originals(root: str) -> dict[str, list[int]]:

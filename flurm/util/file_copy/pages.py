@@ -11,6 +11,8 @@ PAGE_BYTES, MAX_ENTRIES, MAX_DEPTH = 4 << 20, 1000, 100
 MAX_MESSAGE_BYTES = 2 * PAGE_BYTES
 TEMP_PREFIX = ".flurm-part-"
 """The start of the names of unfinished files, and of the marker in a destination directory."""
+PRIVATE_NAME = ".flurm-submission"
+"""The name of a file that is never copied, even if it is named. In job directories of 0.4.0, it holds secrets."""
 DIRECTORY, FILE, LINK, SKIPPED, FAILED = KINDS = "directory", "file", "link", "skipped", "failed"
 KEPT = "kept"
 """The kind of an entry that the destination has no use for. Only a reply has it."""

@@ -36,7 +36,7 @@ def list_sources(directory: Path, pattern: str) -> list[str]:
     except FileNotFoundError, NotADirectoryError:
         is_pattern = pages.has_wildcard(pattern) and directory.is_dir()
         return [name for name in _list(directory) if pages.is_selected(name, pattern)] if is_pattern else []
-    return [pattern]
+    return [] if pattern == pages.PRIVATE_NAME else [pattern]
 
 
 def list_entries(directory: Path, name: str) -> Iterator[Entry]:
@@ -77,7 +77,8 @@ def read_page(
 
 
 def _list(directory: Path) -> list[str]:
-    return sorted(name for name in os.listdir(directory) if not name.startswith(pages.TEMP_PREFIX))  # noqa: PTH208
+    names = os.listdir(directory)  # noqa: PTH208
+    return sorted(name for name in names if not name.startswith(pages.TEMP_PREFIX) and name != pages.PRIVATE_NAME)
 
 
 def _walk(root: Path, names: list[str], after: list[str], marker: str, left_out: Collection[str]) -> Iterator[Entry]:

@@ -6,7 +6,8 @@ import errno
 import json
 import os
 import stat
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from flurm.util.tree_copy.calls import BLOB_BYTES, Call, CopyError
@@ -19,6 +20,7 @@ ORIGINAL = "o"
 """A file without content in the copy, because a restore takes it from another source."""
 UNREADABLE, VANISHED = "u", "v"
 """Only `walk` yields these. `target` has the reason why an entry is unreadable."""
+_NOTHING: Mapping[str, str] = MappingProxyType({})
 
 
 class Entry(NamedTuple):
@@ -96,21 +98,26 @@ def describe(path: str, status: os.stat_result, kind: str = FILE, target: str = 
     )
 
 
-def walk(root: str, left_out: Container[str] = ()) -> Iterator[Entry]:
-    """Yield a directory and what is in it, except special files and other file systems. Raises OSError."""
-    names, top = sorted(os.listdir(root)), os.stat(root)  # noqa: PTH116, PTH208
+def walk(root: str, left_out: Container[str] = (), attached: Mapping[str, str] = _NOTHING) -> Iterator[Entry]:
+    """Yield a directory and what is in it, except special files and other file systems. Raises OSError.
+
+    `attached` has the locations of files elsewhere, by the names under which they count as part of the directory.
+    """
+    names, top = sorted({*os.listdir(root), *attached}), os.stat(root)  # noqa: PTH116, PTH208
     yield describe("", top, DIRECTORY)
-    for count, entry in enumerate(_walk(root, "", names, top.st_dev, left_out)):
+    for count, entry in enumerate(_walk(root, "", names, top.st_dev, left_out, attached)):
         if count == MAX_ENTRIES:
             raise OSError(errno.EFBIG, f"it has more than {MAX_ENTRIES:,} files", root)
         yield entry
 
 
-def _walk(root: str, prefix: str, names: list[str], device: int, left_out: Container[str]) -> Iterator[Entry]:
+def _walk(
+    root: str, prefix: str, names: list[str], device: int, left_out: Container[str], attached: Mapping[str, str]
+) -> Iterator[Entry]:
     for name in names:
         if (path := prefix + name) in left_out:
             continue
-        location, children = f"{root}/{path}", None
+        location, children = attached.get(path) or f"{root}/{path}", None
         try:
             status = os.lstat(location)
             if stat.S_ISREG(status.st_mode):
@@ -130,7 +137,7 @@ def _walk(root: str, prefix: str, names: list[str], device: int, left_out: Conta
             entry = Entry(UNREADABLE, path, target=error.strerror or "")
         yield entry
         if children:
-            yield from _walk(root, path + "/", children, device, left_out)
+            yield from _walk(root, path + "/", children, device, left_out, attached)
 
 
 def encode_page(entries: Sequence[Entry]) -> bytes:

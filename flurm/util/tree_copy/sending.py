@@ -85,16 +85,17 @@ def open_file(root: str, path: str) -> int:
 def send_tree(
     root: str, call: Call, moment: Moment = Moment(), *, left_out: Container[str] = (),  # noqa: B008
     originals: Mapping[str, Sequence[int]] | None = None, commit: Fields | None = None,
-    progress: Callable[[int], None] = lambda size: None,
+    progress: Callable[[int], None] = lambda size: None, attached: Mapping[str, str] | None = None,
 ) -> Result:  # fmt: skip
     """Make a generation of an opened copy. Raises ChangedError, CopyError or OSError.
 
     `originals` has the `Entry.version` of files that need no content while they have that version. `commit` has further
-    arguments of that operation. `progress` gets the size of each blob that the holder now has.
+    arguments of that operation. `progress` gets the size of each blob that the holder now has. `attached` is as
+    for `listing.walk`.
     """
     started_s, head = time.monotonic(), listing.read_head(call)
-    with contextlib.closing(_Sender(root, call, moment, originals or {}, progress)) as sender:
-        pairs = listing.pair_up(listing.walk(root, left_out), listing.read_entries(call, head.pages))
+    with contextlib.closing(_Sender(root, call, moment, originals or {}, progress, attached or {})) as sender:
+        pairs = listing.pair_up(listing.walk(root, left_out, attached or {}), listing.read_entries(call, head.pages))
         try:
             pages = [sender.send_page(page) for page in _paginate(sender.choose(pairs))]
             sender.send_large_files()
@@ -143,8 +144,9 @@ class _Pack:
 class _Sender:
     def __init__(
         self, root: str, call: Call, moment: Moment, originals: Mapping[str, Sequence[int]],
-        progress: Callable[[int], None],
+        progress: Callable[[int], None], attached: Mapping[str, str],
     ) -> None:  # fmt: skip
+        self._attached = attached
         self._root, self._call, self._moment, self._originals, self._progress = root, call, moment, originals, progress
         self._large_files: list[tuple[Entry, int]] = []
         self.unreadable: dict[str, str] = {}
@@ -244,9 +246,14 @@ class _Sender:
         except ChangedError, PermissionError:  # It stays in its pack.
             return None
 
+    def _open(self, path: str) -> int:
+        return (
+            open_file(*os.path.split(self._attached[path])) if path in self._attached else open_file(self._root, path)
+        )
+
     def _open_unchanged(self, entry: Entry) -> int:
         try:
-            fd = open_file(self._root, entry.path)
+            fd = self._open(entry.path)
         except OSError as error:
             if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
                 raise ChangedError(entry.path) from None
@@ -295,7 +302,7 @@ class _Sender:
     def _send_restless(self, path: str, previous: Entry | None) -> Entry | None:
         """Send a file that may change at any time, and return its entry unless it may be torn."""
         try:
-            fd = open_file(self._root, path)
+            fd = self._open(path)
         except OSError:
             return None
         try:

@@ -38,6 +38,7 @@ def cluster():
         "flurmd_gpus",
         "flurmd_copies",
         "flurmd_storage",
+        "flurmd_conversions",
     ],
 )
 def test_job_is_reported_after_crash_of_any_actor(cluster, name):

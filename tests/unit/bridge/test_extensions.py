@@ -65,6 +65,7 @@ ON_THE_WIRE = [
     (data_sets.ListData(), "data", b'{"type":"ListData","of_all_users":false}'),
     (data_sets.ListFullDisks(), "fulldisks", b""),
     (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
+    (table.MayConvertFiles(), "convert", b""),
     (table.LocateGateways(), "gateway", b""),
     (table.GetFaultTolerance(), "tolerance", b""),
     (IssueRequest(DIGEST), "code", f'{{"digest":"{DIGEST}","user":null}}'.encode()),

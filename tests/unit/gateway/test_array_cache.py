@@ -6,10 +6,11 @@ import threading
 import pytest
 
 from flurm.node.job_directory import remove_tree
-from flurm.unpacking import array_cache, cache_files
-from protocol.job_directory import MARKER_NAME, SUBMISSION_NAME, marker_text
+from flurm.unpacking import array_cache, cache_files, submission_files
+from protocol.job_directory import MARKER_NAME, marker_text
 from tests.support.code_snapshots import LocalSource, read_tree, snapshot_of, write_tree
 
+SUBMISSION = b'{"description": {"name": "submission"}, "shell_names": []}'
 FILES = {"train.py": b"print(1)", "empty": b"", "lib/large": bytes(range(256)) * 3000}
 
 
@@ -20,7 +21,7 @@ class Array:
         self._root, self._job, self.source = root, job, LocalSource(snapshot_of(root / "code", FILES))
         with cache_files.take_turn(first := self.directory(0)):
             self.source.unpack(first)
-            array_cache.save(first, self.source.digest, b"submission")
+            array_cache.save(first, self.source.digest, SUBMISSION)
         self.cache = cache_files.locate(first)
 
     def directory(self, task):
@@ -38,12 +39,13 @@ def array(tmp_path):
 def test_task_gets_the_snapshot_whatever_other_tasks_have_written(array):
     assert array.fill(1)
     for task in (0, 1):
-        write_tree(array.directory(task), {"train.py": "changed", SUBMISSION_NAME: "changed"})
+        write_tree(array.directory(task), {"train.py": "changed"})
+        submission_files.save(array.directory(task), SUBMISSION.replace(b"submission", b"changed"))
     directory = array.directory(2)
     assert array.fill(2) and read_tree(directory) == FILES
     assert (directory / MARKER_NAME).read_bytes() == marker_text(array.source.digest, 0)
-    submission = directory / SUBMISSION_NAME
-    assert (submission.read_bytes(), submission.stat().st_mode & 0o777) == (b"submission", 0o600)
+    submission = submission_files.locate(directory)
+    assert (submission.read_bytes(), submission.stat().st_mode & 0o777) == (SUBMISSION, 0o600)
 
 
 def test_filled_directory_is_not_written_again(array):
