@@ -25,6 +25,8 @@ EMPTY_SNAPSHOT = "428f0f69f43bc170cb5d0b9a2fff0bacfe532069e25f94854fc16081a4a53d
 """The digest of the snapshot without files, which no controller stores. A job with only inputs has it."""
 INPUTS_VARIABLE = "FLURM_INPUTS"
 """The variable that gives the unpacker a job's inputs, its node and its working directory, in JSON."""
+ROOTS_VARIABLE = "FLURM_SYNC_ROOTS"
+"""The variable with the paths of the directory that a job's snapshot was taken of, one on each line."""
 NO_ROOM_STATUS = 28
 """The exit status of the unpacker if a disk is full. Its stdout then has the path and the free and needed bytes."""
 UNPACK_FAILED = 125

@@ -11,6 +11,8 @@ from typing import NamedTuple, Protocol
 NAME_PATTERN = "[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}"
 NAME_RULE = "a name has up to 64 letters, digits, dots, dashes and underscores, and starts with no dot or dash"
 MAX_INPUTS, MAX_PATH_CHARS = 32, 1024
+VERSIONS_PREFIX, IDS_PREFIX = "_FLURM_VERSIONS=", "_FLURM_VERSION_IDS="
+"""The starts of the `spank_job_env` entries with the data sets of the job that is being submitted again."""
 
 
 class DataRef(NamedTuple):
@@ -72,6 +74,23 @@ def parse_data_option(value: object) -> tuple[DataRef, ...]:
 def parse_from_option(value: object) -> tuple[JobPath, ...]:
     """Parse the value of --from. Only a comma before another `JOB:` separates two. Raises ValueError."""
     return tuple(map(parse_job_path, re.split(r",(?=[0-9_]+:)", str(value))))
+
+
+def pinned_versions(spank_job_env: Iterable[str | None]) -> dict[DataRef, str]:
+    """Return the versions that an earlier job had, with their IDs. Release 0.4.0 recorded none. Raises ValueError."""
+    values = dict(entry.partition("=")[::2] for entry in spank_job_env if entry)
+    if not (names := values.get(VERSIONS_PREFIX[:-1])):
+        return {}
+    refs, ids = parse_data_option(names), values.get(IDS_PREFIX[:-1], "").split(",")
+    return dict(zip(refs, [*ids, *[""] * len(refs)], strict=False))
+
+
+def describe_lost_version(ref: DataRef) -> str:
+    """Say why a job cannot be submitted again."""
+    return (
+        f"the job had the data set {ref}, which has been removed or is no longer shared; "
+        f"to use other data, rerun it with --data {ref.name}@VERSION (see `flurm data list`)"
+    )
 
 
 def input_paths(data: Sequence[DataRef], files: Sequence[JobPath]) -> list[str]:

@@ -171,9 +171,10 @@ def attach_project(
     controller: ControllerClient, log: Callable[[str], object], warn: Callable[[str], object],
 ) -> None:  # fmt: skip
     """Give a job a snapshot of a directory, with its commit and Python environment. Raises CommandError or RpcError."""
-    from flurm.client.sync import origin, upload, venv
+    from flurm.client.sync import origin, roots, upload, venv
 
     tree = upload.attach_snapshot(job, directory, options, controller, log, warn, _input_paths(job))
+    roots.record_roots(job, tree.root)
     origin.record_origin(job, tree.root, is_snapshot=True)
     venv.attach_venv(job, tree, given)
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from flurm.node import job_directory
+from flurm.node import job_directory, snapshot_paths
 from flurm.node.event_loop import wait_readable
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.node.venvs.activation import activated_variables
@@ -121,12 +121,13 @@ def _prepare(plan: StepPlan) -> dict[str, str] | None:
         Path(code["directory"]), code["digest"], records_originals="nodes" in code, limits=(MAX_FILES, MAX_BYTES)
     ):
         return None
+    environment = snapshot_paths.redirect(plan, plan["environment"])
     if "venv" not in code:
-        return plan["environment"]
+        return environment
     from flurm.node.venvs.build import build_without_uv
 
-    is_built = build_without_uv(code, plan["node"], plan["environment"])
-    return activated_variables(plan, plan["environment"]) if is_built else None
+    is_built = build_without_uv(code, plan["node"], environment)
+    return activated_variables(plan, environment) if is_built else None
 
 
 def _send(connection: socket.socket, message: object) -> None:

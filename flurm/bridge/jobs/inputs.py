@@ -5,7 +5,7 @@ The leader knows nothing about a purged job. The client checks such a source, an
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from flurm.bridge.context import Context
 from flurm.bridge.data_sets import refuse_if_unsupported
@@ -18,19 +18,26 @@ from flurm.core.records.jobs import Dependency, JobSpec
 from flurm.core.records.storage import JobInput
 from flurm.core.storage import data_sets
 from protocol.fault_tolerance import OptionValues
-from protocol.job_inputs import DataRef, JobPath, choose_version, input_paths, parse_data_option
+from protocol.job_inputs import (
+    IDS_PREFIX,
+    VERSIONS_PREFIX,
+    DataRef,
+    JobPath,
+    choose_version,
+    describe_lost_version,
+    input_paths,
+    pinned_versions,
+)
 from protocol.messages import JobDescription
-
-_VERSIONS_PREFIX = "_FLURM_VERSIONS="
-"""The start of the `spank_job_env` entry with the versions of the data sets of the job that is being retried."""
 
 
 def with_same_versions(spec: JobSpec) -> JobSpec:
     """Return the spec with which a job is submitted again, so that it gets the same versions of its data sets."""
-    if not (versions := [item.source for item in spec.inputs if item.data_id]):
+    if not (versions := {item.source: item.data_id for item in spec.inputs if item.data_id}):
         return spec
-    others = (entry for entry in spec.spank_environment if not entry.startswith(_VERSIONS_PREFIX))
-    return spec.with_(spank_environment=(*others, _VERSIONS_PREFIX + ",".join(versions)))
+    others = (entry for entry in spec.spank_environment if not entry.startswith((VERSIONS_PREFIX, IDS_PREFIX)))
+    pins = VERSIONS_PREFIX + ",".join(versions), IDS_PREFIX + ",".join(versions.values())
+    return spec.with_(spank_environment=(*others, *pins))
 
 
 def with_inputs(spec: JobSpec, options: OptionValues, record: JobDescription, context: Context) -> JobSpec | Rejected:
@@ -43,12 +50,11 @@ def with_inputs(spec: JobSpec, options: OptionValues, record: JobDescription, co
     if not record.script:
         return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have --data and --from")
     try:
-        for entry in spec.spank_environment:
-            if entry.startswith(_VERSIONS_PREFIX):
-                data = tuple(_pin(ref, parse_data_option(entry.removeprefix(_VERSIONS_PREFIX))) for ref in data)
+        earlier = pinned_versions(spec.spank_environment)
+        data = tuple(_pin(ref, earlier) for ref in data)
         input_paths(data, files)
         inputs = (
-            *(_resolve_data(ref, spec, context) for ref in data),
+            *(_resolve_data(ref, earlier, spec, context) for ref in data),
             *(_resolve_job(f, spec, context) for f in files),
         )
     except ValueError as error:
@@ -60,12 +66,18 @@ def with_inputs(spec: JobSpec, options: OptionValues, record: JobDescription, co
 
 def _pin(ref: DataRef, earlier: Iterable[DataRef]) -> DataRef:
     """Return the version that the earlier job had, unless `ref` names another version or data set."""
-    same = (old for old in earlier if old.name == ref.name and (not ref.owner or ref.owner == old.owner))
-    return ref if ref.number else next(same, ref)
+    named = (old for old in earlier if old.name == ref.name and ref.owner in ("", old.owner))
+    return next((old for old in named if ref.number in (0, old.number)), ref)
 
 
-def _resolve_data(ref: DataRef, spec: JobSpec, context: Context) -> JobInput:
-    version = choose_version(data_sets.visible_to(context.cluster, spec.user_name), ref, spec.user_name or "")
+def _resolve_data(ref: DataRef, earlier: Mapping[DataRef, str], spec: JobSpec, context: Context) -> JobInput:
+    visible = data_sets.visible_to(context.cluster, spec.user_name)
+    if ref in earlier:
+        # Before machine version 9, a new data set could get the name and number of a removed one.
+        visible = [each for each in visible if earlier[ref] in ("", each.id)]
+        if ref not in (DataRef(each.owner, each.name, each.number) for each in visible):
+            raise ValueError(describe_lost_version(ref))
+    version = choose_version(visible, ref, spec.user_name or "")
     return JobInput(ref.name, str(DataRef(version.owner, version.name, version.number)), version.id)
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -24,6 +26,8 @@ from protocol.sizes import format_size
 
 
 def _parse_age_s(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
+    if text is not None and re.fullmatch("[0-9]+[mM]", text):
+        raise click.BadParameter(f"{text} could mean minutes or months; write {text[:-1]}min, or days as in 30d")
     if text is not None and parse_duration_s(text) is None:
         raise click.BadParameter(f"expected a time with a unit, such as 30d or 12h, not {text!r}")
     return None if text is None else parse_duration_s(text)
@@ -36,14 +40,21 @@ def _parse_age_s(context: click.Context, parameter: click.Parameter, text: str |
     help="Delete only the directories of jobs that ended this long ago, e.g. 30d or 12h.",
 )  # fmt: skip
 @click.option("-n", "--dry-run", is_flag=True, help="List what would be deleted, and delete nothing.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask before deleting, as the command does on a terminal.")
 @click.option("--node", metavar="NAME", help="Look only on this node.")
 @click.option("--user", help="User whose directories to list or delete (default: you). Only root may name another.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with sizes in bytes and times in seconds.")
 @click.argument("jobs", metavar="[JOB]...", nargs=-1)
 def command(
-    config_path: Path | None, age_s: int | None, dry_run: bool, node: str | None, user: str | None, as_json: bool,
+    config_path: Path | None,
+    age_s: int | None,
+    dry_run: bool,
+    yes: bool,
+    node: str | None,
+    user: str | None,
+    as_json: bool,
     jobs: tuple[str, ...],
-) -> int:  # fmt: skip
+) -> int:
     """List the directories of your jobs on all nodes, or delete those of finished jobs.
 
     Each job with a snapshot (--sync) has a directory, which holds its results and output. Another node has a copy of it
@@ -63,34 +74,58 @@ def command(
         records = load_nodes(controller) if node is None else [fetch_node(controller, node)]
         uid = _find_uid(user, controller)
         nodes = Nodes(controller, [item.name or "" for item in records], uid, failures.append)
-        found = nodes.find(jobs)
+        own = nodes.find(jobs)
         holders = Nodes(controller, sorted(nodes.answering), uid, failures.append, for_copies=True)
-        found = sort_by_job([*found, *holders.find(jobs)])
-        if is_selecting:
-            found = _select(found, jobs, age_s, failures.append)
-            found = _without_inputs(found, find_dependents(controller, uid), failures.append) if found else []
-        if is_selecting and not dry_run:
-            deleted = nodes.delete([item for item in found if not item.directory.is_copy])
-            found = sort_by_job([*deleted, *holders.delete([item for item in found if item.directory.is_copy])])
-    found = [item for item in found if item.exists]
+        chosen = sort_by_job([*own, *holders.find(jobs)])
+        if is_selecting and (chosen := _select(chosen, jobs, age_s, failures.append)):
+            chosen = _without_inputs(chosen, find_dependents(controller, uid), failures.append)
+        is_deleting = is_selecting and not dry_run
+        is_asking = is_deleting and not yes and _is_on_terminal()
+        if is_asking:
+            _confirm(chosen)
+        shown = [item for item in (_delete(chosen, nodes, holders) if is_deleting else chosen) if item.exists]
     if as_json:
-        click.echo(json.dumps([_to_json(item) for item in found], indent=2))
-    # Each batch job has a copy of its output, and a row for each would hide the directories.
-    elif rows := [_format_row(item) for item in found if not item.directory.name.endswith("-output")]:
-        click.echo(format_table(rows))
+        click.echo(json.dumps([_to_json(item) for item in shown], indent=2))
+    elif not is_asking:
+        _print_table(shown)
     for text in failures:
         job_commands.print_notice(text)
-    verb = "found" if not is_selecting else "would delete" if dry_run else "deleted"
-    own, copies = ([item for item in found if item.directory.is_copy == is_copy] for is_copy in (False, True))
-    amounts = _describe_amount(own, "director") + (f", and {_describe_amount(copies, 'cop')}" if copies else "")
-    advice = "; `flurm clean JOB` or --older-than deletes some" if found and not is_selecting else ""
-    job_commands.print_notice(f"{verb} {amounts}{advice}")
+    verb = "deleted" if is_deleting else "would delete" if is_selecting else "found"
+    advice = "; `flurm clean JOB` or --older-than deletes some" if shown and not is_selecting else ""
+    job_commands.print_notice(f"{verb} {_describe_amounts(shown)}{advice}")
     return int(bool(failures))
 
 
-def _describe_amount(found: list[Found], stem: str) -> str:
+def _is_on_terminal() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def _confirm(chosen: list[Found]) -> None:
+    if existing := [item for item in chosen if item.exists]:
+        _print_table(existing, err=True)
+        click.confirm(f"Delete {_describe_amounts(existing)}?", abort=True, err=True)
+
+
+def _delete(chosen: list[Found], nodes: Nodes, holders: Nodes) -> list[Found]:
+    deleted = nodes.delete([item for item in chosen if not item.directory.is_copy])
+    return sort_by_job([*deleted, *holders.delete([item for item in chosen if item.directory.is_copy])])
+
+
+def _print_table(found: list[Found], *, err: bool = False) -> None:
+    # Each batch job has a copy of its output, and a row for each would hide the directories.
+    if rows := [_format_row(item) for item in found if not item.directory.name.endswith("-output")]:
+        click.echo(format_table(rows), err=err)
+
+
+def _describe_amounts(found: list[Found]) -> str:
+    text = _describe_amount([item for item in found if not item.directory.is_copy], "directory", "directories")
+    copies = [item for item in found if item.directory.is_copy]
+    return f"{text}, and {_describe_amount(copies, 'copy', 'copies')}" if copies else text
+
+
+def _describe_amount(found: list[Found], singular: str, plural: str) -> str:
     size = format_size(sum(item.directory.size for item in found))
-    return f"{len(found):,} {stem}{'y' if len(found) == 1 else 'ies'}, {size}"
+    return f"{len(found):,} {singular if len(found) == 1 else plural}, {size}"
 
 
 def _find_uid(user: str | None, controller: ControllerClient) -> int:

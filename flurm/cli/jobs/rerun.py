@@ -14,6 +14,7 @@ from flurm.cli.group import config_option
 from flurm.client import batch_submit, fault_tolerance, job_monitor, job_variables
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.job_targets import array_task_ids, parse_job_target
 from flurm.client.options import ParsedOptions
 from flurm.client.rerun.directories import Directories
@@ -22,7 +23,10 @@ from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sync import venv
 from flurm.client.sync.upload import SnapshotGoneError, confirm_snapshot
 from protocol import code_snapshots, venvs
+from protocol.data_sets import ListData
 from protocol.errno import Errno
+from protocol.fault_tolerance import requested_options
+from protocol.job_inputs import DataRef, describe_lost_version, pinned_versions
 from protocol.job_variables import replace_spank_entry
 from protocol.messages import JobDescription, JobInfo
 
@@ -64,6 +68,7 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
         job_variables.set_explicit_variables(request, variables, names)
         # Without the entry, the supplied variables would count as explicit, because they come last.
         request.spank_job_env = replace_spank_entry(request.spank_job_env, names)
+        _check_versions_without_ids(request, records, controller)
         if "sync" in options:
             _replace_code(request, options, given, controller)
         else:
@@ -121,6 +126,18 @@ def _select_tasks(name: str, records: list[JobInfo], directories: Directories, s
     if is_whole_array and (unknown := submission.tasks - len(tasks)) > 0:
         job_commands.print_notice(f"nothing is left of {unknown} of the tasks, so they are left out")
     return sorted(tasks)
+
+
+def _check_versions_without_ids(request: JobDescription, records: list[JobInfo], controller: ControllerClient) -> None:
+    """Refuse a job of 0.4.0 if a data set's version is younger than the job, and so only has the name of its own."""
+    chosen = {ref.name: ref.number for ref in requested_options(request.script, request.spank_job_env).get("data", ())}
+    pinned = (ref for ref, version_id in pinned_versions(request.spank_job_env).items() if not version_id)
+    if doubtful := {ref for ref in pinned if chosen.get(ref.name) in (0, ref.number)}:
+        submit_s = min((job.submit_time for job in records), default=0)
+        for version in ask(controller.request, ListData()).versions:
+            ref = DataRef(version.owner, version.name, version.number)
+            if ref in doubtful and version.created_s > submit_s:
+                raise CommandError(describe_lost_version(ref))
 
 
 def _provide_snapshot(request: JobDescription, directories: Directories, controller: ControllerClient) -> None:

@@ -2,5 +2,6 @@
 
 placing   waits for each input and puts it in its place
 sources   the job that a `--from` names
-files     that job's files, on its node or in their copy
+files     that job's files, from all of its nodes
+node_part those of one node, from there or from their copy
 """

@@ -1,70 +1,34 @@
-"""The files that a `--from` names: on the first node of their job, or else in the final copy of its directory.
+"""The files that a `--from` names, gathered from all nodes of their job's last run.
 
-A copy lacks the content of *originals*: the files of the snapshot and the inputs that its job has not changed. Those
-come from where that job got them.
+The result is what the job would have left on a shared file system. Every node starts with the same *originals*, the
+files of the snapshot and the inputs, so an original gives way to whatever another node has made of it. Two other files
+at one path must be equal.
 """
 
-from __future__ import annotations
-
+import filecmp
 import os
 import posixpath
-import secrets
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection
+from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import FoundCopy, find_directory_copies
-from flurm.client.cp.copy_end import CopyEnd
-from flurm.client.cp.job_directories import NodeEnd
-from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
-from flurm.client.cp.transfer import Copier, End, LocalEnd, Source, call, read_file
+from flurm.client.cp.node_files import NodeOffError
 from flurm.client.errors import CommandError
+from flurm.client.history.source import ClientSource
+from flurm.client.inputs.node_part import NodePart, NoPartError, UnreachableError, WriteSnapshot
 from flurm.client.inputs.sources import find_source
-from flurm.client.sync.expiry import directory_of
-from flurm.util.disk_space import FILE_OVERHEAD_BYTES
-from flurm.util.file_copy import operations
-from flurm.util.file_copy.operations import Fields, Message
-from flurm.util.file_copy.pages import TEMP_PREFIX, is_inner_link
+from flurm.util.file_copy.pages import TEMP_PREFIX
+from flurm.util.terminal_text import sanitize_text
 from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import CopyError
-from flurm.util.tree_copy.restoring import restore_tree
-from protocol.fault_tolerance import reported_inputs
+from protocol.constants import EXTERN_STEP, NO_VAL
+from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import expand
-from protocol.job_directory import MARKER_NAME, OWN_NAMES, SUBMISSION_NAME, digest_in_marker, run_in_marker
 from protocol.job_inputs import JobPath
-
-WriteSnapshot = Callable[[str, Path, set[str]], None]
-"""Writes those of the paths that the snapshot with a digest has below a directory, where their parents exist."""
-
-
-class UnreachableError(CommandError):
-    """Neither a job's node nor a final copy of its directory can be reached now."""
-
-
-class _OwnDisk(NamedTuple):
-    """The `End` for a job's directory that this node can read."""
-
-    root: Path
-
-    def execute(self, request: Fields, data: bytes) -> Message:
-        return operations.execute(self.root, request, data, OWN_NAMES)
-
-
-class _Elsewhere(NamedTuple):
-    """The container of the paths that are neither inside `path` nor its parents."""
-
-    path: str
-
-    def __contains__(self, other: object) -> bool:
-        is_related = _is_within(str(other), self.path) or _is_within(self.path, str(other))
-        return not is_related or posixpath.basename(str(other)) == SUBMISSION_NAME
-
-
-def _is_within(path: str, outer: str) -> bool:
-    return not outer or f"{path}/".startswith(f"{outer}/")
+from protocol.messages import SelectedStep, StepId
 
 
 class JobFiles:
@@ -74,21 +38,20 @@ class JobFiles:
         self, source: JobPath, own_node: str, controller: ControllerClient, write_snapshot: WriteSnapshot
     ) -> None:
         """Find the files for a job on `own_node`, and measure them."""
-        self._own_node = own_node
-        self._source, self._controller, self._write_snapshot = source, controller, write_snapshot
+        self._source, self._own_node, self._controller = source, own_node, controller
+        self._write_snapshot = write_snapshot
         self._job = job = find_source(source, controller)
         if not jobs.is_finished(job):
             raise CommandError(f"--from {source}: job {source.job} has not ended")
-        self._root = directory_of(job) or ""
-        self._path = posixpath.relpath(posixpath.join(job.work_dir or "", source.path), self._root)
-        self._node = job.batch_host or expand(job.nodes)[0]
-        self._end: End = (
-            _OwnDisk(Path(self._root))
-            if self._is_here()
-            else NodeEnd(controller, self._node, job.job_id, posixpath.basename(self._root))
-        )
-        self._copy: FoundCopy | None = None
-        self.size = self._measure()
+        nodes = dict.fromkeys(filter(None, [job.batch_host, *expand(job.nodes)]))
+        found = filter(None, (self._find_part(node, rank) for rank, node in enumerate(nodes)))
+        by_identity: dict[object, NodePart] = {}
+        for part in found:
+            by_identity.setdefault(part.identify() if len(nodes) > 1 else None, part)
+        self._first, *self._others = by_identity.values()
+        self.size = sum(part.size for part in by_identity.values())
+        if not self.size:
+            raise CommandError(f"--from {source}: job {source.job} has left no {source.path}")
 
     def copy_to(self, destination: Path, notify: Callable[[str], None]) -> None:
         """Create `destination`, in a directory that exists. `notify` gets what is left out."""
@@ -96,94 +59,106 @@ class JobFiles:
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(0o700)
         try:
-            found = self._restore(self._copy, staging, notify) if self._copy else self._download(staging, notify)
-            found.rename(destination)
+            merged = self._first.fetch(staging / "0", notify, self._copy_input)
+            others = [part for part in self._others if part.size]
+            merger = Merger(merged.parent, self._first.node, self._first.list_originals(merged) if others else ())
+            for part in others:
+                fetched = part.fetch(staging / str(part.rank), notify, self._copy_input)
+                merger.add(fetched.parent, part.node, part.list_originals(fetched))
+                shutil.rmtree(staging / str(part.rank), ignore_errors=True)
+            if not os.path.lexists(merged):
+                raise CommandError(f"--from {self._source}: job {self._source.job} has deleted {self._source.path}")
+            merged.rename(destination)
+        except ConflictError as error:
+            raise CommandError(f"--from {self._source}: {sanitize_text(str(error))}") from None
         except (CopyError, NodeOffError) as error:
             raise UnreachableError(f"--from {self._source}: {error}") from None
         finally:
             shutil.rmtree(staging, ignore_errors=True)
 
-    def _is_here(self) -> bool:
-        """Return whether this node has the directory of the job's first node, be it on shared storage."""
-        if self._own_node != self._node and self._own_node in expand(self._job.nodes):
-            return False
+    def _copy_input(self, earlier: JobPath, destination: Path) -> None:
+        files = JobFiles(earlier, self._own_node, self._controller, self._write_snapshot)
+        files.copy_to(destination, lambda text: None)
+
+    def _find_part(self, node: str, rank: int) -> NodePart | None:
+        """Return a node's part, or None if it never had the directory. Only the first has it without a step."""
         try:
-            return run_in_marker(Path(self._root, MARKER_NAME).read_bytes()) == self._job.restart_cnt
-        except OSError:
-            return False
+            return NodePart(self._source, self._job, node, rank, self._own_node, self._controller, self._write_snapshot)
+        except (NoPartError, UnreachableError) as error:
+            if not rank:
+                raise
+            # Without a record of the steps, only the node itself can tell that it has no directory.
+            is_unused = isinstance(error, NoPartError) if self._step_nodes is None else node not in self._step_nodes
+            if not is_unused:
+                raise
+            return None
 
-    def _measure(self) -> int:
-        directory, name = posixpath.split(self._path)
-        try:
-            if call(self._end, "find", directory, pattern=name)[0].identity:
-                return call(self._end, "measure", directory, pattern=name)[0].size
-        except (NodeOffError, NoDirectoryError) as error:
-            self._copy = self._find_final_copy(error)
-            try:
-                if size := sum(entry.size + FILE_OVERHEAD_BYTES for entry in self._list(self._copy)):
-                    return size
-            except CopyError as copy_error:
-                raise UnreachableError(f"--from {self._source}: {copy_error}") from None
-        raise CommandError(f"--from {self._source}: job {self._source.job} has left no {self._source.path}")
+    @cached_property
+    def _step_nodes(self) -> set[str] | None:
+        """The nodes on which the last run had steps, or None if accounting does not know yet."""
+        selector = SelectedStep(StepId(0, self._job.job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)
+        records = ClientSource(self._controller).ask_accounting(selector, JobCondFlag.NO_TRUNC)
+        for record in records:
+            if (record.jobid, record.end) == (self._job.job_id, self._job.end_time) and record.steps:
+                steps = (step for step in record.steps if step.step_id.step_id != EXTERN_STEP)
+                return {node for step in steps for node in expand(step.nodes)}
+        return None
 
-    def _find_final_copy(self, error: CommandError) -> FoundCopy:
-        """Return the copy that was made after the job's end. An earlier one may lack results."""
-        for copy in find_directory_copies(self._controller, self._node, posixpath.basename(self._root), 0):
-            labels = copy.head.labels
-            if labels.get("is_final") and copy.head.remains is None and labels["run"] >= self._job.restart_cnt:
-                return copy
-        if isinstance(error, NoDirectoryError):
-            raise CommandError(f"--from {self._source}: the directory of job {self._source.job} has been deleted")
-        raise UnreachableError(f"--from {self._source}: the files are only on {error}")
 
-    def _list(self, copy: FoundCopy) -> Iterator[listing.Entry]:
-        return (each for each in listing.read_entries(copy.call, copy.head.pages) if _is_within(each.path, self._path))
+class ConflictError(Exception):
+    """Two nodes have left different things at one path."""
 
-    def _download(self, staging: Path, notify: Callable[[str], None]) -> Path:
-        notices: list[str] = []
-        copier, source = Copier(notices.append, lambda totals: None), Source(*posixpath.split(self._path))
-        copier.copy(self._end, source, LocalEnd(), str(staging), is_directory=True)
-        if copier.totals.failures:
-            problem = next(text for text in notices if text.startswith("cannot"))
-            raise CommandError(f"--from {self._source}: {problem}")
-        for text in notices:
-            notify(f"--from {self._source}: {text}")
-        return staging / source.pattern
 
-    def _restore(self, copy: FoundCopy, staging: Path, notify: Callable[[str], None]) -> Path:
-        restore_tree(copy.call, copy.head.pages, str(staging), left_out=_Elsewhere(self._path))
-        originals, parent = set(), posixpath.dirname(self._path)
-        for entry in self._list(copy):
-            name = posixpath.relpath(entry.path, parent or ".")
-            if entry.kind == listing.ORIGINAL:
-                originals.add(entry.path)
-            elif entry.kind == listing.LINK and entry.path == self._path:
-                raise UnreachableError(f"--from {self._source}: it is a link, which only {self._node} can follow")
-            elif entry.kind == listing.LINK and not is_inner_link(name, entry.target):
-                (staging / entry.path).unlink()
-                notify(f"--from {self._source}: left out {name}: it is a link to {entry.target}, outside the copy")
-        if originals:
-            self._add_originals(copy, staging, originals)
-        return staging / self._path
+class Merger:
+    """The first node's tree, into which those of the other nodes are moved. Methods raise ConflictError or OSError."""
 
-    def _add_originals(self, copy: FoundCopy, staging: Path, originals: set[str]) -> None:
-        work_dir = posixpath.relpath(self._job.work_dir or "", self._root)
-        for earlier in reported_inputs(self._job.system_comment).get("from", ()):
-            place = posixpath.normpath(posixpath.join(work_dir, earlier.path))
-            if not (wanted := {path for path in originals if _is_within(path, place)}):
+    def __init__(self, root: Path, node: str, originals: Collection[str]) -> None:
+        """Take over a tree, in which these files are originals."""
+        self._root, self._first_node, self._originals = root, node, set(originals)
+        self._nodes: dict[str, str] = {}
+        """The node that each added path came from."""
+
+    def add(self, root: Path, node: str, originals: Collection[str]) -> None:
+        """Move what a node has written into the tree."""
+        # The first node may have deleted such a directory, so it comes only with a new file.
+        original_parents = {str(parent) for path in originals for parent in Path(path).parents}
+        for entry in list(listing.walk(str(root))):
+            if not entry.path or entry.path in originals or entry.path in original_parents:
                 continue
-            common = posixpath.commonpath(wanted)
-            narrowed = JobPath(earlier.job, earlier.path + common.removeprefix(place))
-            fetched = staging / (TEMP_PREFIX + secrets.token_hex(6))
-            JobFiles(narrowed, self._own_node, self._controller, self._write_snapshot).copy_to(
-                fetched, lambda text: None
-            )
-            for path in wanted:
-                Path(f"{fetched}{path.removeprefix(common)}").rename(staging / path)
-            originals -= wanted
-        if originals:
-            marker = read_file(CopyEnd(self._node, copy, self._root, lambda text: None), MARKER_NAME, 256)
-            if digest := digest_in_marker(marker):
-                self._write_snapshot(digest, staging, originals)
-        if lacking := next((path for path in sorted(originals) if not os.path.lexists(staging / path)), None):
-            raise UnreachableError(f"--from {self._source}: {lacking} is only on {self._node}, which is off")
+            self._make_directory(posixpath.dirname(entry.path), node)
+            if entry.kind == listing.DIRECTORY:
+                self._make_directory(entry.path, node)
+            else:
+                self._add_file(root / entry.path, entry.path, node)
+
+    def _make_directory(self, path: str, node: str) -> None:
+        target = self._root / path
+        if target.is_dir() and not target.is_symlink():
+            return
+        self._make_directory(posixpath.dirname(path), node)
+        if os.path.lexists(target):
+            raise self._conflict(path, node)
+        target.mkdir()
+        self._nodes[path] = node
+
+    def _add_file(self, file: Path, path: str, node: str) -> None:
+        target = self._root / path
+        if path in self._originals or not os.path.lexists(target):
+            file.replace(target)
+            self._originals.discard(path)
+            self._nodes[path] = node
+        elif not _are_equal(file, target):
+            raise self._conflict(path, node)
+
+    def _conflict(self, path: str, node: str) -> ConflictError:
+        return ConflictError(
+            f"{self._nodes.get(path, self._first_node)} and {node} have left different versions of {path}; "
+            "name a path that only one of them wrote, or give each node's files names of their own"
+        )
+
+
+def _are_equal(left: Path, right: Path) -> bool:
+    if left.is_symlink() or right.is_symlink():
+        return left.is_symlink() and right.is_symlink() and left.readlink() == right.readlink()
+    filecmp.clear_cache()  # It remembers results by path, size and time, and the staging paths repeat.
+    return filecmp.cmp(left, right, shallow=False)

@@ -11,7 +11,7 @@ import os
 import posixpath
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
-from itertools import chain, islice
+from itertools import islice
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
@@ -70,7 +70,7 @@ class Directories:
 
     def read_submission(self) -> Submission:
         """Return the submission that the job's node has kept, or else that in a copy."""
-        for read in chain((partial(stored.read_from_node, end) for end in self._ends()), self._copy_readers()):
+        for read in self._readers():
             try:
                 return read()
             except CommandError as error:
@@ -109,7 +109,9 @@ class Directories:
         for item in islice(self.found, MAX_DIRECTORIES):
             yield NodeEnd(self._controller, item.nodes[0], item.directory.job_id, item.directory.name)
 
-    def _copy_readers(self) -> Iterator[Callable[[], Submission]]:
+    def _readers(self) -> Iterator[Callable[[], Submission]]:
+        for end in self._ends():
+            yield partial(stored.read_from_node, end)
         for item in islice(self.copies, MAX_DIRECTORIES):
             name = directory_copy_name(item.directory.name, 0)
             yield partial(stored.read_from_copy, direct(exchange_with(self._controller, item.nodes[0], name)))

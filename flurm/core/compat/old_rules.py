@@ -72,6 +72,7 @@ from flurm.core.select import (
 from flurm.core.steps import last_step
 from flurm.core.steps import lifecycle as step_lifecycle
 from flurm.core.steps import select as step_select
+from flurm.core.storage import data_sets
 
 VERSION_1 = rule_table(
     # Job submission, defaults and the reply cache
@@ -250,6 +251,7 @@ VERSION_8 = rule_table(
     replace(registration.min_tmp_disk_percent, v8.min_tmp_disk_percent),
     replace(leaving_default.move_usage_and_jobs, v8.move_usage_and_jobs),
     replace(leaving_default.in_present_account, v8.in_present_account),
+    replace(data_sets.remember_last_number, v8.remember_last_number),
 )
 
 OLD_RULES = {

@@ -21,3 +21,8 @@ def move_usage_and_jobs(cluster: Cluster, rows: Sequence[Row], now_s: int) -> Cl
 def in_present_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
     """Requeue a job in `default` even if its user has left that account."""
     return spec
+
+
+def remember_last_number(cluster: Cluster, owner: str, name: str, number: int) -> Cluster:
+    """Forget a removed data set, so that a new one of its name starts again at version 1."""
+    return cluster

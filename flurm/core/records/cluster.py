@@ -418,6 +418,8 @@ class Cluster(Record, frozen=True):
     """How many jobs of each node have a second copy of their files (`flurm.core.jobs.copies`)."""
     data_versions: Map[str, DataVersion] = Map()
     """The versions of all data sets, by ID (`flurm.core.storage.data_sets`)."""
+    removed_data: Map[str, Map[str, int]] = Map()
+    """The last version number of each removed data set, by owner and name. That of the name "" applies to all."""
     input_nodes: Map[str, int] = Map()
     """The nodes that can fetch inputs, each with the start time of the daemon that has shown that by a report."""
     shortages: Map[int, tuple[Shortage, ...]] = Map()

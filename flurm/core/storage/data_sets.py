@@ -8,13 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from immutables import Map
+
 from flurm.core.commands import BeginUpload, PublishUpload, RemoveData
+from flurm.core.compat.dispatch import versioned
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.storage import DataVersion
 
 MAX_VERSIONS_PER_USER, MAX_UPLOADS_PER_USER = 1000, 20
+MAX_REMEMBERED_NAMES_PER_USER = 10_000
 
 
 def visible_to(cluster: Cluster, user: str | None) -> list[DataVersion]:
@@ -60,7 +64,8 @@ def publish_upload(cluster: Cluster, command: PublishUpload) -> Outcome:
     upload = upload.with_(digest=command.digest, created_s=command.now_s)
     if versions and _repeats(upload, versions[-1]):
         return _store(cluster, _removed([*abandoned, upload]))
-    number = max((version.last_number for version in versions), default=0) + 1
+    removed = cluster.removed_data.get(upload.owner, Map())
+    number = max(removed.get("", 0), removed.get(upload.name, 0), *(version.last_number for version in versions)) + 1
     numbered = (version.with_(last_number=number) for version in (*versions, upload.with_(number=number)))
     return _store(cluster, [*numbered, *_removed(abandoned)])
 
@@ -79,7 +84,18 @@ def remove(cluster: Cluster, command: RemoveData) -> Outcome:
     if not chosen:
         label = f"{command.owner}/{command.name}" + (f"@{command.number}" if command.number else "")
         return rejected(cluster, Refusal.INVALID_ARGUMENT, f"there is no data set {label}; see `flurm data list`")
+    if last_number := max(version.last_number for version in chosen):
+        cluster = remember_last_number(cluster, command.owner, command.name, last_number)
     return _store(cluster, _removed(chosen))
+
+
+@versioned
+def remember_last_number(cluster: Cluster, owner: str, name: str, number: int) -> Cluster:
+    """Make sure that `NAME@NUMBER` never comes to mean other files."""
+    numbers = cluster.removed_data.get(owner, Map()).set(name, number)
+    if len(numbers) > MAX_REMEMBERED_NAMES_PER_USER:  # All of the user's later versions then start above these.
+        numbers = Map({"": max(numbers.values())})
+    return cluster.with_(removed_data=cluster.removed_data.set(owner, numbers))
 
 
 def _removed(versions: Iterable[DataVersion]) -> list[DataVersion]:

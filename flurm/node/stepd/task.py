@@ -28,7 +28,7 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
-from flurm.node import containers, job_directory, scratch
+from flurm.node import containers, job_directory, scratch, snapshot_paths
 from flurm.node.bcast import resolve_bcast_path
 from flurm.node.cgroups import Cgroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
@@ -268,6 +268,7 @@ class _TaskSetup:
         plan = self.plan
         command, *arguments = _task_argv(plan, self.task_plan)
         argv = [*argv_prefix, resolve_bcast_path(command, plan["job_id"], plan["step"], plan["node"]), *arguments]
+        environment = snapshot_paths.redirect(plan, environment)
         if plan.get("container"):
             argv, environment = _wrap_in_container(plan, self.task_plan, argv, environment)
         elif "image" in plan:

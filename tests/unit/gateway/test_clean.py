@@ -267,3 +267,22 @@ def test_directory_that_takes_too_long_gets_a_partial_size(lab, monkeypatch):
         assert "at least" in lab.clean()
     finally:
         release.set()
+
+
+@pytest.mark.parametrize("age", ["1M", "30m"])
+def test_age_that_could_be_minutes_or_months_is_refused(lab, age):
+    path = lab.add(1, days=2)
+    lab.clean(f"--older-than {age}")
+    assert "minutes or months" in str(lab.error) and path.exists()
+    lab.clean("--older-than 30min")
+    assert not path.exists()
+
+
+@pytest.mark.parametrize("selection", ["1", "--older-than 1d"])
+@pytest.mark.parametrize(("option", "answer", "stays"), [("", "\n", True), ("", "y\n", False), ("--yes", "", False)])
+def test_deletion_on_a_terminal_is_shown_and_confirmed_first(lab, monkeypatch, selection, option, answer, stays):
+    monkeypatch.setattr(clean, "_is_on_terminal", lambda: True)
+    path = lab.add(1, days=2)
+    result = CliRunner().invoke(clean.command, f"{option} {selection}".split(), input=answer)
+    assert path.exists() == stays
+    assert (path.name in result.stderr and "Delete 1 directory" in result.stderr) == (not option)

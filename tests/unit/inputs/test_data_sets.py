@@ -1,5 +1,7 @@
 """The leader's record of data sets: versions, who sees them, and which nodes keep them."""
 
+import random
+
 import pytest
 
 from flurm.core.records.cluster import Settings
@@ -178,3 +180,21 @@ def test_cluster_under_a_slurm_conf_has_no_data_sets():
     world = DataWorld(settings=Settings())
     assert "without a slurm.conf" in world.ask(wire.ListData()).text
     assert "without a slurm.conf" in world.sbatch("#FLURM --data corpus")
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_name_and_number_never_come_to_mean_other_files(world, seed, monkeypatch):
+    monkeypatch.setattr(data_sets, "MAX_REMEMBERED_NAMES_PER_USER", 2)
+    rng, seen = random.Random(seed), set()
+    for _ in range(60):
+        name = rng.choice("abcd")
+        if rng.random() < 0.5:
+            version = world.put(name)
+            label = name, world.cluster.data_versions[version].number
+            assert label not in seen
+            seen.add(label)
+        else:
+            numbers = [each.number for each in data_sets.owned_by(world.cluster, "alice", name)]
+            world.ask(wire.RemoveData("", name, rng.choice([0, *numbers])))
+            world.settle()
+        assert len(world.cluster.removed_data.get("alice", ())) <= 2

@@ -8,8 +8,10 @@ from flurm.bridge.nodes.run_options import run_options_of
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
 from flurm.core.records.storage import JobInput
+from flurm.core.versions import NEWEST_VERSION
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.code_snapshots import SPANK_PREFIX, Manifest, encode_manifest
+from protocol.data_sets import RemoveData
 from protocol.fault_tolerance import format_arguments, parse_arguments
 from tests.support.data_sets import DataWorld
 
@@ -58,6 +60,25 @@ def test_job_that_is_submitted_again_keeps_its_version_unless_overridden(world, 
         f"#FLURM --data corpus\n#FLURM {override}" if override else "#FLURM --data corpus", spank_job_env=pins
     )
     assert [item.source for item in world.job(again).spec.inputs] == [expected]
+
+
+@pytest.mark.old_machine_version
+@pytest.mark.parametrize("version", [8, NEWEST_VERSION])
+@pytest.mark.parametrize("name", ["corpus", "corpus@1", "alice/corpus@1"])
+def test_job_is_not_submitted_again_with_other_data_of_the_same_name(world, name, version):
+    world.cluster = world.cluster.with_(machine_version=version)
+    world.put()
+    pins = list(with_same_versions(world.job(world.sbatch(f"#FLURM --data {name}")).spec).spank_environment)
+    world.ask(RemoveData("", "corpus", 0))
+    world.put()
+    assert "alice/corpus@1, which has been removed" in world.sbatch(f"#FLURM --data {name}", spank_job_env=pins)
+
+
+def test_job_that_is_submitted_again_keeps_a_shared_version_that_an_own_one_now_hides(world):
+    shared = world.put(user="bob", is_shared=True)
+    pins = list(with_same_versions(world.job(world.sbatch("#FLURM --data corpus@1")).spec).spank_environment)
+    world.put()
+    assert world.job(world.sbatch("#FLURM --data corpus@1", spank_job_env=pins)).spec.inputs[0].data_id == shared
 
 
 def test_job_without_a_snapshot_gets_an_empty_directory(world):
