@@ -1,6 +1,7 @@
 """The actor that deletes the scripts and environments that no job uses, on every controller.
 
 Infos: Tick.
+Effects: compacts the Raft log, which has the same texts; the leader proposes an empty purge after a deletion.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import structlog
 
 from flurm.controller import messages as m
 from flurm.controller.worker import Worker
+from flurm.core.commands import PurgeJobs
 from flurm.storage.errors import StorageError
 from flurm.storage.state import referenced_blobs
 from flurm.util.throttle import throttled
@@ -19,7 +21,7 @@ log = structlog.get_logger(__name__)
 
 
 class BlobCollector(Worker[m.Tick, None]):
-    """Deletes the stored scripts and environments of purged jobs once an hour."""
+    """Deletes the stored scripts and environments of purged jobs once an hour. They may hold secrets."""
 
     task = "deleting unused job scripts"
     tick_s = BLOB_GC_INTERVAL_S
@@ -36,6 +38,10 @@ class BlobCollector(Worker[m.Tick, None]):
             generation = blobs.generation  # Read it before the state, which a snapshot may replace at any time.
             with throttled():
                 removed = blobs.collect(referenced_blobs(self.cluster), generation)
+            self.system.env.scrubber.retire_log()
+            # The log goes once two snapshots follow it, and an idle cluster would never get the second.
+            if removed and self.can_propose_periodic:
+                self.propose(PurgeJobs(now_s=int(self.now_s()), ids=()))
         except Exception as error:
             is_bug = not isinstance(error, StorageError | OSError)
             log.error("cannot delete unused job scripts and environments", reason=str(error), exc_info=is_bug)

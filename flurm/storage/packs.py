@@ -19,6 +19,7 @@ import hashlib
 import os
 import struct
 import threading
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
@@ -33,6 +34,8 @@ from flurm.storage.files import Device, make_directory, remove_leftovers, sync_d
 from flurm.util.throttle import yield_cpu, yielding
 
 PACK_BYTES = 16 * 1024 * 1024
+MAX_GARBAGE_AGE_S = 86400.0
+"""A pack of this age is rewritten for a single deleted blob, which may hold a secret."""
 _HEAD = struct.Struct("<I32s")
 _CRC = struct.Struct("<I")
 _OVERHEAD = _HEAD.size + _CRC.size
@@ -313,18 +316,22 @@ class PackFiles:
                 self.torn = [error for error in self.torn if error.path != path]
 
     def compact(self) -> int:
-        """Rewrite each full pack that is less than half used, and return the bytes freed. Raises StorageError."""
+        """Rewrite packs that are mostly unused, or old and partly so. Return the bytes freed. Raises StorageError."""
         freed, emptied = 0, []
         current_pack = self._current_pack  # Read it first: earlier packs gain no blobs while the index is scanned.
+        current_end = self._end
         digests_by_pack, bytes_by_pack = self._usage_by_pack()
+        if bytes_by_pack[current_pack] < current_end:
+            self._leave_pack(current_pack)  # The next compaction can then rewrite it.
         for path in yielding(self._paths(), every=1):
             with self._compaction_lock:
                 if self._is_closed or (number := _pack_number(path)) >= current_pack:
                     break
                 if not path.exists():  # A repair has discarded it.
                     continue
-                live, used, size = digests_by_pack[number], bytes_by_pack[number], path.stat().st_size
-                if live and used * 2 >= size:
+                live, used, size = digests_by_pack[number], bytes_by_pack[number], (status := path.stat()).st_size
+                is_old = abs(time.time() - status.st_mtime) >= MAX_GARBAGE_AGE_S
+                if live and (used >= size or (used * 2 >= size and not is_old)):
                     continue
                 if live:
                     self.stage(self._read_existing(live))
@@ -337,6 +344,15 @@ class PackFiles:
             for path in emptied:
                 path.unlink(missing_ok=True)
         return freed
+
+    def _leave_pack(self, number: int) -> None:
+        """Begin a new pack, if that is still the current one. Raises StorageError."""
+        with self._compaction_lock, self._exclusive_writer():
+            try:
+                if number == self._current_pack and not self._is_closed:
+                    self._begin_pack()
+            except OSError as error:
+                raise from_os_error("creating a file for job scripts in", self.directory, error) from error
 
     def _usage_by_pack(self) -> tuple[defaultdict[int, list[str]], Counter[int]]:
         """Return the digests of the stored blobs and the bytes that they occupy, both by pack number."""

@@ -220,6 +220,20 @@ class Database:
         finally:
             self._write_lock.release()
 
+    def erase_journal(self) -> None:
+        """Empty SQLite's write-ahead log, which still has deleted rows. It stays if a reader uses it."""
+        if self._engine.name != "sqlite":
+            return
+        with self._write_lock, self.reading() as connection:
+            sqlite = connection.connection.driver_connection
+            assert sqlite is not None
+            (timeout_ms,) = sqlite.execute("PRAGMA busy_timeout").fetchone()
+            sqlite.execute("PRAGMA busy_timeout=0")  # New records must not wait for a long query.
+            try:
+                connection.exec_driver_sql("PRAGMA wal_checkpoint(TRUNCATE)")
+            finally:
+                sqlite.execute(f"PRAGMA busy_timeout={timeout_ms}")
+
     def close(self) -> None:
         """Close the pooled connections."""
         self._engine.dispose()
@@ -265,7 +279,8 @@ def _inode(file: Path) -> int | None:
 
 def _tune_sqlite(connection: Any, record: object) -> None:
     """Enable write-ahead logging with a size limit, full syncing and a small cache on a new SQLite connection."""
-    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864", _SMALL_CACHE):
+    erases = "secure_delete=ON"  # Expired environments would otherwise stay in free pages, and reach backups.
+    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864", _SMALL_CACHE, erases):
         connection.execute(f"PRAGMA {pragma}")
 
 

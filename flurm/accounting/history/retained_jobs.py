@@ -93,6 +93,7 @@ def expire(database: Database, cluster: str, until_s: int) -> Iterator[bool]:
             if (total := total + stored_bytes) > MAX_BYTES_PER_USER:
                 yield from _delete(database, cluster, own & (text.time <= time_s))
                 break
+    database.erase_journal()
 
 
 def _delete(database: Database, cluster: str, condition: Any) -> Iterator[bool]:

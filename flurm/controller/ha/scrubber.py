@@ -70,6 +70,20 @@ class Scrubber:
                         self._schedule(part, started_s)
             self._attempt(self._repair_history)
 
+    def retire_log(self) -> None:
+        """Close the current segment and take a snapshot, so that a quiet cluster's old entries go too. This blocks."""
+        published, segments = self._env.published, self._store.segments
+
+        def retire() -> None:
+            if extents := self._on_writer(segments.extents):
+                self._on_writer(lambda: segments.seal(extents[-1].path))
+            self._take_snapshot(self._store.snapshots.newest_index() + 1)
+
+        # During bootstrap, a snapshot would fix the members' addresses, which the operator may still have to correct.
+        if published.consensus is not None and published.consensus.has_stored_members:
+            with self._round_lock:
+                self._attempt(retire)
+
     def _attempt(self, step: Callable[[], None]) -> None:
         """Run a step in the background. A failing or full disk is reported, but is not damage."""
         try:

@@ -175,6 +175,21 @@ def test_compaction_moves_the_few_blobs_in_use_and_frees_their_pack(tmp_path):
     assert all(packs.get(digest) == content for digest, content in live.items())
 
 
+@pytest.mark.parametrize("live_count", [0, 20])
+def test_deleted_blob_leaves_the_disk_even_if_its_pack_is_mostly_in_use(tmp_path, monkeypatch, live_count):
+    monkeypatch.setattr(packs_module, "MAX_GARBAGE_AGE_S", 0)
+    packs, live = PackFiles(tmp_path), by_digest(*(b"%d" % number for number in range(live_count)))
+    packs.put(live | by_digest(b"a secret"))
+    packs.remove(by_digest(b"a secret"))
+    for _ in range(2):
+        packs.compact()
+    assert not any(b"a secret" in path.read_bytes() for path in tmp_path.iterdir())
+    assert packs.compact() == 0
+    packs.close()
+    packs = PackFiles(tmp_path)
+    assert {digest: packs.get(digest) for digest in packs.iter_digests()} == live and not packs.damaged
+
+
 def by_digest(*contents):
     return {digest_of(content): content for content in contents}
 
