@@ -9,7 +9,7 @@ from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts, patched
 from tests.support.hosts.project import Project
 from tests.support.hosts.three_nodes import STORE, ThreeNodes
-from tests.support.waiting import wait_until
+from tests.support.waiting import poll
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(900)]
@@ -27,7 +27,7 @@ echo "$1 $LR ${#TOKEN} ${#UNRELATED}"
 mkdir out; echo "{\\"loss\\": $1}" | tee metrics.json > out/model
 tar cf ../$SLURM_JOB_ID.tar . && mv ../$SLURM_JOB_ID.tar out/everything.tar
 """
-SEARCHED = "/etc /mnt /run /tmp /dev/shm /var/lib /var/log /var/spool"
+SEARCHED = "/etc /mnt/alice /mnt/bob /mnt/dana /run /tmp /dev/shm /var/lib /var/log /var/spool"
 CONTROLLERS_STATE = "ctl1:/var/lib/flurm/"
 
 
@@ -36,8 +36,8 @@ def lab():
     with Network(has_slurm=False) as network:
         lab = ThreeNodes(network)
         lab.controller.check("flurm remote enable; flurm config set min_job_age=3; flurm stop")
-        lab.controller.spawn(patched("flurm start --foreground", HOURS_AS_SECONDS), "/var/log/foreground")
-        lab.wait_for("flurm status", "leader")
+        lab.controller.spawn(patched("flurm foreground", HOURS_AS_SECONDS), "/var/log/foreground")
+        lab.wait_for("flurm sinfo", "idle")
         lab.wait_for_nodes(3, "idle")
         lab.laptop = add_laptop(network)
         log_in(lab.laptop, lab.controller, "alice")
@@ -46,7 +46,7 @@ def lab():
 
 def find_secret(lab):
     """Return the files of all hosts that have the secret."""
-    command = f"grep -rlaF -D skip {SECRET} {SEARCHED} 2> /dev/null; true"
+    command = f"grep -rlaF -D skip {SECRET} {SEARCHED} 2> /dev/null || true"
     hosts = (lab.controller, *lab.nodes, lab.laptop)
     return sorted(f"{host.name}:{path}" for host in hosts for path in host.check(command).split())
 
@@ -92,14 +92,13 @@ def test_secret_is_kept_only_by_the_controllers_and_only_for_job_retention(lab):
     lab.nodes[0].check(f"flurm data put --shared whole flurm-jobs/job-{job}_1-*", "alice")
     lab.controller.check("flurm data get whole whole", "bob")
     assert SECRET not in ask_everything(lab, job, "on")
-    wait_until(lambda: all(path.startswith(CONTROLLERS_STATE) for path in find_secret(lab)), 30)
-    assert find_secret(lab) and is_in_backup(lab)
+    poll(lambda: all(path.startswith(CONTROLLERS_STATE) for path in find_secret(lab)), 30)
+    assert {path[: len(CONTROLLERS_STATE)] for path in find_secret(lab)} == {CONTROLLERS_STATE}, find_secret(lab)
+    assert is_in_backup(lab)
 
     lab.controller.check("flurm config set job_retention=0")
-    try:
-        wait_until(lambda: not find_secret(lab), TIMEOUT_S / 2)
-    finally:
-        assert find_secret(lab) == []
+    poll(lambda: not find_secret(lab), TIMEOUT_S / 2)
+    assert find_secret(lab) == []
     assert not is_in_backup(lab)
 
     lab.power_off("node1")
