@@ -29,6 +29,12 @@ def write_snapshot(env: BaseEnvironment, applied: PublishedState) -> None:
     env.store.take_snapshot(applied.index, applied.term, content, env.published.log_writer, applied.configuration)
 
 
+def without_initial_members(env: BaseEnvironment, applied: PublishedState) -> PublishedState:
+    """Leave out a membership that only the configuration file has, where the operator may yet correct an address."""
+    is_initial = env.published.consensus is not None and not env.published.consensus.has_stored_members
+    return msgspec.structs.replace(applied, configuration=None) if is_initial else applied
+
+
 def snapshot_now(env: BaseEnvironment, *, is_stopped: bool = False) -> None:
     """Write a snapshot of the current state, unless there is one already or the state has diverged.
 
@@ -41,10 +47,7 @@ def snapshot_now(env: BaseEnvironment, *, is_stopped: bool = False) -> None:
         applied = env.published.applied
         if env.published.is_diverged or applied.index <= env.store.snapshots.newest_index():
             return
-        if env.published.consensus is not None and not env.published.consensus.has_stored_members:
-            # During bootstrap, the operator corrects a member's address by editing the file and restarting.
-            applied = msgspec.structs.replace(applied, configuration=None)
-        write_snapshot(env, applied)
+        write_snapshot(env, without_initial_members(env, applied))
         log.info("cluster state snapshot taken", index=applied.index)
         if is_stopped and env.published.log_writer is None:
             env.store.segments.truncate_prefix(env.store.snapshots.oldest_index())

@@ -17,7 +17,7 @@ from pathlib import Path
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.blob_sync import BlobSync
-from flurm.controller.snapshots import write_snapshot
+from flurm.controller.snapshots import without_initial_members, write_snapshot
 from flurm.storage import damaged, hard_state
 from flurm.storage.damaged import Part
 from flurm.storage.errors import CorruptFileError, StorageError
@@ -72,17 +72,15 @@ class Scrubber:
 
     def retire_log(self) -> None:
         """Close the current segment and take a snapshot, so that a quiet cluster's old entries go too. This blocks."""
-        published, segments = self._env.published, self._store.segments
+        segments = self._store.segments
 
         def retire() -> None:
             if extents := self._on_writer(segments.extents):
                 self._on_writer(lambda: segments.seal(extents[-1].path))
             self._take_snapshot(self._store.snapshots.newest_index() + 1)
 
-        # During bootstrap, a snapshot would fix the members' addresses, which the operator may still have to correct.
-        if published.consensus is not None and published.consensus.has_stored_members:
-            with self._round_lock:
-                self._attempt(retire)
+        with self._round_lock:
+            self._attempt(retire)
 
     def _attempt(self, step: Callable[[], None]) -> None:
         """Run a step in the background. A failing or full disk is reported, but is not damage."""
@@ -167,7 +165,7 @@ class Scrubber:
         # After a restart of consensus has discarded the log, the published state is ahead of it.
         if published.is_diverged or Part.STATE in self._status.unfinished or applied.index < min_index:
             raise _PostponedError
-        write_snapshot(self._env, applied)
+        write_snapshot(self._env, without_initial_members(self._env, applied))
         self._check_store_is_open()
         return applied.index
 
