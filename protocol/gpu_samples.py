@@ -45,6 +45,8 @@ class GpuSample(msgspec.Struct, frozen=True):
     outside: Annotated[tuple[OutsideProcess, ...], msgspec.Meta(max_length=MAX_PROCESSES)] = ()
     job_memory_mib: dict[_Count, _Count] = {}
     """The memory that the processes of each job hold, by job ID."""
+    unreleased_mib: _Count = 0
+    """The memory that the driver still holds for a job that ended more than KillWait ago."""
 
 
 class NextReport(msgspec.Struct, frozen=True):
@@ -53,6 +55,8 @@ class NextReport(msgspec.Struct, frozen=True):
     interval_s: Annotated[int, msgspec.Meta(ge=1, le=86400)]
     should_register: bool = False
     """Whether the node last registered before its cluster could divide GPUs."""
+    withheld: tuple[_Count, ...] = ()
+    """The indexes of the node's GPUs that no new job can get."""
 
 
 class GpuReport(msgspec.Struct, Request[NextReport], frozen=True):
@@ -68,7 +72,7 @@ class GpuState(enum.StrEnum):
 
     ALLOCATED = "allocated"
     OCCUPIED = "occupied"
-    """A process outside FLURM computes on it."""
+    """A process outside FLURM computes on it, or the driver has not released the memory of its last job."""
     UNAVAILABLE = "unavailable"
     """Its node is down or drained."""
     FREE = "free"
@@ -100,6 +104,8 @@ class GpuInfo(msgspec.Struct, frozen=True):
     idle_s: int | None = None
     free_fraction: float = 0
     """How much is left of a GPU of which jobs hold parts."""
+    unreleased_mib: int = 0
+    """The memory that the driver still holds for a job that has ended."""
 
 
 class ModelTotal(msgspec.Struct, frozen=True):

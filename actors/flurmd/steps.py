@@ -2,10 +2,11 @@
 
 Calls    Launch, LaunchProlog -> Errno | 0; Terminate -> TerminateResult; GetJobOwner -> uid | None;
          Signal, Suspend, TimeLeft, Notify, SendPmiData, TerminateStep, SendToZygote, PrepareToStop -> bool;
-         ListSteps -> tuple[StepKey]; Attach -> dict[task, pid]; ResolveComponent -> job ID
-Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEvents, SrunEventsDelivered
+         ListSteps -> tuple[StepKey]; ListHeldGpus -> set[str]; Attach -> dict[task, pid]; ResolveComponent -> job ID
+Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEvents, SrunEventsDelivered,
+         GpusMeasured, GpusReleased
 Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent, StepOverdue, StepOpenedOutput and StepAbortRequested;
-         PrologFinished, AllocationChecked, EpilogFinished
+         PrologFinished, AllocationChecked, EpilogFinished; GpusMeasured, as a timeout
 Effects  starts, signals and terminates steps; runs prologs and epilogs; sends reports to the reporter and task
          events to the srun notifier; removes expired job directories
 
@@ -23,7 +24,7 @@ from typing import Any
 import structlog
 
 from flurm.node import shutdown, spool
-from flurm.node.daemon import job_directories, reports, step_completion, step_launch, time_limits
+from flurm.node.daemon import gpu_events, job_directories, reports, step_completion, step_launch, time_limits
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon.job_state import NodeJob, State, job_owner_uid
@@ -125,6 +126,8 @@ class StepTracker(GenServer[NodeEnvironment]):
                 return Reply(job_owner_uid(job_id, state), state)
             case m.ListSteps():
                 return Reply(tuple(self._active_steps(state)), state)
+            case m.ListHeldGpus():
+                return Reply({file for job in state.jobs.values() for file in job.gpu_files}, state)
             case m.PrepareToStop():
                 state.scripts.is_stopping = True
                 return Reply(state.scripts.is_busy, state)
@@ -141,6 +144,10 @@ class StepTracker(GenServer[NodeEnvironment]):
                 step_completion.disown(keys, state)
             case m.EpilogDelivered(job_id):
                 step_completion.purge_job(job_id, state)
+            case m.GpusMeasured(event):
+                step_completion.on_gpus_measured(self, event, state)
+            case m.GpusReleased(job_id):
+                step_completion.on_gpus_released(self, job_id, state)
             case m.ResendSrunEvents():
                 state.srun_events.resend_all({key for job in state.jobs.values() for key in job.running})
             case m.SrunEventsDelivered(key):
@@ -162,6 +169,10 @@ class StepTracker(GenServer[NodeEnvironment]):
                 self.send_after(SHUTDOWN_NOTICE_S, ("interrupted", message))
             case ("interrupted", event) if not state.scripts.is_stopping:  # Otherwise the next daemon decides.
                 step_completion.on_step_ended(self, event, state)
+            case StepEnded() if gpu_events.should_measure_first(message, state.jobs.get(message.key.job_id)):
+                gpu_events.measure_first(self, message)
+            case m.GpusMeasured(event):
+                step_completion.on_gpus_measured(self, event, state)
             case StepEnded() | StepFailedToStart():
                 step_completion.on_step_ended(self, message, state)
             case PrologFinished():
@@ -212,6 +223,7 @@ class StepTracker(GenServer[NodeEnvironment]):
             plan = spool.read_plan(directory)
             het_job_id = plan.get("het_job_id", 0) if plan and "srun" in plan else 0
             job = state.jobs.setdefault(step.key.job_id, NodeJob(plan["uid"] if plan else 0, het_job_id))
+            gpu_events.note_gpus(self, job, plan.get("gpus") if plan else None)
             if not isinstance(step, FinishedStep):
                 job.running.add(step.key)
                 if isinstance(step, WaitingStep):

@@ -59,7 +59,9 @@ class GpuMonitor(Worker[m.Tick, State]):
 
     def _carry_out(self, command: Decision) -> None:
         if isinstance(command, SetOccupiedGpus):
-            log.info("the GPUs that processes outside FLURM occupy changed", node=command.node, gpus=command.indexes)
+            log.info(
+                "the occupied GPUs changed", node=command.node, gpus=command.indexes, unreleased=command.unreleased
+            )
         elif isinstance(command, EndIdleJob):
             log.info("ending a job (idle_gpu_timeout)", job_id=command.job_id, evidence=str(command.evidence))
         elif isinstance(command, EndOverdrawingJob):

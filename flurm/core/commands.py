@@ -439,6 +439,8 @@ class BatchEnded(Command, frozen=True):
     """Whether a failure takes effect only after `NodesProbed`."""
     ended_s: int = 0
     """When the script ended, if the report was delayed. It requires version 8."""
+    overdrawn_by: int = 0
+    """The job that exceeded its part of this job's GPU when the script failed. It requires version 9."""
 
 
 class NodesProbed(Command, frozen=True):
@@ -703,10 +705,12 @@ class ReleaseNode(Command, frozen=True):
 
 
 class SetOccupiedGpus(Command, frozen=True):
-    """Replace the indexes of a node's GPUs that processes outside FLURM occupy. Reply: Done."""
+    """Replace the indexes of a node's GPUs that no job can get, because something else uses them. Reply: Done."""
 
     node: str
     indexes: tuple[int, ...]
+    unreleased: tuple[int, ...] = ()
+    """Those of them that hold the memory of a job that has ended. It requires version 9."""
 
 
 class SetIdleWarning(Command, frozen=True):

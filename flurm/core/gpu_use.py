@@ -16,9 +16,9 @@ IDLE_GPUS = "IdleGPUs"
 def set_occupied(cluster: Cluster, command: SetOccupiedGpus) -> Outcome:
     """Record which GPUs of a node must not be allocated."""
     node = cluster.nodes.get(command.node)
-    if node is None or node.occupied_gpus == command.indexes:
+    if node is None or (node.occupied_gpus, node.unreleased_gpus) == (command.indexes, command.unreleased):
         return Outcome(cluster)
-    cluster = put_node(cluster, node.with_(occupied_gpus=command.indexes))
+    cluster = put_node(cluster, node.with_(occupied_gpus=command.indexes, unreleased_gpus=command.unreleased))
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=lifecycle.RESOURCES_FREED)
 
 

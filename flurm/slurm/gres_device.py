@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -54,6 +55,11 @@ class GresDevice(msgspec.Struct, frozen=True):
     def is_nvidia_gpu(self) -> bool:
         """Whether programs reach the device through NVIDIA's driver."""
         return "nvidia_gpu_env" in self.flags or any("/nvidia" in file for file in self.files)
+
+    @property
+    def is_whole_nvidia_gpu(self) -> bool:
+        """Whether this is an NVIDIA GPU with a device file, and not a MIG instance."""
+        return len(self.files) == 1 and bool(re.fullmatch(r"nvidia\d+|dxg", Path(self.files[0]).name))
 
     @property
     def env_var_names(self) -> tuple[str, ...]:

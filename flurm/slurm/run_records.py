@@ -56,6 +56,8 @@ class JobRuns(msgspec.Struct, kw_only=True):
     """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
     full_disks: dict[int, FullDisk] = {}
     """Only from a controller of 0.4.0, which sends `JobRun.full_disk` here, by run number."""
+    overdrawn_by: dict[int, int] = {}
+    """`JobRun.overdrawn_by` by run number, in the reply only. A client of 0.4.0 would reject it in a run."""
 
     @property
     def display_id(self) -> str:
@@ -81,6 +83,7 @@ class RunComment(msgspec.Struct, omit_defaults=True):
     idle_gpus: IdleGpus | None = None
     output_start: tuple[int, int] | None = None
     full_disk: FullDisk | None = None
+    overdrawn_by: int = 0
 
 
 def encode_reply_item(job: JobRuns) -> str:
@@ -94,6 +97,9 @@ def decode_reply(text: str) -> list[JobRuns]:
     for job in jobs:
         if disks := job.full_disks:
             job.runs, job.full_disks = tuple(run.with_(full_disk=disks.get(run.number)) for run in job.runs), {}
+        if neighbors := job.overdrawn_by:
+            job.runs = tuple(run.with_(overdrawn_by=neighbors.get(run.number, 0)) for run in job.runs)
+            job.overdrawn_by = {}
     return jobs
 
 

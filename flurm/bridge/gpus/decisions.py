@@ -10,11 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from flurm.bridge.gpus.overdraft import find_overdrawing_jobs
+from flurm.bridge.gpus.overdraft import end_overdrawing_jobs
 from flurm.bridge.gpus.samples import GpuSampleTable, NodeSamples, max_age_s, sample_interval_s
 from flurm.config.records import Config
 from flurm.config.values import time_span_s
 from flurm.core.commands import EndIdleJob, EndOverdrawingJob, SetIdleWarning, SetOccupiedGpus
+from flurm.core.compat.capabilities import supports_gpu_handover
 from flurm.core.gpu_use import is_running
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import IdleGpus
@@ -45,10 +46,11 @@ class GpuJudge:
         """Yield the commands that these nodes and their jobs need."""
         timeout_s, leaders = time_span_s(config.idle_gpu_timeout), {}
         for node in filter(None, map(cluster.nodes.get, names)):
-            if (occupied := self._find_occupied(node, config, now_s)) != node.occupied_gpus:
-                yield SetOccupiedGpus(node.name, occupied, now_s=now_s)
-            if latest := self._samples.current(node.name, now_s):
-                yield from find_overdrawing_jobs(cluster, node, latest, now_s)
+            occupied, unreleased = self._find_occupied(node, config, now_s)
+            unreleased = unreleased if supports_gpu_handover(cluster) else ()
+            if (occupied, unreleased) != (node.occupied_gpus, node.unreleased_gpus):
+                yield SetOccupiedGpus(node.name, occupied, unreleased, now_s=now_s)
+            yield from end_overdrawing_jobs(cluster, self._samples, node.name, now_s)
             for job in map(cluster.jobs.__getitem__, node.jobs):
                 leader = cluster.components_of(job)[0]
                 leaders[leader.id] = leader
@@ -60,13 +62,17 @@ class GpuJudge:
         """Stop watching the jobs that no longer run."""
         self._watches = {job_id: watch for job_id, watch in self._watches.items() if job_id in cluster.active}
 
-    def _find_occupied(self, node: Node, config: Config, now_s: int) -> tuple[int, ...]:
-        if not config.avoid_occupied_gpus:
-            return ()
+    def _find_occupied(self, node: Node, config: Config, now_s: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
+        """Return the indexes of the GPUs that no job can get, and those of them whose memory is unreleased."""
         if (latest := self._samples.current(node.name, now_s)) is None:
             # A GPU is not withheld without evidence, but a new leader first waits for the nodes' reports.
-            return node.occupied_gpus if now_s - self._since_s <= max_age_s(sample_interval_s(config)) else ()
-        return tuple(sorted(index for index, gpu in latest.gpus.items() if is_occupied(node, gpu.sample)))
+            if now_s - self._since_s > max_age_s(sample_interval_s(config)):
+                return (), ()
+            return node.occupied_gpus if config.avoid_occupied_gpus else node.unreleased_gpus, node.unreleased_gpus
+        samples = [gpu.sample for gpu in latest.gpus.values()]
+        unreleased = {sample.index for sample in samples if sample.unreleased_mib}
+        outside = {sample.index for sample in samples if config.avoid_occupied_gpus and is_occupied(node, sample)}
+        return tuple(sorted(unreleased | outside)), tuple(sorted(unreleased))
 
     def _judge_job(self, cluster: Cluster, job: Job, timeout_s: int, now_s: int) -> Decision | None:
         if job.is_completing:

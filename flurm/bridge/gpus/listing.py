@@ -93,6 +93,7 @@ def _describe_gpu(node: Node, device: Device, jobs: list[Job], latest: NodeSampl
         memory_used_mib=gpu.sample.memory_used_mib,
         memory_total_mib=gpu.sample.memory_total_mib,
         idle_s=idle_s,
+        unreleased_mib=gpu.sample.unreleased_mib,
     )
 
 

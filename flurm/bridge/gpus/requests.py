@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.gpus.listing import list_gpus
+from flurm.bridge.gpus.overdraft import find_overdrafts
 from flurm.bridge.gpus.samples import sample_interval_s
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
@@ -16,13 +17,15 @@ from protocol.gpu_samples import GpuReport, NextReport
 
 def handle_report(report: GpuReport, context: Context) -> RpcResponse:
     """Store a node's samples, and tell it when to send the next."""
-    if report.node not in context.cluster.nodes:
+    if (node := context.cluster.nodes.get(report.node)) is None:
         return rc_response(Errno.ESLURM_INVALID_NODE_NAME)
     interval_s = sample_interval_s(context.config)
-    context.gpu_samples.record(report, context.now_s, interval_s)
-    devices = context.cluster.nodes[report.node].reported_gres or ()
+    latest = context.gpu_samples.record(report, context.now_s, interval_s)
+    context.gpu_samples.record_overdrafts(node.name, find_overdrafts(context.cluster, node, latest), context.now_s)
+    devices = node.reported_gres or ()
     lacks_parts = bool(report.samples) and not any(device.name == MILLIGPU for device in devices)
-    return encode_reply(NextReport(interval_s, lacks_parts and context.cluster.settings.has_lab_defaults))
+    should_register = lacks_parts and context.cluster.settings.has_lab_defaults
+    return encode_reply(NextReport(interval_s, should_register, withheld=node.occupied_gpus))
 
 
 def handle_listing(request: ListGpus, context: Context) -> RpcResponse:

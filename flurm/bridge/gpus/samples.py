@@ -6,13 +6,16 @@ utilization, breaks the series.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from flurm.config.records import Config
 from flurm.config.values import time_span_s
-from protocol.gpu_samples import GpuReport, GpuSample
+from protocol.gpu_samples import MAX_GPUS, GpuReport, GpuSample
 
 MIN_SAMPLES_PER_TIMEOUT = 10
+OVERDRAFT_MEMORY_S = 30
+"""How long an overdraft explains the failure of a neighbor, which needs some time to exit."""
 
 
 class TrackedGpu(NamedTuple):
@@ -31,6 +34,16 @@ class NodeSamples(NamedTuple):
     sequence: int
     reports: int
     gpus: dict[int, TrackedGpu]
+
+
+class Overdraft(NamedTuple):
+    """A run that exceeded its part of a GPU at `seen_s`, and the (job ID, run) of the others on that GPU."""
+
+    job_id: int
+    run: int
+    evidence: str
+    neighbors: frozenset[tuple[int, int]]
+    seen_s: int
 
 
 def sample_interval_s(config: Config) -> int:
@@ -53,22 +66,37 @@ class GpuSampleTable:
         """Start without samples."""
         self._nodes: dict[str, NodeSamples] = {}
         self._changed: set[str] = set()
+        self._overdrafts: dict[str, tuple[Overdraft, ...]] = {}
 
-    def record(self, report: GpuReport, now_s: int, interval_s: int) -> None:
-        """Store a report. A repeat of the latest one is ignored."""
+    def record(self, report: GpuReport, now_s: int, interval_s: int) -> NodeSamples:
+        """Store a report, and return the node's entry. A repeat of the latest one is ignored."""
         latest = self.current(report.node, now_s)
         if latest is not None and report.sequence == latest.sequence:
-            return
+            return latest
         before = latest.gpus if latest is not None and report.sequence == latest.sequence + 1 else {}
         gpus = {sample.index: _track(sample, before.get(sample.index), now_s) for sample in report.samples}
         reports = previous.reports + 1 if (previous := self._nodes.get(report.node)) else 1
-        self._nodes[report.node] = NodeSamples(now_s, now_s + max_age_s(interval_s), report.sequence, reports, gpus)
+        entry = NodeSamples(now_s, now_s + max_age_s(interval_s), report.sequence, reports, gpus)
+        self._nodes[report.node] = entry
         self._changed.add(report.node)
+        return entry
 
     def current(self, node: str, now_s: int) -> NodeSamples | None:
         """Return a node's latest report, or None if it is too old or the clock has been set back."""
         latest = self._nodes.get(node)
         return latest if latest is not None and latest.received_s - 1 <= now_s <= latest.expires_s else None
+
+    def record_overdrafts(self, node: str, found: Iterable[Overdraft], now_s: int) -> None:
+        """Add the overdrafts that a node's latest report shows."""
+        if overdrafts := (*self.recent_overdrafts(node, now_s), *found):
+            self._overdrafts[node] = overdrafts[-MAX_GPUS:]
+            self._changed.add(node)
+        else:
+            self._overdrafts.pop(node, None)
+
+    def recent_overdrafts(self, node: str, now_s: int) -> list[Overdraft]:
+        """Return a node's overdrafts of the last `OVERDRAFT_MEMORY_S`, oldest first."""
+        return [each for each in self._overdrafts.get(node, ()) if abs(now_s - each.seen_s) <= OVERDRAFT_MEMORY_S]
 
     def take_changed(self) -> list[str]:
         """Return the nodes that have reported since the last call. Only one thread may call this."""
@@ -79,6 +107,7 @@ class GpuSampleTable:
         for name in list(self._nodes):
             if self.current(name, now_s) is None:
                 self._nodes.pop(name, None)
+                self._overdrafts.pop(name, None)
 
 
 def _track(sample: GpuSample, before: TrackedGpu | None, now_s: int) -> TrackedGpu:

@@ -57,7 +57,8 @@ def to_job_runs(job: Job) -> JobRuns:
         group_id=spec.group_id,
         name=script.name,
         submit_s=job.submit_s,
-        runs=runs,
+        runs=tuple(run.with_(overdrawn_by=0) for run in runs),
+        overdrawn_by={run.number: run.overdrawn_by for run in runs if run.overdrawn_by},
         running_on=job.batch_host if job.state in (JobState.RUNNING, JobState.SUSPENDED) else None,
         is_batch=job.is_batch,
         work_dir=script.work_dir,
@@ -84,6 +85,7 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
         and not has_positions
         and last.cause not in (RunCause.IDLE_GPUS, RunCause.GPU_MEMORY)
         and not last.full_disk
+        and not last.overdrawn_by
     ):
         return None
     ends = {run.number: (run.stdout_end, run.stderr_end) for run in job.runs[:-1]}
@@ -96,5 +98,6 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
             last.idle_gpus,
             job.output_start,
             last.full_disk,
+            last.overdrawn_by,
         )
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
+from flurm.bridge.gpus.overdraft import find_overdrawing_neighbor
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.bridge.nodes import gres as node_gres
 from flurm.bridge.nodes.run_options import gpu_usage_tres
@@ -23,6 +24,7 @@ from flurm.core.commands import (
     StepEnded,
     UpdateNode,
 )
+from flurm.core.compat.capabilities import supports_gpu_handover
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
@@ -384,6 +386,9 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
         command = command.with_(cause=RunCause(script_end.cause))
     if script_end.restart_count is not None and (delay_s := report_delay_s(record.jobacct)):
         command = command.with_(ended_s=_ended_s(delay_s, context))
+    job = context.cluster.jobs.get(command.job_id)
+    if job is not None and command.exit_status and supports_gpu_handover(context.cluster):
+        command = command.with_(overdrawn_by=find_overdrawing_neighbor(job, context.gpu_samples, context.now_s))
     if _should_probe_nodes(command, context):
         command = command.with_(probe_nodes=True)
     return to_job_manager(command)

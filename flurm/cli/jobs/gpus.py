@@ -31,8 +31,9 @@ from protocol.gpu_samples import GpuInfo, total_by_model
 def command(config_path: Path | None, as_json: bool, watch: bool, interval: float) -> None:
     """List the GPUs with their jobs, users and measured use, and the totals by model.
 
-    A GPU is free, allocated to a job, occupied by a process outside FLURM, or unavailable because its node is down or
-    drained. IDLE is the time for which its utilization has been 0%. A value that was not measured is shown as "-".
+    A GPU is free, allocated to a job, occupied by a process outside FLURM or by the memory of an ended job, or
+    unavailable because its node is down or drained. IDLE is the time for which its utilization has been 0%. A value
+    that was not measured is shown as "-".
 
     \b
     Examples:
@@ -123,4 +124,6 @@ def _format_note(gpu: GpuInfo, now_s: int) -> str:
     notes = [f"idle job ends in {format_duration(max(0, job.ends_s - now_s))}" for job in gpu.jobs if job.ends_s]
     if gpu.outside:
         notes.append(f"outside FLURM: {', '.join(dict.fromkeys(map(str, gpu.outside)))}")
+    if gpu.unreleased_mib:
+        notes.append(f"the driver has not released {gpu.unreleased_mib:,} MiB of an ended job")
     return "; ".join(notes)

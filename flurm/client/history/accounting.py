@@ -131,5 +131,6 @@ def _to_run(record: DbJob, number: int, start_s: int) -> JobRun:
         failed_nodes=(record.failed_node,) if record.failed_node else (),
         idle_gpus=comment.idle_gpus if comment else None,
         full_disk=comment.full_disk if comment else None,
+        overdrawn_by=comment.overdrawn_by if comment else 0,
         peak_memory_bytes=max([0, *peaks]),
     )

@@ -129,6 +129,8 @@ def _to_run_info(job: JobRuns, run: JobRun, output: RunOutput) -> RunInfo:
     gpu_percent, gpu_mem_mib = job.gpu_usage.get(run.number, (None, None))
     description = describe_cause(run.cause, run.exit_status, run.failed_nodes)
     description += f": {describe_full_disk(run.full_disk)}" if run.full_disk else ""
+    if run.overdrawn_by:
+        description = f"failed while job {run.overdrawn_by} exceeded its part of their GPU, and was requeued"
     return RunInfo(
         job=job.display_id,
         number=run.number + 1,

@@ -23,7 +23,6 @@ _DESCRIPTIONS = {
     RunCause.STALL: "stalled",
     RunCause.LAUNCH_FAILURE: "failed to launch",
     RunCause.IDLE_GPUS: "ended for idle GPUs",
-    RunCause.GPU_MEMORY: "exceeded its part of a GPU's memory",
     RunCause.GPU_MEMORY: "exceeded its part of a GPU",
 }
 

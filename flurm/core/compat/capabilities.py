@@ -13,6 +13,11 @@ def supports_leaving_default(cluster: Cluster) -> bool:
     return cluster.machine_version >= 9
 
 
+def supports_gpu_handover(cluster: Cluster) -> bool:
+    """Return whether a node can record unreleased GPUs, and a run the job that overdrew its GPU."""
+    return cluster.machine_version >= 9
+
+
 def supports_file_conversions(cluster: Cluster) -> bool:
     """Return whether the cluster can no longer return to release 0.4.0, which needs the nodes' files as they are."""
     return cluster.machine_version >= 9

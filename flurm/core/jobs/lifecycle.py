@@ -89,6 +89,8 @@ OUT_OF_MEMORY = 253
 """The value that nodes report instead of a wait status after an out-of-memory kill."""
 _CAUSE_BY_EXIT_STATUS = {0: RunCause.COMPLETED, OUT_OF_MEMORY: RunCause.OUT_OF_MEMORY}
 STALLED = "Stalled"
+OVERDRAFT_DELAY_S = 3
+"""The time in which the leader ends a job that overdraws a GPU."""
 EPILOG_FAILED = "Epilog error"
 RESOURCES_FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """The effects to emit when a node may have free resources again."""
@@ -213,11 +215,26 @@ def _apply_script_exit(cluster: Cluster, command: BatchEnded) -> Outcome:
             cluster = run_reports.record_late_end(cluster, component, command.ended_s)
     job = job.with_(exit_status=command.exit_status)
     cause = command.cause or _CAUSE_BY_EXIT_STATUS.get(job.exit_status, RunCause.EXIT)
+    if command.overdrawn_by and cause is RunCause.EXIT and retries.has_free_rerun(job):
+        return _rerun_after_overdraft(cluster, job, command.overdrawn_by, command.now_s)
     if command.probe_nodes and can_hide_dead_node(cluster, cause) and not (job.preempted_s or job.kill_requested_s):
         # Without `launch`, the batch host is no longer expected to know the job.
         job = job.with_(unconfirmed_cause=cause, launch=None)
         return Outcome(put_job(cluster, job), effects=(ProbeJobNodes(job.id),))
     return end_run(cluster, job, cause, command.now_s)
+
+
+def _rerun_after_overdraft(cluster: Cluster, job: Job, neighbor_id: int, now_s: int) -> Outcome:
+    """Requeue a job whose GPU memory another job took, without counting a failure against it or its nodes."""
+    # The neighbor is about to be ended, and may keep the memory until it is killed.
+    begin_s = now_s + cluster.settings.kill_wait_s + OVERDRAFT_DELAY_S
+    outcome = requeue(cluster, job.with_(spec=job.spec.with_(begin_s=begin_s)), now_s, delay=False)
+    requeued = outcome.cluster.jobs[job.id]
+    history = (*requeued.runs[:-1], requeued.runs[-1].with_(overdrawn_by=neighbor_id))
+    requeued = priority.with_multifactor_priority(
+        outcome.cluster, requeued.with_(runs=history, eligible_s=job.eligible_s)
+    )
+    return outcome._replace(cluster=put_job(outcome.cluster, requeued))
 
 
 @versioned

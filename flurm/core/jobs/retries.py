@@ -43,6 +43,12 @@ def should_retry(cluster: Cluster, job: Job, cause: RunCause) -> bool:
     return covers(cluster, job, cause) and job.retries_used < (options_of(cluster, job).retries or 0)
 
 
+def has_free_rerun(job: Job) -> bool:
+    """Return whether a job that fails while another overdraws its GPU runs again without using a retry."""
+    is_being_ended = job.preempted_s or job.kill_requested_s
+    return job.can_requeue and not is_being_ended and not any(run.overdrawn_by for run in job.runs)
+
+
 def loses_priority(cluster: Cluster, job: Job) -> bool:
     """Return whether a job that has just been requeued for a retry has failed too often by its own fault."""
     if (allowed := cluster.settings.retries_keeping_priority) is None:

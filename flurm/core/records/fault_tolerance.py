@@ -122,6 +122,8 @@ class JobRun(Record, frozen=True):
     idle_gpus: IdleGpus | None = None
     """The evidence, if the cause is IDLE_GPUS."""
     full_disk: FullDisk | None = None
+    overdrawn_by: int = 0
+    """The job that exceeded its part of this job's GPU when the run failed. The cause is then REQUEUED."""
 
     @property
     def found_no_room(self) -> bool:

@@ -203,7 +203,9 @@ class Node(Record, frozen=True):
     displaced_from: str | None = None
     """The node's `endpoint` at the time when another node registered there, until this one registers again."""
     occupied_gpus: tuple[int, ...] = ()
-    """The indexes of the GPUs that are not allocated because processes outside FLURM compute on them."""
+    """The indexes of the GPUs that are not allocated because something other than a job uses them."""
+    unreleased_gpus: tuple[int, ...] = ()
+    """Those of them on which the driver has not released the memory of a job that has ended."""
 
     def __post_init__(self) -> None:
         """Convert the node's core sets to `Mask` if they were given as plain integers."""
@@ -259,7 +261,7 @@ class Node(Record, frozen=True):
 
     @property
     def unavailable_gres(self) -> Grants:
-        """The GRES that jobs hold, and the GPUs that processes outside FLURM occupy."""
+        """The GRES that jobs hold, and the occupied GPUs."""
         if not self.occupied_gpus:
             return self.used_gres
         occupied = (gpu.grant(1) for gpu in self.devices if gpu.name == GPU and gpu.index in self.occupied_gpus)

@@ -46,6 +46,9 @@ class NodeJob(msgspec.Struct):
     """Whether the last launch was a batch script whose completion report may make a termination request unnecessary."""
     credential_s: int = 0
     """The creation time of the newest credential with which this flurmd launched a step of the job."""
+    gpu_files: set[str] = msgspec.field(default_factory=set)
+    """The GPUs that the job's steps have had, until their memory is known to be released."""
+    has_gpu_part: bool = False
 
     def started_by_s(self, key: StepKey) -> int:
         """Return the latest time that a duplicate launch of a step can carry, or 0 if it is unknown.

@@ -16,7 +16,7 @@ from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
 LEASES, COPIES = "flurmd_leases", "flurmd_copies"
-STORAGE = "flurmd_storage"
+STORAGE, GPUS = "flurmd_storage", "flurmd_gpus"
 
 REGISTER = "register"
 """A cast that makes the registrar register the node again."""
@@ -55,6 +55,35 @@ class JobStopped(msgspec.Struct, frozen=True):
     ended_s: float
     is_clean: bool
     is_lost: bool
+
+
+class AwaitGpuRelease(msgspec.Struct, frozen=True):
+    """A cast to answer with `GpusReleased` once the GPUs with these device files can go to the next job."""
+
+    job_id: int
+    files: frozenset[str]
+
+
+class GpusReleased(msgspec.Struct, frozen=True):
+    """A cast that the driver has released the GPU memory of a job, or that the leader withholds those GPUs."""
+
+    job_id: int
+
+
+class MeasureGpus(msgspec.Struct, frozen=True):
+    """A cast to send the leader a new sample, and then to answer with `GpusMeasured`."""
+
+    event: StepEnded
+
+
+class GpusMeasured(msgspec.Struct, frozen=True):
+    """The end of a step, which has waited for a sample of the GPUs or for its timeout."""
+
+    event: StepEnded
+
+
+class ListHeldGpus(msgspec.Struct, frozen=True):
+    """A call for the device files of the GPUs that may hold the memory of a job."""
 
 
 class FetchData(msgspec.Struct, frozen=True):

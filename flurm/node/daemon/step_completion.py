@@ -100,16 +100,33 @@ def on_step_ended(steps: StepsActor, event: StepEnded | StepFailedToStart, state
 
 
 def finish_termination(steps: StepsActor, job_id: int, state: State) -> None:
-    """Once a terminating job has stopped here, run its epilog once and then report to the controller."""
+    """Once a terminating job has stopped here, wait for its GPUs, run its epilog once, and report its end."""
     job = state.jobs.get(job_id)
     if job is None or job.termination is None or job.running or state.scripts.is_prolog_running(job_id):
         return
-    if job.epilog_rc is None and _needs_epilog(steps, job.termination, state):
+    if job.gpu_files:
+        steps.cast(m.GPUS, m.AwaitGpuRelease(job_id, frozenset(job.gpu_files)))
+    elif job.epilog_rc is None and _needs_epilog(steps, job.termination, state):
         state.scripts.start_epilog(job_id, job.termination.epilog or {})
     else:
         # Do this first: after the report, no controller would ask a later flurmd to.
         state.launcher.clean_up_job(job_id)
         steps.cast(m.REPORTER, reports.epilog_complete(job_id, state.settings.node_name, job.epilog_rc or 0))
+
+
+def on_gpus_measured(steps: StepsActor, event: StepEnded, state: State) -> None:
+    """Record the end of a step that has waited for a sample of its GPU, unless that has happened."""
+    job = state.jobs.get(event.key.job_id)
+    if job is not None and event.key in job.running:
+        on_step_ended(steps, event, state)
+
+
+def on_gpus_released(steps: StepsActor, job_id: int, state: State) -> None:
+    """Continue the termination of a job whose GPUs can go to the next one."""
+    job = state.jobs.get(job_id)
+    if job is not None and job.is_terminating and job.gpu_files and not job.running:
+        job.gpu_files.clear()
+        finish_termination(steps, job_id, state)
 
 
 def on_epilog_finished(steps: StepsActor, result: EpilogFinished, state: State) -> None:
@@ -230,8 +247,8 @@ def _resolve_epilog(request: m.Terminate, state: State) -> m.Terminate:
 
 
 def _is_job_done(steps: StepsActor, request: m.Terminate, job: NodeJob, state: State) -> bool:
-    """Return whether a job has no step, report, prolog or epilog outstanding on this node."""
-    if job.running or job.unacknowledged or state.scripts.is_prolog_running(request.job_id):
+    """Return whether a job has no step, report, GPU memory, prolog or epilog outstanding on this node."""
+    if job.running or job.unacknowledged or job.gpu_files or state.scripts.is_prolog_running(request.job_id):
         return False
     return not _needs_epilog(steps, request, state) and job.epilog_rc is None
 
@@ -245,6 +262,8 @@ def _needs_epilog(steps: StepsActor, request: m.Terminate, state: State) -> bool
 def _needs_no_cleanup(steps: StepsActor, event: StepEnded | StepFailedToStart, job: NodeJob) -> bool:
     """Return whether a termination request would have nothing left to do for this job."""
     if not job.fast_completion or job.running or job.unacknowledged or job.is_terminating or job.is_allocated:
+        return False
+    if job.gpu_files:
         return False
     ended_cleanly = isinstance(event, StepEnded) and not (event.lost or event.unkillable or event.slurm_rc)
     return ended_cleanly and not (current_settings(steps).programs.epilog or current_settings(steps).private_dirs)

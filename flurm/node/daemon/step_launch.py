@@ -11,7 +11,7 @@ import structlog
 from msgspec import Struct, structs
 
 from flurm.node import spool
-from flurm.node.daemon import allocation_check, copy_events, reports, step_completion
+from flurm.node.daemon import allocation_check, copy_events, gpu_events, reports, step_completion
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.job_state import NodeJob, State, StepsActor, current_settings
 from flurm.node.daemon.prolog_epilog import PrologFinished
@@ -78,6 +78,7 @@ def launch(steps: StepsActor, request: m.Launch, state: State) -> int:
     job.het_leader_id = spec.het_job_id or job.het_leader_id
     job.credential_s = max(job.credential_s, request.allocated_s)
     job.running.add(spec.key)
+    gpu_events.note_gpus(steps, job, spec.gres_access.nvidia_gpus)
     if spec.key.is_srun_step and request.allocated_s < state.suspended.suspended_at_s(spec.job_id):
         state.launcher.suspend(spec.job_id, only=lambda key: key == spec.key)
     if prolog is not None:

@@ -12,8 +12,9 @@ from typing import Any, NamedTuple
 
 from flurm.core.records.gres import GPU, MILLIGPU, MILLIGPUS_PER_GPU, MPS, SHARD, SHARED_GRES
 from flurm.node.gres import binding
+from flurm.node.gres.frameworks import framework_defaults
 from flurm.slurm.gres_device import ENV_VAR_BY_FLAG, GresDevice, present_devices
-from flurm.slurm.launch.spec import GresAccess
+from flurm.slurm.launch.spec import DefaultVariable, GresAccess
 from protocol.messages.gres import plugin_id
 
 _COUNT_VARIABLES = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE", "FLURM_GPU_FRACTION", "FLURM_GPU_MEMORY_MIB")
@@ -46,6 +47,11 @@ class _GresAllocation(NamedTuple):
     shares: Sequence[int] = ()
     """The shards or MPS amount on each allocated device, if the credential lists them."""
 
+    @property
+    def milligpus(self) -> int:
+        """The part that the job has of each GPU, or 0 if these are not parts."""
+        return self.amount // len(self.indexes) if self.name == MILLIGPU and self.indexes else 0
+
 
 def compute_gres_access(
     node_gres: NodeGres, states: Sequence[Any], node_index: int, tasks: Sequence[int] = (), tres_bind: str | None = None
@@ -63,7 +69,11 @@ def compute_gres_access(
     device_files = {file for device in devices for file in device.files}
     allocated: list[tuple[int, GresDevice]] = []
     renumbered: list[dict[str, str]] = [{} for _ in variables]
+    defaults: tuple[DefaultVariable, ...] = ()
     for allocation in _allocations(devices, states, node_index):
+        if allocation.milligpus:
+            gpu = allocation.devices[allocation.indexes[0]]
+            defaults = framework_defaults(gpu, allocation.milligpus / MILLIGPUS_PER_GPU)
         allocated += [(index, allocation.devices[index]) for index in allocation.indexes]
         bindings = _bind_tasks(allocation, tasks or [0], tres_bind, renumber=node_gres.constrains_devices)
         for local_id, (task_devices, notice) in enumerate(bindings):
@@ -78,7 +88,13 @@ def compute_gres_access(
     allowed = {file for _, device in allocated for file in device.files}
     denied = tuple(sorted(device_files - allowed)) if node_gres.constrains_devices else ()
     return GresAccess(
-        tuple(variables), (*stale, global_ids_var), denied, tuple(notices), tuple(allocated), tuple(renumbered)
+        tuple(variables),
+        (*stale, global_ids_var),
+        denied,
+        tuple(notices),
+        tuple(allocated),
+        tuple(renumbered),
+        defaults,
     )
 
 
@@ -190,8 +206,7 @@ def _task_variables(
         variables |= {"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if "nvidia_gpu_env" in devices[0].flags else {}
     if allocation.name == SHARD:
         variables["SLURM_SHARDS_ON_NODE"] = str(allocation.amount)
-    if allocation.name == MILLIGPU and devices:
-        milligpus = allocation.amount // len(allocation.indexes)
+    if devices and (milligpus := allocation.milligpus):
         variables["FLURM_GPU_FRACTION"] = f"{milligpus / MILLIGPUS_PER_GPU:g}"
         if devices[0].memory_mib:
             variables["FLURM_GPU_MEMORY_MIB"] = str(devices[0].memory_mib * milligpus // MILLIGPUS_PER_GPU)

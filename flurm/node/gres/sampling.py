@@ -1,14 +1,18 @@
 """Measurement of a node's GPUs: utilization, memory, and the processes on them that belong to no job.
 
 NVIDIA GPUs are read through NVML, and AMD GPUs from sysfs, which lists no processes. MIG instances report nothing.
+
+Memory is unreleased if the driver lists it for a process that has ended, or if a GPU on which nothing computes uses
+more memory than it did before its last job.
 """
 
 from __future__ import annotations
 
+import contextlib
 import pwd
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -19,6 +23,7 @@ from flurm.core.records.gres import GPU
 from flurm.node import processes
 from flurm.node.gres.detect import GpuHost, detect_gpus
 from flurm.node.gres.host import read_text
+from flurm.node.gres.nvml import WSL_DEVICE
 from flurm.node.nvml import client
 from flurm.portable import processes as process_table
 from flurm.slurm.gres_device import GresDevice, present_devices
@@ -29,6 +34,15 @@ MAX_DESKTOP_BYTES = 1 << 30
 """A process that also draws and holds less memory than this is part of a desktop, such as a browser."""
 _SERVERS = re.compile(r"X|Xorg|Xwayland|Xvnc|gnome-shell|gnome-remote-de|kwin_\w+|nvidia-cuda-mps")
 """Display servers, and the MPS server, which works for jobs. The kernel cuts names to 15 characters."""
+MAX_IDLE_GROWTH_BYTES = 256 << 20
+"""The memory of a GPU without processes may grow by this much, as it does when a display is attached."""
+_HOST_PID_NAMESPACE = "pid:[4026531836]"
+"""The kernel's fixed name for its first PID namespace."""
+
+
+def numbered_gpus(devices: Sequence[GresDevice]) -> list[GresDevice]:
+    """Return the GPUs among a node's devices, each at its GRES index."""
+    return [device for device in present_devices(devices) if device.name == GPU and device.files]
 
 
 class GpuSampler:
@@ -38,36 +52,64 @@ class GpuSampler:
         """Start without having seen any process."""
         self._host = GpuHost(root=root)
         self._unidentified: set[int] = set()
+        self._idle_bytes: dict[int, int] = {}
+        # In a container, the driver may list the host's PIDs, so that a running process looks as if it had ended.
+        self._shares_pids = False
+        with contextlib.suppress(OSError):
+            self._shares_pids = (root / "proc/self/ns/pid").readlink().name == _HOST_PID_NAMESPACE
 
     def sample(
-        self, devices: Sequence[GresDevice], window_s: float, find_job_pids: Callable[[], Mapping[int, int]]
+        self,
+        devices: Sequence[GresDevice],
+        window_s: float,
+        find_job_pids: Callable[[], Mapping[int, int]],
+        held: Collection[int] = (),
     ) -> tuple[GpuSample, ...]:
         """Measure the GPUs among `devices` over the last `window_s`. Raises NvmlError or OSError.
 
-        `find_job_pids` returns the job ID of each process that belongs to a job.
+        `find_job_pids` returns the job ID of each process that belongs to a job. `held` has the indexes of the GPUs
+        that may hold a job's memory.
         """
-        gpus = [device for device in present_devices(devices) if device.name == GPU and device.files]
-        return (*self._sample_nvidia(gpus, window_s, cache(find_job_pids)), *self._sample_amd(gpus))
+        gpus = numbered_gpus(devices)
+        return (*self._sample_nvidia(gpus, window_s, cache(find_job_pids), held), *self._sample_amd(gpus))
 
     def _sample_nvidia(
-        self, gpus: list[GresDevice], window_s: float, job_pids: Callable[[], Mapping[int, int]]
+        self, gpus: list[GresDevice], window_s: float, job_pids: Callable[[], Mapping[int, int]], held: Collection[int]
     ) -> Iterator[GpuSample]:
-        whole = {
-            index: device
-            for index, device in enumerate(gpus)
-            if len(device.files) == 1 and re.fullmatch(r"nvidia\d+|dxg", Path(device.files[0]).name)
-        }
+        whole = {index: device for index, device in enumerate(gpus) if device.is_whole_nvidia_gpu}
         if not whole:
             return
         by_file = {device.files[0]: device for device in detect_gpus(self._host, "nvidia")}
         known = [device if device.pci_address else by_file.get(device.files[0], device) for device in whole.values()]
         results = client.query("sample", TIMEOUT_S, [(gpu.pci_address, gpu.vendor_uuid) for gpu in known], window_s)
+        listed_pids = (pid for result in results or () if result for pid, _, _ in result["processes"])
+        self._shares_pids |= any(pid in job_pids() for pid in listed_pids)
         seen_before, self._unidentified = self._unidentified, set()
         for index, result in zip(whole, results or (), strict=False):
             if result is not None:
                 outside = tuple(self._find_outside(result["processes"], job_pids, seen_before))
                 sample = _build_sample(index, result["percents"], result["used"], result["total"], outside)
-                yield replace(sample, job_memory_mib=_memory_by_job(result["processes"], job_pids))
+                job_memory_mib = _memory_by_job(result["processes"], job_pids)
+                unreleased_mib = self._measure_ended(result["processes"])
+                # Under WSL2, the programs of Windows use the GPU without being listed.
+                if result["unlisted"] is not None and not whole[index].files[0].endswith(WSL_DEVICE):
+                    unreleased_mib += self._measure_growth(index, result, is_held=index in held)
+                yield replace(sample, job_memory_mib=job_memory_mib, unreleased_mib=unreleased_mib)
+
+    def _measure_ended(self, listed: list[Any]) -> int:
+        """Return the MiB that are listed for processes that have ended."""
+        if not self._shares_pids:
+            return 0
+        return sum(size >> 20 for pid, size, _ in listed if processes.start_time(pid) is None)
+
+    def _measure_growth(self, index: int, result: dict[str, Any], *, is_held: bool) -> int:
+        """Return the MiB of no process that a GPU has gained since it last had no job."""
+        is_computing = any(not also_draws for _, _, also_draws in result["processes"])
+        if index not in self._idle_bytes or not (is_held or is_computing):
+            self._idle_bytes[index] = result["unlisted"]
+        growth: int = result["unlisted"] - self._idle_bytes[index]
+        # The driver does not list managed memory, so the growth may belong to a process that computes.
+        return growth >> 20 if growth > MAX_IDLE_GROWTH_BYTES and not is_computing else 0
 
     def _find_outside(
         self, listed: list[Any], job_pids: Callable[[], Mapping[int, int]], seen_before: set[int]

@@ -96,7 +96,7 @@ def make_plan(
     return {
         **common_plan(spec, submitted, node_name, cgroup_root, programs),
         "arguments": list(spec.argv[1:]),
-        "environment": spec.gres_access.drop_stale(variables) | spec.gres_access.variables[0],
+        "environment": spec.gres_access.inherit(variables) | spec.gres_access.variables[0],
         "job_memory_mib": spec.memory_mib,
         "job_cpu_ids": list(spec.cpu_ids),
         "job_denied": list(spec.gres_access.denied),
@@ -148,6 +148,8 @@ def common_plan(
     }
     if spec.run:
         plan["run"] = spec.run
+    if gpus := spec.gres_access.nvidia_gpus:
+        plan["gpus"] = gpus
     if spec.spank:
         plan["spank"] = spec.spank
     if image_plan.is_bundle(spec.container):

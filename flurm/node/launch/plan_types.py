@@ -11,7 +11,7 @@ Modules that run in a stepd import this one only under `TYPE_CHECKING`, to keep 
 
 from typing import Any, NotRequired, TypedDict, final
 
-from flurm.slurm.launch.sections import RunOptions, SpankSection
+from flurm.slurm.launch.sections import GpuSection, RunOptions, SpankSection
 
 
 class SiteSection(TypedDict, total=False):
@@ -213,6 +213,7 @@ class CommonPlan(UserIdentity):
     shell: str
     denied: NotRequired[list[str]]
     """The device files that the step must not open."""
+    gpus: NotRequired[GpuSection]
     limits: dict[str, int]
     """Soft resource limits, by name without "RLIMIT_"."""
     named_limits: NotRequired[list[str]]

@@ -125,20 +125,26 @@ def sample_gpus(gpus: list[tuple[str, str]], window_s: float) -> list[dict[str, 
 
 
 def _sample_gpu(gpu: object, window_s: float) -> dict[str, Any]:
-    """Return utilization readings, memory in bytes, and (PID, bytes, whether it also draws) of compute processes."""
+    """Return utilization readings, memory in bytes, and (PID, bytes, whether it also draws) of compute processes.
+
+    "unlisted" is the memory in use that belongs to no listed process, or None if the driver does not say.
+    """
     # The current rate covers a second at most. The driver's buffer also has the bursts between two samples.
     since_us = int((time.time() - window_s) * 1e6)
     _, buffered = _ask("GetSamples", gpu, pynvml.NVML_GPU_UTILIZATION_SAMPLES, since_us) or (0, ())
     rates = _ask("GetUtilizationRates", gpu)
     # Only version 2 leaves out the memory that the driver reserves, as nvidia-smi does.
     memory = _ask("GetMemoryInfo", gpu, pynvml.nvmlMemory_v2) or _ask("GetMemoryInfo", gpu)
-    drawing = {each.pid for each in _ask("GetGraphicsRunningProcesses", gpu) or ()}
-    computing = _ask("GetComputeRunningProcesses", gpu) or ()
+    drawing = {each.pid: each.usedGpuMemory for each in _ask("GetGraphicsRunningProcesses", gpu) or ()}
+    computing = _ask("GetComputeRunningProcesses", gpu)
+    sizes = drawing | {each.pid: each.usedGpuMemory for each in computing or ()}
+    can_attribute = memory is not None and computing is not None and None not in sizes.values()
     return {
         "percents": [*(each.sampleValue.uiVal for each in buffered), *([] if rates is None else [rates.gpu])],
         "used": memory and memory.used,
         "total": memory and memory.total,
-        "processes": [(each.pid, each.usedGpuMemory or 0, each.pid in drawing) for each in computing],
+        "processes": [(each.pid, each.usedGpuMemory or 0, each.pid in drawing) for each in computing or ()],
+        "unlisted": max(0, memory.used - sum(sizes.values())) if can_attribute else None,
     }
 
 

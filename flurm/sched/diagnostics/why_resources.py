@@ -138,7 +138,14 @@ def _describe_idle_gres(request: GresRequest, per_node: int, nodes: list[Node]) 
     largest = max(usable, default=0)
     text += f", at most {largest} on one node" if largest < per_node <= sum(usable) else ""
     occupied = unallocated - sum(counts)
-    return f"{text}; {occupied} occupied by processes outside FLURM, see `flurm gpus`" if occupied else text
+    if not occupied:
+        return text
+    causes = []
+    if any(node.occupied_gpus != node.unreleased_gpus for node in nodes):
+        causes.append("processes outside FLURM")
+    if any(node.unreleased_gpus for node in nodes):
+        causes.append("the memory of an ended job, which the driver has not released")
+    return f"{text}; {occupied} occupied by {' or by '.join(causes)}, see `flurm gpus`"
 
 
 def _describe_free_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node]) -> str:

@@ -28,6 +28,13 @@ class InputSection(TypedDict):
     data_id: str
 
 
+class GpuSection(TypedDict):
+    """The device files of a step's NVIDIA GPUs, and whether its job has only a part of each."""
+
+    files: list[str]
+    is_part: bool
+
+
 class RunOptions(TypedDict, total=False):
     """The options that nodes enforce during one run of a job (see `run_options`). Empty for most jobs."""
 

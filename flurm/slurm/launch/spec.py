@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.slurm.gres_device import GresDevice
-from flurm.slurm.launch.sections import RunOptions, SpankSection
+from flurm.slurm.launch.sections import GpuSection, RunOptions, SpankSection
 
 BATCH_STEP = 0xFFFFFFFB
 """The step ID of a batch script on the wire."""
@@ -93,6 +93,18 @@ class StepKey(NamedTuple):
         return cls(int(match[1]), int(match[2]), int(match[3] or BATCH_STEP), int(match[4] or NO_COMPONENT))
 
 
+_APPLIED_DEFAULTS = "FLURM_GPU_DEFAULTS"
+"""The variable that tells the values of FLURM from those of the user, for the jobs that a job submits."""
+
+
+class DefaultVariable(NamedTuple):
+    """A variable that a step gets unless its user has set it or one of its aliases."""
+
+    name: str
+    value: str
+    aliases: tuple[str, ...] = ()
+
+
 class GresAccess(msgspec.Struct, frozen=True):
     """A step's access to the node's GRES devices.
 
@@ -108,10 +120,25 @@ class GresAccess(msgspec.Struct, frozen=True):
     """The step's devices, each with its index among those of its GRES."""
     renumbered: tuple[dict[str, str], ...] = ()
     """Each task's variables for a container that has only the step's devices."""
+    defaults: tuple[DefaultVariable, ...] = ()
+    """The memory settings of the frameworks, if the step has a part of a GPU."""
 
-    def drop_stale(self, environment: dict[str, str]) -> dict[str, str]:
-        """Return the environment without the GRES variables that the step must not inherit."""
-        return {name: value for name, value in environment.items() if name not in self.stale}
+    @property
+    def nvidia_gpus(self) -> GpuSection | None:
+        """The step's GPUs that NVML can measure, or None if it has none."""
+        files = [device.files[0] for _, device in self.devices if device.is_whole_nvidia_gpu]
+        return {"files": files, "is_part": bool(self.defaults)} if files else None
+
+    def inherit(self, environment: dict[str, str]) -> dict[str, str]:
+        """Return a submitted environment with this step's defaults, and without the GRES variables of its submitter."""
+        stale, applied = {*self.stale, _APPLIED_DEFAULTS}, set(environment.get(_APPLIED_DEFAULTS, "").split())
+        kept = {
+            name: value for name, value in environment.items() if name not in stale and f"{name}={value}" not in applied
+        }
+        added = {name: value for name, value, aliases in self.defaults if kept.keys().isdisjoint((name, *aliases))}
+        if added:
+            added[_APPLIED_DEFAULTS] = " ".join(f"{name}={value}" for name, value in added.items())
+        return kept | added
 
 
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,7 +10,7 @@ import pynvml
 import pytest
 
 from tests.support.hosts.gpu_lab import GPUS_PER_NODE, GpuLab
-from tests.support.hosts.gpus import LIBRARIES
+from tests.support.hosts.gpus import LIBRARIES, WITH_LIBRARIES
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
@@ -179,6 +179,50 @@ def test_occupied_gpu_is_not_allocated_until_it_is_free_and_a_display_server_doe
     lab.nvidia["gpu1"].set(1, processes="")
     lab.wait_for_jobs("", ["RUNNING"])
     lab.check(f"kill {pid} {xorg}")
+
+
+def test_gpu_goes_to_the_next_job_only_when_its_memory_is_released(lab):
+    lab.controller.check("flurm config set kill_wait=8")
+    try:
+        first = lab.submit("alice", f"--gpus {GPUS_PER_NODE} -w gpu1 'echo 8192 > {LIBRARIES}/memory_mib.1'")
+        second = lab.submit("bob", f"--gpus {GPUS_PER_NODE} -w gpu1 -N1 true")
+        lab.wait_for_jobs("", ["COMPLETING", "PENDING"])
+        lab.wait_for_jobs("", [second], "%i")
+    finally:
+        lab.controller.check("flurm config unset kill_wait")
+    assert "1 occupied by the memory of an ended job" in lab.check(f"flurm why {second}", "bob")
+    for listing in (lab.check("flurm gpus", "bob"), fetch_page(lab.controller, "/gpus")):
+        assert re.search(r"the driver has not released (8,192 MiB|8 GiB) of an ended job", listing)
+    assert lab.check("flurm srun --gpus 3 -w gpu1 -N1 printenv SLURM_STEP_GPUS", "bob") == "0,2,3\n"
+    assert lab.jobs(f"-j {second}") == ["PENDING"]
+    lab.nvidia["gpu1"].set(1, memory_mib=0)
+    lab.check(f"flurm wait {first} {second}")
+
+
+def test_job_still_waits_for_its_gpu_after_a_restart_of_the_node_daemon(lab):
+    job_id = lab.submit("alice", f"--gpus 1 -w gpu1 'echo $$ {GIB} 0 > {LIBRARIES}/processes.0; sleep 999'")
+    lab.submit("alice", "--gpus 1 -w gpu1 /mnt/train.sh 90")  # It shows the new daemon that the PIDs are its own.
+    wait_for_gpus(lab, lambda gpus: gpus[1]["utilization_percent"] == 90)
+    log = lab.nodes["gpu1"].path("/run/flurmd.log")
+    lab.nodes["gpu1"].spawn(f"{WITH_LIBRARIES} flurmd --foreground --replace", "/run/flurmd.log")
+    wait_until(lambda: log.exists() and "recovered jobs" in log.read_text(), TIMEOUT_S / 2)
+    lab.check(f"flurm scancel {job_id}")
+    wait_for_gpus(lab, lambda gpus: gpus[0]["unreleased_mib"] == 1024)
+
+
+def test_part_of_a_gpu_limits_the_frameworks_in_scripts_and_steps(lab):
+    show = "printenv XLA_PYTHON_CLIENT_MEM_FRACTION"
+    assert lab.check(f"flurm run --gpus 0.5 '{show}; flurm srun {show}'", "alice") == "0.4813\n" * 2
+
+
+def test_job_that_fails_before_the_next_sample_runs_again_because_of_its_neighbor(lab):
+    greedy = lab.submit("alice", "--gpus 0.25 -w gpu1 'echo $$ > greedy; sleep 999'")
+    overdraw = f"until [ -s greedy ]; do sleep .1; done; echo $(cat greedy) {35 * GIB} 9 > {LIBRARIES}/processes.0"
+    modest = lab.submit("alice", f"--gpus 0.5 -w gpu1 '[ -n \"$SLURM_RESTART_COUNT\" ] || {{ {overdraw}; false; }}'")
+    lab.wait_for_jobs(f"-j {greedy}", ["COMPLETING"])
+    lab.nvidia["gpu1"].set(0, processes="")
+    lab.check(f"flurm wait {modest}", "alice")
+    assert f"failed while job {greedy} exceeded its part of their GPU" in lab.check(f"flurm why {modest}", "alice")
 
 
 def test_private_data_hides_other_users_jobs(lab):

@@ -8,6 +8,7 @@ import msgspec
 
 from flurm.bridge import configure
 from flurm.bridge.context import Context
+from flurm.bridge.gpus.samples import GpuSampleTable
 from flurm.bridge.handler_results import ManagerCall
 from flurm.config import Config, Machine, load
 from flurm.core import commands as c
@@ -48,6 +49,7 @@ class SharedLab(World):
 
     def __init__(self, **overrides: object) -> None:
         self.cluster, self.now_s, self.log, self.effects = EMPTY_CLUSTER, 1000, [], ()
+        self.samples = GpuSampleTable()
         self.reconfigure(**overrides)
         devices = tuple(Device("gpu", index=index) for index in range(GPUS))
         facts = NodeFacts(cpus=CPUS, cores_per_socket=CPUS, real_memory_mib=MEMORY_MIB)
@@ -61,6 +63,7 @@ class SharedLab(World):
         """Handle an RPC and return its reply. A resulting command goes through the log's encoding."""
         blobs = FakeBlobStore().introduce
         context = _LabContext(self.cluster, NEWEST, uid, uid, self.now_s, self.config, prepare_blobs=blobs)
+        context.gpu_samples = self.samples
         if not isinstance(result := dispatch_request(msg_type, record, context), ManagerCall):
             return result
         command = c.decode(c.encode(result.command))

@@ -217,7 +217,7 @@ def test_binding_to_unallocated_gpu_falls_back_to_first_with_notice():
 
 
 def test_job_without_gpus_does_not_inherit_parent_gpu_variables():
-    assert compute_gres_access(NodeGres(), [], 0).drop_stale({"SLURM_GPUS_ON_NODE": "1", "SLURM_JOB_GPUS": "0"}) == {}
+    assert compute_gres_access(NodeGres(), [], 0).inherit({"SLURM_GPUS_ON_NODE": "1", "SLURM_JOB_GPUS": "0"}) == {}
 
 
 @pytest.mark.parametrize("conf", ["", "AutoDetect=nvml\nName=gpu File=DEV/nvidia0"])

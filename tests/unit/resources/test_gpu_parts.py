@@ -1,9 +1,12 @@
 """Parts of a GPU, and the room that GPU jobs leave for others, from the options to the scheduler and the samples."""
 
+import json
+
 import pytest
 
 from flurm.bridge.gpus.decisions import GpuJudge
-from flurm.bridge.gpus.samples import GpuSampleTable
+from flurm.bridge.gpus.samples import OVERDRAFT_MEMORY_S
+from flurm.bridge.jobs.run_history import accounting_comment, to_job_runs
 from flurm.bridge.nodes.gres import job_gres_states, parse_registered_devices
 from flurm.client.errors import CommandError
 from flurm.client.sbatch.request import Script, build_base_description
@@ -14,11 +17,15 @@ from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import BILLING
 from flurm.node.gres.allocated import NodeGres, compute_gres_access
 from flurm.slurm.gres_device import GresDevice, build_gres_report
+from flurm.slurm.run_records import decode_comment, decode_reply, encode_reply_item
 from protocol.codec import pack
+from protocol.constants import MessageType
+from protocol.extensions import encode_request
 from protocol.gpu_samples import GpuReport, GpuSample
+from protocol.messages import BatchComplete
 from protocol.versions import NEWEST
 from tests.support.core.shared_lab import CPUS, MEMORY_MIB, SharedLab
-from tests.support.core.world import ALICE, BOB
+from tests.support.core.world import ALICE, BOB, ROOT
 
 
 def gpus_of(*sizes_mib):
@@ -64,14 +71,42 @@ class Lab(SharedLab):
         self.end(job_id)
         self.finish_epilogs(job_id)
 
-    def measure(self, used_mib):
-        """Report the memory of each job on the first GPU, and return the jobs that fail as a result."""
+    def report(self, used_mib):
+        """Report the memory of each job on the first GPU."""
         self.now_s += 10
         sample = GpuSample(0, 50, 50, sum(used_mib.values()), 40_000, job_memory_mib=used_mib)
-        (samples := GpuSampleTable()).record(GpuReport("n1", 1, (sample,)), self.now_s, 10)
-        for command in GpuJudge(samples, self.now_s).decide(self.cluster, self.config, ["n1"], self.now_s):
+        self.send(MessageType.REQUEST_FORWARD_DATA, encode_request(GpuReport("n1", self.now_s, (sample,))), ROOT)
+
+    def decide(self):
+        for command in GpuJudge(self.samples, self.now_s).decide(self.cluster, self.config, ["n1"], self.now_s):
             self.do(c.decode(c.encode(command)))
+
+    def measure(self, used_mib):
+        """Report the memory of each job on the first GPU, and return the jobs that fail as a result."""
+        self.report(used_mib)
+        self.decide()
         return [job_id for job_id in used_mib if self.state(job_id) is JobState.FAILED]
+
+    def exit(self, job_id, code=1):
+        """Report the end of a script as its node does, and return the job's state."""
+        record = BatchComplete(job_id=job_id, job_rc=code << 8, node_name="n1")
+        self.send(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, record, ROOT)
+        self.finish_epilogs(job_id)
+        return self.state(job_id)
+
+    def start_neighbors(self, options=""):
+        """Start a job with these options and another on the same GPU, which takes most of its memory."""
+        modest, greedy = self.sbatch(ALICE, 0, options, tres_per_job="gres/milligpu:500"), self.ask(gpus="0.25")
+        assert self.cycle() == [modest, greedy]
+        self.report({greedy: 35_000})
+        return modest, greedy
+
+    def environment(self, submitted, **options):
+        """Return what a job with these options inherits of an environment."""
+        job_id = self.ask(**options)
+        self.cycle()
+        states = job_gres_states(self.job(job_id), self.cluster)
+        return compute_gres_access(NodeGres(gpus_of(40_000, 40_000)), states, 0).inherit(submitted)
 
 
 @pytest.mark.parametrize(
@@ -198,6 +233,109 @@ def test_ended_job_says_why_and_spares_its_node_and_neighbours():
         assert lab.measure({greedy: 25_000, other: 15_000}) == [greedy]
     assert lab.job(greedy).reason_text == "GPUMemory: used 25000 MiB of shared GPU 0 on n1, but its part is 20000 MiB"
     assert not lab.cluster.node_failures
+
+
+@pytest.mark.parametrize(("options", "limit"), [({"gpus": "0.25"}, "0.2308"), ({"gpu_mem": "400"}, "0.0050")])
+def test_frameworks_are_limited_to_the_part_less_their_context(options, limit):
+    environment = Lab([40_000, 40_000]).environment({}, **options)
+    del environment["FLURM_GPU_DEFAULTS"]
+    assert environment == {
+        "XLA_PYTHON_CLIENT_PREALLOCATE": "false",
+        "XLA_PYTHON_CLIENT_MEM_FRACTION": limit,
+        "TF_FORCE_GPU_ALLOW_GROWTH": "true",
+        "PYTORCH_ALLOC_CONF": f"per_process_memory_fraction:{limit}",
+    }
+
+
+@pytest.mark.parametrize(
+    ("name", "replaced"),
+    [("TF_FORCE_GPU_ALLOW_GROWTH", "TF_FORCE_GPU_ALLOW_GROWTH"), ("PYTORCH_ALLOC_CONF", "PYTORCH_ALLOC_CONF"),
+     ("PYTORCH_CUDA_ALLOC_CONF", "PYTORCH_ALLOC_CONF"), ("XLA_CLIENT_MEM_FRACTION", "XLA_PYTHON_CLIENT_MEM_FRACTION")],
+)  # fmt: skip
+def test_users_own_setting_of_a_framework_is_kept(name, replaced):
+    environment = Lab([40_000, 40_000]).environment({name: "mine"}, gpus="0.25")
+    assert {key: environment[key] for key in environment.keys() & {name, replaced}} == {name: "mine"}
+
+
+def test_job_that_a_job_submits_does_not_inherit_its_limits():
+    lab, own = Lab([40_000, 40_000]), {"TF_FORCE_GPU_ALLOW_GROWTH": "true"}
+    inside = lab.environment(own, gpus="0.25") | {"XLA_PYTHON_CLIENT_PREALLOCATE": "true"}
+    assert lab.environment(inside, gpus="1") == own | {"XLA_PYTHON_CLIENT_PREALLOCATE": "true"}
+    assert lab.environment(inside, gpus="0.5")["XLA_PYTHON_CLIENT_MEM_FRACTION"] == "0.4808"
+
+
+@pytest.mark.parametrize("options", ["", "--retries 1"])
+@pytest.mark.parametrize("is_decided_first", [False, True])
+def test_job_that_fails_during_an_overdraft_runs_again_without_its_neighbor(options, is_decided_first):
+    lab = Lab([40_000])
+    modest, greedy = lab.start_neighbors(options)
+    if is_decided_first:
+        lab.decide()
+        lab.finish_epilogs(greedy)
+        lab.report({})
+    assert lab.exit(modest) is JobState.PENDING
+    lab.decide()
+    assert (lab.state(greedy), lab.job(modest).retries_used) == (JobState.FAILED, 0)
+    assert lab.job(modest).spec.begin_s > lab.now_s + lab.cluster.settings.kill_wait_s
+    assert not lab.cluster.node_failures
+
+
+def test_second_failure_during_an_overdraft_counts():
+    lab = Lab([40_000])
+    modest, greedy = lab.start_neighbors()
+    lab.exit(modest)
+    lab.exit(greedy)
+    lab.now_s += 60
+    lab.do(c.WakeJobs(now_s=lab.now_s))
+    greedy = lab.ask(gpus="0.25")
+    assert sorted(lab.cycle()) == [modest, greedy]
+    lab.report({greedy: 35_000})
+    assert lab.exit(modest) is JobState.FAILED
+
+
+def test_job_beside_an_overdrawing_job_that_is_being_killed_runs_again():
+    lab = Lab([40_000])
+    modest, greedy = lab.start_neighbors()
+    lab.decide()
+    lab.now_s += OVERDRAFT_MEMORY_S
+    lab.report({greedy: 35_000})
+    assert lab.exit(modest) is JobState.PENDING
+
+
+def test_overdraft_does_not_explain_a_later_failure():
+    lab = Lab([40_000])
+    modest, _ = lab.start_neighbors()
+    lab.now_s += OVERDRAFT_MEMORY_S + 1
+    assert lab.exit(modest) is JobState.FAILED
+
+
+def test_overdraft_reruns_neither_its_own_job_nor_one_that_succeeds():
+    lab = Lab([40_000])
+    modest, greedy = lab.start_neighbors()
+    assert (lab.exit(greedy), lab.exit(modest, 0)) == (JobState.FAILED, JobState.COMPLETED)
+
+
+def test_job_that_may_not_be_requeued_fails_during_an_overdraft():
+    lab = Lab([40_000], job_requeue=False)
+    assert lab.exit(lab.start_neighbors()[0]) is JobState.FAILED
+
+
+@pytest.mark.old_machine_version
+def test_job_is_not_rerun_while_controllers_of_the_previous_release_remain():
+    lab = Lab([40_000])
+    modest, _ = lab.start_neighbors()
+    lab.cluster = lab.cluster.with_(machine_version=8)
+    assert lab.exit(modest) is JobState.FAILED
+
+
+def test_history_and_accounting_name_the_overdrawing_job():
+    lab = Lab([40_000])
+    modest, greedy = lab.start_neighbors()
+    lab.exit(modest)
+    reply = f"[{encode_reply_item(to_job_runs(lab.job(modest)))}]"
+    assert [run.overdrawn_by for run in decode_reply(reply)[0].runs] == [greedy]
+    assert "overdrawn_by" not in json.loads(reply)[0]["runs"][0]  # A client of 0.4.0 would reject it.
+    assert decode_comment(accounting_comment(lab.cluster, modest, 0)).overdrawn_by == greedy
 
 
 @pytest.mark.parametrize("gpus", ["4", "1", "0.25"])

@@ -41,9 +41,9 @@ def start_as(tmp_path):
         process.communicate()
 
 
-def measure(nvidia, sampler=None, job_pids=()):
+def measure(nvidia, sampler=None, job_pids=(), held=()):
     devices = detect_gpus(GpuHost(root=nvidia.root), "nvidia")
-    return (sampler or GpuSampler(nvidia.root)).sample(devices, 10, lambda: job_pids)
+    return (sampler or GpuSampler(nvidia.root)).sample(devices, 10, lambda: job_pids, held)
 
 
 def test_each_gpu_is_measured_under_its_gres_index(nvidia):
@@ -79,6 +79,44 @@ def test_process_that_cannot_be_found_counts_from_its_second_sample(nvidia):
     nvidia.set(0, processes=f"{NO_SUCH_PID} {GIB} 90")
     sampler = GpuSampler(nvidia.root)
     assert [measure(nvidia, sampler)[0].outside for _ in range(2)] == [(), (OutsideProcess(NO_SUCH_PID),)]
+
+
+def unreleased_mib(nvidia, sampler, **options):
+    return measure(nvidia, sampler, held={0}, **options)[0].unreleased_mib
+
+
+@pytest.mark.parametrize(("namespace", "expected_mib"), [(4026531836, 1024), (4026532000, 0)])
+def test_memory_of_an_ended_process_is_unreleased_unless_it_may_run_outside_a_container(
+    nvidia, start_as, namespace, expected_mib
+):
+    (directory := nvidia.root / "proc/self/ns").mkdir(parents=True)
+    (directory / "pid").symlink_to(f"pid:[{namespace}]")
+    nvidia.set(0, processes=f"{NO_SUCH_PID} {GIB} 0\n{start_as('job')} {GIB} 0", memory_mib=2048)
+    assert unreleased_mib(nvidia, GpuSampler(nvidia.root)) == expected_mib
+
+
+def test_container_trusts_the_pids_once_the_driver_has_listed_a_job(nvidia, start_as):
+    nvidia.set(0, processes=f"{NO_SUCH_PID} {GIB} 0\n{(job := start_as('job'))} {GIB} 0", memory_mib=2048)
+    assert unreleased_mib(nvidia, GpuSampler(nvidia.root), job_pids={job: 7}) == 1024
+
+
+def test_memory_of_no_process_is_unreleased_if_it_has_grown_during_a_job(nvidia):
+    sampler, found_mib = GpuSampler(nvidia.root), []
+    for used_mib in (600, 700, 8600, 8600, 600):
+        nvidia.set(0, memory_mib=used_mib)
+        found_mib.append(unreleased_mib(nvidia, sampler))
+    assert found_mib == [0, 0, 8000, 8000, 0]
+
+
+@pytest.mark.parametrize("user", ["no job", "graphics", "processes"])
+def test_memory_of_other_users_of_a_gpu_is_not_unreleased(nvidia, start_as, user):
+    measure(nvidia, sampler := GpuSampler(nvidia.root))
+    nvidia.set(0, memory_mib=2048)
+    if user == "no job":
+        measure(nvidia, sampler)
+    else:
+        nvidia.set(0, **{user: f"{start_as('other')} {2 * GIB if user == 'graphics' else GIB} 0"})
+    assert unreleased_mib(nvidia, sampler) == 0
 
 
 def test_amd_gpu_is_read_from_sysfs(tmp_path):
