@@ -18,12 +18,13 @@ FIRST ?= 0
 MINUTES ?= 5
 JOBS ?= 2
 WORKERS ?= 4
+GPU_PYTHON ?= python3
 TOGETHER = -n $(WORKERS) --dist loadscope
 SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover demo-resume run native compiled unit test thorough goldens docs reference dist lint fmt types otp sim sim-raft bench bench-parts bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
+.PHONY: help demo demo-failover demo-resume run native compiled unit test thorough gpu goldens docs reference dist lint fmt types otp sim sim-raft bench bench-parts bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -101,6 +102,9 @@ images:  # rootless Podman and a registry
 
 thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out gateway training,$(PART)),,$(WHEELS)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
+
+gpu: compiled ## test FLURM on this machine's idle NVIDIA GPUs, with the PyTorch and JAX of GPU_PYTHON=python3
+	FLURM_GPU_PYTHON=$(GPU_PYTHON) $(PY) -m pytest -v tests/integration/real_gpu $(ARGS)
 
 goldens: compiled slurm ## check that real Slurm still produces the output recorded for the tests (e.g. PART=scheduling)
 	@$(PY) -m tests.thorough '$(PART)' -m goldens $(TOGETHER)

@@ -109,7 +109,7 @@ PARTS = {
     "resources": SuitePart(
         "GPUs, cores and heterogeneous jobs compared with Slurm; cgroups and binding in a virtual machine",
         10,
-        "resources",
+        "resources real_gpu",
     ),
     "api": SuitePart(
         "the Python API against FLURM and Slurm; installation from a wheel, an sdist and a git URL", 5, "api"

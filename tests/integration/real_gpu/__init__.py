@@ -1,0 +1,1 @@
+"""FLURM on the real NVIDIA GPUs of this machine (`make gpu`)."""

@@ -1,0 +1,1 @@
+"""The machine, the clusters and the programs of `make gpu`."""
