@@ -31,6 +31,11 @@ def _uid_of(name):
     return int(name) if name.isdecimal() else UIDS.get(name)
 
 
+def _name_of(uid):
+    """Know only root, so that an account of this host is not taken for a test's user who has its UID."""
+    return None if uid else "root"
+
+
 class AccountingHarness(World, AccountingBackend):
     """An in-process cluster that records the accounting events of each command and serves slurmdbd requests."""
 
@@ -71,6 +76,7 @@ class AccountingHarness(World, AccountingBackend):
             """Send one request (by default a commit) and return the reply. Raise an exception on an error reply."""
             with pytest.MonkeyPatch.context() as patch:
                 patch.setattr("flurm.slurm.name_service.uid_of", _uid_of)
+                patch.setattr("flurm.slurm.name_service.user_name", _name_of)
                 reply_type, body = handle_request(
                     msg_type, w.DbdFini(commit=1) if msg_type == Dbd.DBD_FINI else record, session
                 )
