@@ -228,8 +228,8 @@ def control_request(
         response = connection.getresponse()
         if response.status == HTTPStatus.NOT_FOUND:
             raise click.ClickException(
-                "the controller runs an older release that does not know this request: upgrade it first with "
-                "`flurm upgrade`, or use the `flurm` command of the release that `flurm versions` shows"
+                "the controller runs an older release that does not know this request: use the `flurm` command of "
+                "that release, or upgrade the controller first"
             )
         payload = json.loads(response.read())
     except (OSError, http.client.HTTPException, ValueError) as error:
