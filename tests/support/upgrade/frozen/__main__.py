@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 
 from flurm.core import versions
-from tests.support.upgrade.frozen import capture, copies, corpus, directory_of, installation, schema
+from tests.support.upgrade.frozen import capture, copies, corpus, directory_of, installation, schema, user_files
 
 SOURCES = (
     "core", "sched", "scheduling", "bridge", "federation", "power", "burst_buffer", "resources",
@@ -44,6 +44,7 @@ def main() -> None:
         schema.record(recorded)
         installation.record(recorded)
         copies.record(recorded)
+        user_files.record(recorded)
         pytest = [sys.executable, "-m", "pytest", "-q", "-p", capture.__name__, "-m", "not slurm"]
         environment = os.environ | {capture.OUTPUT_VARIABLE: str(captured), "CI": "true"}
         subprocess.run([*pytest, *source_paths()], env=environment, check=True)
