@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
@@ -18,11 +16,6 @@ MAX_BYTES, MAX_FILES = 16 << 40, 10_000_000
 VersionId = Annotated[str, msgspec.Meta(pattern=rf"\A{ID_PATTERN}\Z")]
 Name = Annotated[str, msgspec.Meta(pattern=rf"\A{NAME_PATTERN}\Z")]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-
-
-def digest_of(pages: Iterable[str]) -> str:
-    """Return the digest of a version with this listing (`flurm.util.tree_copy`)."""
-    return hashlib.sha256(" ".join(pages).encode()).hexdigest()[:24]
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -103,6 +96,10 @@ class ListFullDisks(msgspec.Struct, Request[list[str]]):
     """A request for the nodes that turn jobs away because a disk is full."""
 
 
+class ListDamagedDisks(msgspec.Struct, Request[dict[str, str]]):
+    """A request for the nodes that have recently found stored files damaged, each with a description."""
+
+
 class WatchedDisk(msgspec.Struct, frozen=True):
     """A path that had no room for a user's job, and how much that needs."""
 
@@ -138,6 +135,8 @@ class StorageReport(msgspec.Struct, Request[StorageOrders | None], tag=True):
     free: list[tuple[int, str, int]] = []
     """The uid, path and free bytes of each watched disk."""
     spool_free_bytes: int = 0
+    damage: Annotated[str, msgspec.Meta(max_length=2000)] = ""
+    """What `flurm status` says about stored files that were recently found damaged."""
 
 
 class FindVersion(msgspec.Struct, Request[VersionInfo | None], tag=True):

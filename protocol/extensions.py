@@ -223,6 +223,8 @@ TO_CONTROLLER = _by_address(
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(data_sets.ListFullDisks, "fulldisks", Callers.NODE_VIEWERS, "List the nodes with a full disk",
         is_relayed=True),
+    Extension(data_sets.ListDamagedDisks, "damageddisks", Callers.NODE_VIEWERS, "List the nodes with a damaged disk",
+        is_relayed=True),
     Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
         max_json_bytes=16 << 20),
     Extension(MayConvertFiles, "convert", Callers.DAEMONS, "Ask whether a node may convert its stored files"),
@@ -265,6 +267,7 @@ TO_NODE = _by_address(
         (Argument("name", "[a-z][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True, is_slow=True),
     Extension(CopiedOutput, "copiedoutput", Callers.ANY_USER, "Read the caller's copy of output; a daemon extends one",
         (Argument("origin", "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True),
+    Extension(job_copies.SendAgain, "sendagain", Callers.DAEMONS, "Make the node send a damaged copy again"),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",
         (Argument("uid"),), is_relayed=True, is_slow=True),
 )  # fmt: skip

@@ -88,6 +88,14 @@ class CopyReport(msgspec.Struct, Request[None]):
     reason: _Text
 
 
+class SendAgain(msgspec.Struct, Request[bytes]):
+    """A holder's request to the node of a job's directory, or without a `name` of its output, whose copy is damaged."""
+
+    job_id: _Count
+    name: _Text
+    holder: _Text
+
+
 class DirectoryPlace(msgspec.Struct, frozen=True):
     """Where the newest directory of one rank of a job is, and its copy."""
 

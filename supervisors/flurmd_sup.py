@@ -50,6 +50,11 @@ SPEC = Supervisor(
             description="holds and fetches data sets, and watches full disks",
         ),
         Child(
+            "flurmd_scrubber",
+            "actors.flurmd.scrubber:Scrubber",
+            description="rereads copies and data sets, and repairs damage",
+        ),
+        Child(
             "flurmd_conversions",
             "actors.flurmd.conversions:Converter",
             description="converts the files of earlier releases",

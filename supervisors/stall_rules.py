@@ -60,6 +60,7 @@ FLURMD = {
     "flurmd_gpus": _AUXILIARY,
     "flurmd_copies": _AUXILIARY,
     "flurmd_storage": _AUXILIARY,
+    "flurmd_scrubber": _AUXILIARY,
     "flurmd_conversions": _AUXILIARY,
     "flurmd_sruns": _SLOW_MANAGER,
     # It waits for HealthCheckProgram, and for each controller in turn.

@@ -1,6 +1,6 @@
 """The actor that keeps a second copy of this node's job directories and output on another machine.
 
-Casts    StepLaunched and JobStopped, from the steps actor
+Casts    StepLaunched and JobStopped, from the steps actor; SendAgain, from a holder
 Infos    "tick" and "expire", its own timers; Contact and RoundsDone, from its threads
 Effects  asks the controller for holders and reports to it; runs rounds of `flurm.node.copies`; deletes expired copies
 
@@ -28,7 +28,7 @@ from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.util.linked_pool import LinkedPool
-from protocol.job_copies import CopyReport, FindHolders, Holder
+from protocol.job_copies import CopyReport, FindHolders, Holder, SendAgain
 
 TICK_S, IDLE_TICK_S, CONTACT_S, IDLE_CONTACT_S, EXPIRY_S = 0.25, 0.5, 3.0, 10.0, 600.0
 MAX_ROUNDS, MAX_CATCHING_UP = 256, 8
@@ -90,13 +90,16 @@ class Copier(GenServer[NodeEnvironment]):
         return Ok(state)
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
-        """Note that a job has started or stopped on this node."""
+        """Note that a job has started or stopped on this node, or that its copy is damaged."""
         match message:
             case m.StepLaunched():
                 state.ledger.note_launch(message, time.time())
                 state.has_news |= message.rank is not None
             case m.JobStopped(job_id, run, ended_s, is_clean, is_lost):
                 state.ledger.note_end(job_id, run, Ending(ended_s or time.time(), is_clean, is_lost))
+            case SendAgain():
+                if sender := state.senders.get(state.ledger.note_damage(message) or ""):
+                    sender.forget_holder()
         self._close_senders(state)
         self._start_ticking(state)
         return NoReply(state)

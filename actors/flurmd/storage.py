@@ -15,7 +15,6 @@ import time
 from collections.abc import Collection
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -31,7 +30,8 @@ from flurm.otp import GenServer, NoReply, Ok, OtpError, Reply, Sender
 from flurm.util.disk_space import NoRoomError, free_bytes
 from flurm.util.linked_pool import LinkedPool
 from flurm.util.tree_copy.calls import CopyError
-from protocol.data_sets import CacheState, StorageOrders, StorageReport, VersionInfo, WatchedDisk, digest_of
+from flurm.util.tree_copy.holders import digest_of
+from protocol.data_sets import CacheState, StorageOrders, StorageReport, VersionInfo, WatchedDisk
 
 RETRY_S, REGISTRATION_POLL_S, ASK_AGAIN_S = 10.0, 0.5, 0.1
 DECLINE_S = 60.0
@@ -138,7 +138,8 @@ class StorageKeeper(GenServer[NodeEnvironment]):
             digests = {key: digest_of(head.pages) if head.generation else "" for key, head in heads.items()}
             free, room_bytes = [*disks.measure(watched, cache, self.system)], cache.room_bytes() + cache.size()
             spool_bytes = free_bytes(str(env.settings.spool_dir))
-            report = StorageReport(env.settings.node_name, digests, room_bytes, declined, cached, free, spool_bytes)
+            damage, node = disks.describe_damage(store, cache), env.settings.node_name
+            report = StorageReport(node, digests, room_bytes, declined, cached, free, spool_bytes, damage)
             if (orders := ask_leader(env.controllers, report)) is None:
                 result = RoundDone(ASK_AGAIN_S)
                 return
@@ -187,8 +188,8 @@ class StorageKeeper(GenServer[NodeEnvironment]):
         env, version = self.system.env, transfer.version
         try:
             if (cache := open_cache(env)).find(version.id) is None:
-                fetch = partial(cache.fetch, version, progress=transfer.advance)
-                holding.read_from_holders(version, open_store(env.settings), env.authority.signer, fetch)
+                call, head = holding.connect(version, open_store(env.settings), env.authority.signer)
+                cache.fetch(version, call, head, transfer.advance)
         finally:
             transfer.ended_s = time.monotonic()
 

@@ -7,13 +7,14 @@ from msgspec.structs import replace
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.core import commands as c
+from flurm.core.compat.capabilities import supports_damaged_disks
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_administrator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Node
 from flurm.core.records.storage import DataVersion
-from flurm.core.storage import data_sets, full_disks, upkeep
+from flurm.core.storage import damaged_disks, data_sets, full_disks, upkeep
 from protocol import data_sets as wire
 from protocol.extensions import encode_reply
 
@@ -86,6 +87,8 @@ def handle_node_request(request: wire.StorageRequest, context: Context) -> RpcRe
         return to_job_manager(c.EndShortages(ended, now_s=now_s))
     if full_disks.has_spool_recovered(cluster, node, request.spool_free_bytes, now_s):
         return to_job_manager(c.UpdateNode(0, node.name, "undrain", now_s=now_s))
+    if request.damage != cluster.damaged_disks.get(node.name, "") and supports_damaged_disks(cluster):
+        return to_job_manager(c.RecordDamagedDisk(node.name, request.damage, now_s=now_s))
     holdings = upkeep.Holdings(request.node, request.digests, request.room_bytes, request.declined)
     if revisions := upkeep.revise(cluster, holdings, now_s):
         return to_job_manager(c.ReviseDataVersions(tuple(revisions), now_s=now_s))
@@ -129,3 +132,8 @@ def _address_of(node: Node) -> tuple[str, int]:
 def list_full_disks(request: wire.ListFullDisks, context: Context) -> RpcResponse:
     """Answer with the nodes that have no room for jobs, for `flurm status`."""
     return encode_reply(full_disks.full_nodes(context.cluster))
+
+
+def list_damaged_disks(request: wire.ListDamagedDisks, context: Context) -> RpcResponse:
+    """Answer with the nodes that have found stored files damaged, for `flurm status`."""
+    return encode_reply(damaged_disks.describe(context.cluster))

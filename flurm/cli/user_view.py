@@ -43,7 +43,7 @@ from protocol.constants import (
     NodeStateFlag,
     ShowFlag,
 )
-from protocol.data_sets import ListFullDisks
+from protocol.data_sets import ListDamagedDisks, ListFullDisks
 from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.job_copies import CountSingleCopies
@@ -91,6 +91,8 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
                 result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons}
             if full := ask(controller.request, ListFullDisks()):
                 result["full_disks"] = full
+            if damaged := ask(controller.request, ListDamagedDisks()):
+                result["damaged_disks"] = damaged
     if controller.config.host_role or len(result["controllers"]) > 1:
         result["tolerance"] = tolerance.fetch(controller)
     return result

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, NamedTuple
 
 from flurm.core.records.cluster import Cluster
@@ -67,7 +68,7 @@ def format_counts(status: dict[str, Any]) -> str:
 
 
 def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield (label, text) for drained or down nodes, full disks and the jobs with one copy, and then advice."""
+    """Yield (label, text) for drained or down nodes, full or damaged disks and single copies, and then advice."""
     summary = status.get("unavailable_nodes", {})
     for group in summary.get("groups", ()):
         names = _format_names(group["nodes"], group["count"])
@@ -77,6 +78,8 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if full := status.get("full_disks"):
         names = _format_names(full[:MAX_NAMES], len(full))
         yield "disk full", sanitize_text(f"jobs find no room on {names}; `flurm clean` lists what you can delete")
+    for name, text in islice(status.get("damaged_disks", {}).items(), MAX_NAMES):
+        yield "damage", sanitize_text(f"node {name}: {text}")
     if single := status.get("single_copies"):
         jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
         yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])})")

@@ -64,7 +64,7 @@ from flurm.core.reservations import updates as reservations
 from flurm.core.scripts import results, triggers
 from flurm.core.steps import lifecycle as step_lifecycle
 from flurm.core.steps import time_limits
-from flurm.core.storage import data_sets, full_disks, upkeep
+from flurm.core.storage import damaged_disks, data_sets, full_disks, upkeep
 from flurm.core.users import rules as users
 
 
@@ -140,6 +140,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.EndIdleJob: gpu_use.end_idle_job,
     c.EndOverdrawingJob: gpu_use.end_overdrawing_job,
     c.RecordFullDisk: full_disks.record,
+    c.RecordDamagedDisk: damaged_disks.record,
     c.RecordInputSupport: upkeep.record_input_support,
     c.EndShortages: full_disks.end_shortages,
     c.BeginUpload: data_sets.begin_upload,

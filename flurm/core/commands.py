@@ -468,6 +468,13 @@ class RecordInputSupport(Command, frozen=True):
     daemon_start_s: int
 
 
+class RecordDamagedDisk(Command, frozen=True):
+    """Record what a node has found damaged on its disk, or with "" that this is long ago. Reply: Done."""
+
+    node: str
+    text: str
+
+
 class EndShortages(Command, frozen=True):
     """Forget full disks, each given with its user's uid. Reply: Done."""
 
@@ -1171,7 +1178,7 @@ AnyCommand = (
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
     | StorePackageChunk | SetRollout | SetHostProgress
     | RecordFullDisk | EndShortages | BeginUpload | PublishUpload | RemoveData | ReviseDataVersions
-    | RecordInputSupport
+    | RecordInputSupport | RecordDamagedDisk
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SetQuota | SuspendJob | GangTick | SuspendAcked

@@ -38,7 +38,7 @@ ADMIN_UID = 0
 
 _PUBLIC_SPAN_ATTRIBUTES = ("plugin", "queue", "started")
 """Span attributes that identify no user, job or node."""
-_NODE_HEALTH_KEYS = ("nodes", "unconfined", "node_failure", "single_copies", "full_disks")
+_NODE_HEALTH_KEYS = ("nodes", "unconfined", "node_failure", "single_copies", "full_disks", "damaged_disks")
 _REDACTED_FAILURES = {
     "log_failure": "the controller cannot write the Raft log to disk; see flurm status and the log",
     "launch_failure": "job launches are failing; see flurm status and the log",
@@ -139,7 +139,7 @@ class Viewer:
             health = {
                 name: value
                 for name, value in health.items()
-                if name not in ("unconfined", "single_copies", "full_disks")
+                if name not in ("unconfined", "single_copies", "full_disks", "damaged_disks")
             } | self.count_nodes_and_jobs()
         result = {
             name: value for name, value in health.items() if name not in _NODE_HEALTH_KEYS or self.can_see_nodes()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 from pathlib import Path
 
 from flurm.util.file_copy.operations import decode
@@ -14,10 +15,10 @@ from flurm.util.tree_copy.store import Store
 class Holder:
     """A store with one opened copy. `before` is called with each request, and `received` counts the blobs' bytes."""
 
-    def __init__(self, root: Path, name: str = "copy") -> None:
+    def __init__(self, root: Path, name: str = "copy", owner: str = "alice") -> None:
         self.store, self.name, self.received, self.before = Store(root), name, 0, lambda request: None
         self.call = direct(self.exchange)
-        self.call({"do": "open", "owner": "alice"}, b"")
+        self.call({"do": "open", "owner": owner}, b"")
 
     def exchange(self, message: bytes) -> bytes:
         request, data = decode(message)
@@ -50,3 +51,17 @@ def write(root: Path, files: dict[str, bytes]) -> None:
     for name, data in files.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_bytes(data)
+
+
+def _change_a_bit(path: Path, rng: random.Random) -> None:
+    data = bytearray(path.read_bytes())
+    data[rng.randrange(len(data))] ^= 1 << rng.randrange(8)
+    path.write_bytes(data)
+
+
+HARMS = {
+    "change": _change_a_bit,
+    "truncate": lambda path, rng: os.truncate(path, rng.randrange(path.stat().st_size)),
+    "delete": lambda path, rng: path.unlink(),
+}
+"""The ways in which a stored file goes bad."""

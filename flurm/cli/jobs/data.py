@@ -52,9 +52,10 @@ def command() -> None:
     default=None,
     help="Whether all users of the cluster may read this version (default: like the previous one, or else private).",
 )
+@click.option("-L", "--dereference", is_flag=True, help="Upload what the symbolic links that leave PATH lead to.")
 @click.argument("name")
 @click.argument("path")
-def put(config_path: Path | None, is_shared: bool | None, name: str, path: str) -> None:
+def put(config_path: Path | None, is_shared: bool | None, dereference: bool, name: str, path: str) -> None:
     """Upload a directory or file as the new version of a data set.
 
     Only what has changed since the last upload is sent, so repeating the command resumes an interrupted one.
@@ -70,7 +71,7 @@ def put(config_path: Path | None, is_shared: bool | None, name: str, path: str) 
     if 0 <= soft < MIN_OPEN_FILES:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(MIN_OPEN_FILES, hard) if hard >= 0 else MIN_OPEN_FILES, hard))
     with job_commands.connect(config_path) as controller:
-        source = inspect_source(path)
+        source = inspect_source(path, dereferences=dereference)
         with contextlib.closing(ProgressLine(f"uploading {name}", job_commands.print_notice)) as line:
             sent_id = transfer.upload(controller, name, source, is_shared, lambda done: line.show(done, source.size))
         current = _choose(transfer.list_data(controller), DataRef("", name))

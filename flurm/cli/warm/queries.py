@@ -28,6 +28,7 @@ ACCOUNTING_RPCS = frozenset(kind for kind in DbdMessageType if kind.name.startsw
 EXTENSIONS = (
     extensions.GetFaultTolerance, extensions.GetJobRuns, extensions.GetRetainedJob, extensions.ListGpus,
     extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, data_sets.ListFullDisks,
+    data_sets.ListDamagedDisks,
     job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
     JobOutputRequest, ReadJobFiles, ReadBatch,
 )  # fmt: skip

@@ -18,6 +18,7 @@ from flurm.client.errors import CommandError
 from flurm.client.read_ahead import NodeRequest, ReadAhead
 from flurm.util.file_copy import pages, writing
 from flurm.util.file_copy.operations import encode
+from flurm.util.tree_copy.blobs import get_request
 from flurm.util.tree_copy.calls import CopyError
 from protocol.extensions import StoredCopy, encode_request
 from protocol.job_copies import directory_copy_name
@@ -114,7 +115,7 @@ def _wanted_of(ahead: ReadAhead, item: _Download) -> Wanted | None:
 
 def _get(item: Wanted, copy: FoundCopy, blobs: Iterable[str]) -> list[tuple[str, StoredCopy]]:
     names = list(dict.fromkeys(blobs))[:MAX_BLOBS_PER_TASK]
-    return [(copy.holder, StoredCopy(item.copy_name, encode({"do": "get", "blob": name}))) for name in names]
+    return [(copy.holder, StoredCopy(item.copy_name, encode(get_request(name)))) for name in names]
 
 
 def _list_blobs(ahead: ReadAhead, item: Wanted, copy: FoundCopy) -> list[str]:

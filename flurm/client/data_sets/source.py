@@ -32,17 +32,20 @@ class Source(NamedTuple):
     left_out: LeftOut
     size: int
     files: int
+    followed: dict[str, str]
+    """Where each link leads that is replaced by its target."""
 
 
-def inspect_source(text: str) -> Source:
-    """Measure a file or directory. Raises CommandError."""
+def inspect_source(text: str, *, dereferences: bool = False) -> Source:
+    """Measure a file or directory. `dereferences` follows the links that lead out of it. Raises CommandError."""
     path, size, files = Path(os.path.realpath(text)), 0, 0
+    inspector = _Inspector(str(path), dereferences=dereferences)
     if path.name == PRIVATE_NAME:
         raise CommandError(f"{text} has the variables of a job's submitter, so it cannot be a data set")
     try:
         top = path.stat() if text else os.stat(text)  # noqa: PTH116
         is_directory = stat.S_ISDIR(top.st_mode)
-        for entry_size in _sizes(str(path), "top", top.st_dev) if is_directory else [_size_of_file(str(path), top)]:
+        for entry_size in inspector.sizes("", "top", (top,)) if is_directory else [_size_of_file(str(path), top)]:
             size, files = size + entry_size, files + 1
             if size > MAX_BYTES or files >= MAX_FILES:
                 limits = f"{format_size(MAX_BYTES)} and fewer than {MAX_FILES:,} files"
@@ -52,32 +55,51 @@ def inspect_source(text: str) -> Source:
     if not files:
         raise CommandError(f"{text} is empty")
     return (
-        Source(str(path), LeftOut(), size, files)
+        Source(str(path), LeftOut(), size, files, inspector.followed)
         if is_directory
-        else Source(str(path.parent), LeftOut(path.name), size, 1)
+        else Source(str(path.parent), LeftOut(path.name), size, 1, {})
     )
 
 
-def _sizes(directory: str, relative: str, device: int) -> Iterator[int]:
-    """Yield the size of each entry below a directory. Raises CommandError or OSError."""
-    with os.scandir(directory) as found:
-        entries = [entry for entry in found if entry.name != PRIVATE_NAME]
-    for entry in entries:
-        status, path = entry.stat(follow_symlinks=False), f"{relative}/{entry.name}"
-        if stat.S_ISLNK(status.st_mode):
-            if not is_inner_link(path, target := os.readlink(entry.path)):  # noqa: PTH115
-                advice = "`cp -rL` makes a copy without links"
-                raise CommandError(f"{entry.path} is a link to {target}, which the nodes would not have; {advice}")
-            yield 0
-        elif not stat.S_ISDIR(status.st_mode):
-            yield _size_of_file(entry.path, status)
-        elif status.st_dev != device:
-            raise CommandError(f"{entry.path} is another file system; make it a data set of its own")
-        elif path.count("/") > MAX_DEPTH:
-            raise CommandError(f"{entry.path} is nested more than {MAX_DEPTH} levels deep")
-        else:
-            yield 0
-            yield from _sizes(entry.path, path, device)
+class _Inspector:
+    """The walk through a directory. Methods raise CommandError or OSError."""
+
+    def __init__(self, root: str, *, dereferences: bool) -> None:
+        self._root, self._dereferences = root, dereferences
+        self.followed: dict[str, str] = {}
+
+    def sizes(self, prefix: str, inner: str, parents: tuple[os.stat_result, ...]) -> Iterator[int]:
+        """Yield the size of each entry below a directory. `inner` is its path since the last link that was followed."""
+        with os.scandir(f"{self._root}/{prefix}") as found:
+            entries = [entry for entry in found if entry.name != PRIVATE_NAME]
+        for entry in entries:
+            status, path, since_link = entry.stat(follow_symlinks=False), prefix + entry.name, f"{inner}/{entry.name}"
+            if stat.S_ISLNK(status.st_mode) and not is_inner_link(since_link, os.readlink(entry.path)):  # noqa: PTH115
+                status, since_link = self._follow(entry.path, path, parents), "top"
+            if stat.S_ISLNK(status.st_mode):
+                yield 0
+            elif not stat.S_ISDIR(status.st_mode):
+                yield _size_of_file(entry.path, status)
+            elif status.st_dev != parents[-1].st_dev and path not in self.followed:
+                raise CommandError(f"{entry.path} is another file system; make it a data set of its own")
+            elif len(parents) > MAX_DEPTH:
+                raise CommandError(f"{entry.path} is nested more than {MAX_DEPTH} levels deep")
+            else:
+                yield 0
+                yield from self.sizes(f"{path}/", since_link, (*parents, status))
+
+    def _follow(self, link: str, path: str, parents: tuple[os.stat_result, ...]) -> os.stat_result:
+        described = f"{link} is a link to {os.readlink(link)}"  # noqa: PTH115
+        if not self._dereferences:
+            raise CommandError(f"{described}, which the nodes would not have; --dereference uploads what it leads to")
+        try:
+            status = os.stat(link)  # noqa: PTH116
+        except OSError as error:
+            raise CommandError(f"{described}, which cannot be read: {error.strerror}") from None
+        if any(os.path.samestat(status, parent) for parent in parents):
+            raise CommandError(f"{described}, which contains it")
+        self.followed[path] = os.path.realpath(link)
+        return status
 
 
 def _size_of_file(path: str, status: os.stat_result) -> int:

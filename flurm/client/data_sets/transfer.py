@@ -11,14 +11,15 @@ from pathlib import Path
 
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.data_sets.open_files import OpenFiles
 from flurm.client.data_sets.source import Source
 from flurm.client.errors import CommandError
 from flurm.client.extensions import ask
 from flurm.util.disk_space import NoRoomError, room_for
 from flurm.util.file_copy.pages import TEMP_PREFIX
 from flurm.util.terminal_text import sanitize_text
-from flurm.util.tree_copy import listing, resuming, sending
-from flurm.util.tree_copy.calls import CopyError, Exchange, Pipeline, direct
+from flurm.util.tree_copy import holders, listing, resuming, sending
+from flurm.util.tree_copy.calls import Call, CopyError, Exchange, Pipeline, direct
 from protocol import data_sets as wire
 from protocol.data_sets import DataListing, VersionInfo
 from protocol.sizes import format_size
@@ -73,7 +74,14 @@ def _send(exchange: Exchange, source: Source, progress: Progress) -> str:
     try:
         with Pipeline(exchange) as call:
             call({"do": "open"}, b"")
-            result = sending.send_tree(source.root, call, left_out=source.left_out, progress=_counter(progress))
+            result = sending.send_tree(
+                source.root,
+                call,
+                sending.Moment(is_open=OpenFiles().is_written),
+                left_out=source.left_out,
+                attached=source.followed,
+                progress=_counter(progress),
+            )
         entries = listing.read_entries(direct(exchange), result.head.pages)
         sizes = (entry.size for entry in entries if entry.path)
         if result.unreadable or _total(sizes) != (source.size, source.files):
@@ -83,7 +91,7 @@ def _send(exchange: Exchange, source: Source, progress: Progress) -> str:
         raise CommandError(f"{path} is being changed; repeat the command when that is done") from None
     except OSError as error:
         raise CommandError(f"cannot read {error.filename or source.root}: {error.strerror}") from None
-    return wire.digest_of(result.head.pages)
+    return holders.digest_of(result.head.pages)
 
 
 def _total(sizes: Iterator[int]) -> tuple[int, int]:
@@ -109,31 +117,30 @@ def await_second_copy(controller: ControllerClient, version_id: str, on_wait: Ca
 
 def download(controller: ControllerClient, version: VersionInfo, destination: Path, progress: Progress) -> None:
     """Create a directory with a version's files. It gets its name once it is complete. Raises CommandError."""
-    destination, problems = Path(os.path.realpath(destination)), []
+    destination = Path(os.path.realpath(destination))
     staging = destination.with_name(f"{TEMP_PREFIX}{version.id}")
     try:
         if destination.exists() and (not destination.is_dir() or any(destination.iterdir())):
             raise CommandError(f"{destination} exists; name a new or empty directory")
         staging.mkdir(parents=True, exist_ok=True)
-        for holder in sorted(version.holders, key=lambda holder: not holder.is_up):
-            try:
-                _receive(_exchange(controller, holder.node, version.id), version, staging, progress)
-            except CopyError as error:
-                problems.append(sanitize_text(str(error)))
-                continue
-            staging.rename(destination)
-            return
+        nodes = [holder.node for holder in sorted(version.holders, key=lambda holder: not holder.is_up)]
+        call, head = holders.connect(
+            {node: direct(_exchange(controller, node, version.id)) for node in nodes}, version.digest
+        )
+        _receive(call, head, version, staging, progress)
+        staging.rename(destination)
+        return
+    except CopyError as error:
+        problem = sanitize_text(str(error))
     except NoRoomError as error:
-        problems = [f"{destination.parent} has {format_size(error.free)} free, and needs {format_size(error.needed)}"]
+        problem = f"{destination.parent} has {format_size(error.free)} free, and needs {format_size(error.needed)}"
     except OSError as error:
-        problems = [f"{error.filename or destination}: {error.strerror}"]
-    raise CommandError(f"cannot get data set {version.name}: {'; '.join(problems) or 'no node has it any longer'}")
+        problem = f"{error.filename or destination}: {error.strerror}"
+    raise CommandError(f"cannot get data set {version.name}: {problem}")
 
 
-def _receive(exchange: Exchange, version: VersionInfo, staging: Path, progress: Progress) -> None:
-    call, count = direct(exchange), _counter(progress)
-    if wire.digest_of((head := listing.read_head(call)).pages) != version.digest:
-        raise CopyError(errno.EBADMSG, "a node's copy is incomplete")
+def _receive(call: Call, head: listing.Head, version: VersionInfo, staging: Path, progress: Progress) -> None:
+    count = _counter(progress)
     count(present := resuming.measure_tree(str(staging)))
     with room_for(str(staging), version.size - present):
         resuming.resume_restore(call, head.pages, str(staging), count)

@@ -48,6 +48,8 @@ def read_copy(ask: AskHolder, holder: str, part: Part, offset: int | None) -> tu
     """Return a holder's copy of a run's file, and the chunk at an offset unless that is None. Raises OSError."""
     with suppress(ValueError, KeyError, msgspec.ValidationError):
         fields, data = decode(ask(holder, copy_request(part.host, part.job.job_id, part.stream, offset)) or b"")
+        if fields.get("errno") == errno.EBADMSG:
+            raise OSError(errno.EBADMSG, f"its copy on {holder} is damaged")
         if (header := msgspec.convert(fields["header"], OutputHeader)).run >= part.run:
             return OutputCopy(holder, header), data
     raise OSError(errno.ENOENT, "it has no copy")

@@ -24,13 +24,15 @@ from flurm.client.extensions import ask
 from flurm.client.output.copy_source import describe_age
 from flurm.util.disk_space import room_for
 from flurm.util.tree_copy import listing
+from flurm.util.tree_copy.blobs import DAMAGED
 from flurm.util.tree_copy.calls import Call, CopyError, direct
 from flurm.util.tree_copy.restoring import restore_tree
 from protocol import job_directory as names
 from protocol.job_copies import BEHIND, DirectoryPlace, GetJobCopies, JobCopies, directory_copy_name
 
 CONTROLLER_TIMEOUT_S, HOLDER_TIMEOUT_S, RETRY_DELAY_S = 600.0, 60.0, 1.0
-_TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN)
+_TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN, DAMAGED)
+"""The directory's node repairs a damaged copy within seconds, if it is up."""
 
 
 class Place(NamedTuple):

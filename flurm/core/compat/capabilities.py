@@ -21,3 +21,8 @@ def supports_gpu_handover(cluster: Cluster) -> bool:
 def supports_file_conversions(cluster: Cluster) -> bool:
     """Return whether the cluster can no longer return to release 0.4.0, which needs the nodes' files as they are."""
     return cluster.machine_version >= 9
+
+
+def supports_damaged_disks(cluster: Cluster) -> bool:
+    """Return whether the state can record that a node has found stored files damaged."""
+    return cluster.machine_version >= 9

@@ -420,6 +420,8 @@ class Cluster(Record, frozen=True):
     """The versions of all data sets, by ID (`flurm.core.storage.data_sets`)."""
     removed_data: Map[str, Map[str, int]] = Map()
     """The last version number of each removed data set, by owner and name. That of the name "" applies to all."""
+    damaged_disks: Map[str, str] = Map()
+    """What each node has recently found damaged among its stored files (`flurm.core.storage.damaged_disks`)."""
     input_nodes: Map[str, int] = Map()
     """The nodes that can fetch inputs, each with the start time of the daemon that has shown that by a report."""
     shortages: Map[int, tuple[Shortage, ...]] = Map()

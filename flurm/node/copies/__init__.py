@@ -6,6 +6,7 @@
     outputs       one round of copying the output of a user's jobs, read by `output_changes`
     peers         requests from this daemon to holders and to the controller
     service       the holder: serves directories (`flurm.util.tree_copy`) and `output_store`, and checks the caller
+    scrubbing     the holder: rereads everything once a week, and `repairs` replaces what is damaged
     cleanup       the holder: lists and deletes copies for `flurm clean` and `job_directory_days`
 
 `watcher`, `small_trees` and `output_changes` run as the job's user. A job's start restores a copy in

@@ -35,7 +35,7 @@ _RELAYED = ("head", "missing", "reserve", "put", "get", "commit", "discard")
 
 
 class DirectorySender:
-    """The connection to the watcher of one run's directory. Only `close` may be called during a round."""
+    """The connection to the watcher of one run's directory. Only `close` and `forget_holder` may interrupt a round."""
 
     def __init__(self, system: NodeSystem, run: int) -> None:
         """Prepare to start the watcher at the first round."""
@@ -50,6 +50,10 @@ class DirectorySender:
         """End the watcher and the round in progress."""
         self._is_closed = True
         self._disconnect()
+
+    def forget_holder(self) -> None:
+        """Make a generation even if the directory has not changed. The holder repeats its request until it has one."""
+        self._last_holder = ""
 
     def run_round(self, copy: DirectoryCopy, holder: Holder | None) -> Round:
         """Look at the directory, and copy it if the moment is right."""

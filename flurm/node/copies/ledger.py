@@ -235,6 +235,15 @@ class Ledger:
             elif holders and copy.is_done and copy.holder in lost:
                 self._put(replace(copy, is_done=False))
 
+    def note_damage(self, request: wire.SendAgain) -> str | None:
+        """Send a copy again that its holder has found damaged, and return its key if this node knows it."""
+        for key in [request.name] if request.name else record_names(request.job_id):
+            copy = self.copies.get(key)
+            if copy and (copy.job_id, copy.holder) == (request.job_id, request.holder):
+                self._put(replace(copy, is_done=False, **({} if request.name else {"positions": {}})))
+                return key
+        return None
+
     def holders_in_use(self) -> list[str]:
         """Return the nodes that have copies from this one."""
         return sorted(self._holder_counts)[: wire.MAX_REPORTED]

@@ -1,7 +1,8 @@
 """The copies of other nodes' output files. Each is a plain file beside its header.
 
 As with a node's `output_records`, a later job replaces the copy of one that has no directory. The files are not synced:
-that would slow down a stream of short jobs, and their own node has them too.
+that would slow down a stream of short jobs, and their own node has them too. The header has the CRC-32 of each
+`CHUNK_BYTES` of the file, so a reader gets neither damage nor what a power failure has left.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ import os
 import re
 import threading
 import time
-from collections.abc import Iterator
+import zlib
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -21,6 +23,9 @@ from flurm.node import spool
 from flurm.node.output_records import record_names
 from flurm.util.file_copy.operations import Fields
 from flurm.util.output_errors import write_all
+from flurm.util.tree_copy import blob_files
+from flurm.util.tree_copy.blobs import DAMAGED
+from flurm.util.tree_copy.calls import CopyError
 from flurm.util.tree_copy.store import make_private, require_room
 from protocol.job_copies import OutputHeader
 from protocol.job_output import CHUNK_BYTES
@@ -59,9 +64,41 @@ class OutputStore:
         return max(found, key=lambda header: header.updated_s, default=None)  # A new cluster repeats job IDs.
 
     def read(self, header: OutputHeader, offset: int) -> bytes:
-        """Return a chunk of a copy."""
-        with self._path(header).open("rb") as file:
-            return os.pread(file.fileno(), max(0, min(CHUNK_BYTES, header.size - offset)), offset)
+        """Return a chunk of a copy. Raises CopyError if it is damaged."""
+        first = offset - offset % CHUNK_BYTES
+        with _lock:  # An append changes the last checksum.
+            record = spool.read_record(self._root, self._path(header).name + _HEADER_SUFFIX) or {}
+            if record.get("job_id") != header.job_id:
+                raise OSError(errno.ENOENT, "the copy has been replaced or deleted")
+            chunks = self._read_checked(header, record, first, min(offset + CHUNK_BYTES, record["size"]))
+        return chunks[offset - first : max(0, min(offset + CHUNK_BYTES, header.size) - first)]
+
+    def check(self, header: OutputHeader, pause: Callable[[], None]) -> None:
+        """Reread a copy, and record its damage."""
+        with contextlib.suppress(CopyError):
+            for offset in range(0, header.size, CHUNK_BYTES):
+                self.read(header, offset)
+                pause()
+
+    def list_damaged(self) -> list[OutputHeader]:
+        """Return the copies in which damage has been found, and that have not been sent again since."""
+        marks = (self._root.with_name(blob_files.DAMAGED_DIR)).glob("[0-9]*")
+        return list(filter(None, (self._load(mark.name + _HEADER_SUFFIX) for mark in marks)))
+
+    def _read_checked(self, header: OutputHeader, record: Fields, start: int, end: int) -> bytes:
+        """Return the whole chunks that cover a range. Release 0.4.0 recorded no checksums. Raises CopyError."""
+        chunks, crcs = [], record.get("crcs")
+        for offset in range(start, end, CHUNK_BYTES):
+            size = min(CHUNK_BYTES, record["size"] - offset)
+            chunks.append(chunk := _read_chunk(self._path(header), offset, size))
+            if len(chunk) != size or (crcs is not None and crcs[offset // CHUNK_BYTES :][:1] != [zlib.crc32(chunk)]):
+                blob_files.note_damage(self._root.parent)
+                self._damage_mark(header).touch(0o600)
+                raise CopyError(DAMAGED, "the copy is damaged")
+        return b"".join(chunks)
+
+    def _damage_mark(self, header: OutputHeader) -> Path:
+        return self._root.with_name(blob_files.DAMAGED_DIR) / self._path(header).name
 
     def headers(self) -> Iterator[OutputHeader]:
         """Yield the headers of all copies."""
@@ -73,30 +110,60 @@ class OutputStore:
         with _lock:
             if self.header(header.job_id, header.node, header.stream):
                 path.unlink(missing_ok=True)
+                self._damage_mark(header).unlink(missing_ok=True)
                 path.with_name(path.name + _HEADER_SUFFIX).unlink()
 
     def _write(self, header: OutputHeader, offset: int, piece: memoryview) -> bool:
         path = self._path(header)
         with _lock, contextlib.suppress(FileNotFoundError):
-            known = self.header(header.job_id, header.node, header.stream)
-            if offset and (known is None or known.owner != header.owner or path.stat().st_size < offset):
+            known = spool.read_record(self._root, path.name + _HEADER_SUFFIX) if offset else {"crcs": []}
+            if offset and not (known and _continues(known, header, offset) and path.stat().st_size >= offset):
                 return False
             if not offset:  # A reader of the old header must not get another job's output.
                 path.with_name(path.name + _HEADER_SUFFIX).unlink(missing_ok=True)
+                self._damage_mark(header).unlink(missing_ok=True)
+            assert known is not None
             with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
                 file.truncate(offset)
                 file.seek(offset)
                 write_all(file.fileno(), piece)
-            spool.write_record(self._root, path.name + _HEADER_SUFFIX, msgspec.to_builtins(header))
+            record = msgspec.to_builtins(header) | {"crcs": _extend_crcs(known["crcs"], offset, piece)}
+            spool.write_record(self._root, path.name + _HEADER_SUFFIX, record)
             return True
         return False
 
     def _load(self, name: str) -> OutputHeader | None:
-        record = spool.read_record(self._root, name)
-        return msgspec.convert(record, OutputHeader) if record else None
+        try:
+            return msgspec.convert(spool.read_record(self._root, name), OutputHeader)
+        except msgspec.ValidationError:  # It is missing or damaged.
+            return None
 
     def _path(self, header: OutputHeader) -> Path:
         return self._root / _file_name(record_names(header.job_id).choose(header.name), header.node, header.stream)
+
+
+def _continues(known: Fields, header: OutputHeader, offset: int) -> bool:
+    """Return whether a piece follows what is stored. Otherwise the sender begins again, and all checksums are new."""
+    stored = known.get("job_id"), known.get("owner"), known.get("size")
+    return "crcs" in known and stored == (header.job_id, header.owner, offset)
+
+
+def _extend_crcs(crcs: list[int], offset: int, piece: memoryview) -> list[int]:
+    while piece:
+        length = CHUNK_BYTES - offset % CHUNK_BYTES
+        crcs.append(zlib.crc32(piece[:length], crcs.pop() if offset % CHUNK_BYTES else 0))
+        offset, piece = offset + length, piece[length:]
+    return crcs
+
+
+def _read_chunk(path: Path, offset: int, size: int) -> bytes:
+    try:
+        with path.open("rb") as file:
+            return os.pread(file.fileno(), size, offset)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.EIO):
+            raise
+        return b""
 
 
 def _file_name(record_name: str, node: str, stream: str) -> str:

@@ -17,6 +17,7 @@ import msgspec
 
 from flurm.node.copies.cleanup import CopyCleaner
 from flurm.node.copies.output_store import OutputStore
+from flurm.node.daemon import messages as m
 from flurm.node.daemon.allocation_check import list_job_phases, query_job_phase
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
@@ -30,6 +31,7 @@ from protocol.constants import MessageType
 from protocol.directory_cleanup import Reply, Request
 from protocol.errno import Errno
 from protocol.extensions import CopiedOutput, StoredCopy
+from protocol.job_copies import SendAgain
 from protocol.messages.launch import ForwardData
 
 STORE_DIR = "copies"
@@ -118,6 +120,12 @@ def serve_output(request: CopiedOutput, exchange: RpcExchange, system: NodeSyste
             raise ValueError(str(error)) from None
 
     return in_background(execute, is_daemon=is_daemon)
+
+
+def serve_send_again(request: SendAgain, exchange: RpcExchange, system: NodeSystem) -> Response:
+    """Pass on a holder's request for a copy that it has found damaged."""
+    system.cast(m.COPIES, request)
+    return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, 0, b""))
 
 
 def serve_cleanup(request: Request, caller: Identity, system: NodeSystem) -> Reply:

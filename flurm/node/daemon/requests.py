@@ -69,6 +69,7 @@ from protocol.extensions import (
     decode_request,
     find_extension,
 )
+from protocol.job_copies import SendAgain
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
 from protocol.messages import Allocation, AllocationInfoRequest
@@ -345,6 +346,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,
+    SendAgain: copy_service.serve_send_again,
     CopiedOutput: copy_service.serve_output,
     CleanDirectories: directory_cleanup.serve,
     ReadJobFiles: job_files.serve_many,

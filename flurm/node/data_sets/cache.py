@@ -24,6 +24,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.node import job_directory, spool
+from flurm.node.data_sets import checksums
 from flurm.portable.files import sync_file_system
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES, NoRoomError, free_bytes
 from flurm.util.tree_copy import listing, resuming
@@ -103,7 +104,7 @@ class Cache:
         self.root.chmod(0o711)
         staging = self.root / f"{version.id}.part"
         if not (staging.is_dir() and spool.read_record(self.root, f"{version.id}.json")):
-            (self.root / f"{version.id}.json").unlink(missing_ok=True)
+            self._forget(version.id)
             self._remove([self.root / version.id])
             staging.mkdir(0o700, exist_ok=True)
             (staging / "files").mkdir(exist_ok=True)
@@ -150,6 +151,10 @@ class Cache:
                 raise no_room() from None
             raise
 
+    def _forget(self, version_id: str) -> None:
+        for suffix in (".json", checksums.SUMS_SUFFIX, checksums.DAMAGED_SUFFIX):
+            (self.root / f"{version_id}{suffix}").unlink(missing_ok=True)
+
     def _used_s(self, version_id: str) -> float:
         with contextlib.suppress(FileNotFoundError):
             return (self.root / f"{version_id}.json").stat().st_mtime
@@ -159,7 +164,7 @@ class Cache:
         with _lock:
             if asked_s - CLOCK_SLACK_S < self._used_s(version_id) < time.time() + CLOCK_SLACK_S:
                 return False
-            (self.root / f"{version_id}.json").unlink(missing_ok=True)
+            self._forget(version_id)
             for name in (version_id, f"{version_id}.part"):
                 with contextlib.suppress(FileNotFoundError):
                     (self.root / name).rename(self.root / f"{version_id}.old-{secrets.token_hex(4)}")

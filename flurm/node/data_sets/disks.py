@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator, Sequence
+from itertools import chain
 
 import structlog
 
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.node.data_sets.cache import Cache
+from flurm.node.data_sets.checksums import DAMAGED_SUFFIX
 from flurm.slurm import name_service
 from flurm.slurm.sanitize import restore_text
 from flurm.util.disk_space import free_bytes
+from flurm.util.tree_copy import blob_files
+from flurm.util.tree_copy.store import Store
 from protocol.data_sets import WatchedDisk
 
 SAME_DISK_BYTES = 16 << 20
 
 log = structlog.get_logger(__name__)
+
+DAMAGE_SHOWN_S = 7 * 86400
 
 
 def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> Iterator[tuple[int, str, int]]:
@@ -37,3 +44,16 @@ def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> I
                 disk.needed_bytes - int(reply), kept={version_id for each in disks for version_id in each.inputs}
             )
         yield disk.uid, disk.path, int(reply)
+
+
+def describe_damage(store: Store, cache: Cache) -> str:
+    """Say what `flurm status` shows for a week after damage was found, and until it is repaired. Raises OSError."""
+    if not (found_s := blob_files.last_damage_s(store.root)):
+        return ""
+    marks = chain((store.root / blob_files.DAMAGED_DIR).glob("[!_]*"), cache.root.glob(f"*{DAMAGED_SUFFIX}"))
+    is_repaired = not any(marks)
+    if is_repaired and time.time() - found_s > DAMAGE_SHOWN_S:
+        return ""
+    state = "have been repaired" if is_repaired else "are not repaired yet"
+    day = time.strftime("%Y-%m-%d", time.localtime(found_s))
+    return f"stored files in {store.root.parent} were found damaged on {day} and {state}; check that disk"

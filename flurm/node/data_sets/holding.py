@@ -8,12 +8,12 @@ from collections.abc import Callable
 
 from flurm.node.copies.peers import exchange_with
 from flurm.util.file_copy.operations import Fields, Message, decode
-from flurm.util.tree_copy import listing, sending
+from flurm.util.tree_copy import holders, sending
 from flurm.util.tree_copy.calls import Call, CopyError, direct
 from flurm.util.tree_copy.listing import Head
 from flurm.util.tree_copy.store import Store
 from protocol.auth import FrameSigner
-from protocol.data_sets import VersionInfo, digest_of
+from protocol.data_sets import VersionInfo
 
 PREFIX = "data-"
 
@@ -30,18 +30,9 @@ def list_heads(store: Store) -> dict[str, Head]:
 
 
 def open_copy(store: Store, version: VersionInfo) -> Fields:
-    """Create a version's copy with the blobs of its data set that are here, and return its head.
-
-    A new version or a repeated upload thus sends and stores only what is new. Raises CopyError or OSError.
-    """
+    """Create a version's copy, and return its head. Raises CopyError."""
     labels = {"data_set": version.name, "is_shared": version.is_shared}
-    head = local_call(store, version.id)({"do": "open", "owner": version.owner, "labels": labels}, b"")[0]
-    related = _related_heads(store, version)
-    unfinished = [other_id for other_id, other in related.items() if not other.generation]
-    latest = sorted(related.keys() - unfinished, key=lambda other_id: related[other_id].made_s)[-1:]
-    for other_id in (*latest, *unfinished):
-        store.link_blobs(PREFIX + other_id, PREFIX + version.id)
-    return head
+    return local_call(store, version.id)({"do": "open", "owner": version.owner, "labels": labels}, b"")[0]
 
 
 def reusable_bytes(store: Store, version: VersionInfo) -> int:
@@ -58,26 +49,18 @@ def _related_heads(store: Store, version: VersionInfo) -> dict[str, Head]:
     }
 
 
-def read_from_holders[T](version: VersionInfo, store: Store, signer: FrameSigner, read: Callable[[Call, Head], T]) -> T:
-    """Call `read` with one intact copy of a version after another, until it succeeds. Raises CopyError or OSError.
-
-    The error has ENOSPC if this node has no room, and otherwise EHOSTUNREACH.
-    """
-    calls = {"": local_call(store, version.id)}
+def connect(version: VersionInfo, store: Store, signer: FrameSigner) -> tuple[Call, Head]:
+    """Return the way to a version's blobs, here and on its holders, and its head. Raises CopyError."""
+    calls = {"this node": local_call(store, version.id)} if store.head(PREFIX + version.id) else {}
     for holder in sorted(version.holders, key=lambda holder: not holder.is_up):
         assert holder.address is not None
         calls[holder.node] = direct(exchange_with(holder.address, signer, PREFIX + version.id))
-    problems = []
-    for node, call in calls.items():
-        try:
-            if digest_of((head := listing.read_head(call)).pages) != version.digest:
-                raise CopyError(errno.EBADMSG, "its copy is incomplete")
-            return read(call, head)
-        except CopyError as error:
-            if error.number in (errno.ENOSPC, errno.EFBIG, errno.ECANCELED):
-                raise
-            problems += [f"{node}: {error}"] if node else []
-    raise CopyError(errno.EHOSTUNREACH, "; ".join(problems) or "no node has it any longer")
+    return holders.connect(calls, version.digest)
+
+
+def mend_version(version: VersionInfo, store: Store, signer: FrameSigner) -> None:
+    """Fetch the blobs that this node's copy of a version has lost. Raises CopyError."""
+    sending.mirror(*connect(version, store, signer), local_call(store, version.id))
 
 
 def copy_version(version: VersionInfo, store: Store, signer: FrameSigner, check: Callable[[], None]) -> None:
@@ -90,7 +73,7 @@ def copy_version(version: VersionInfo, store: Store, signer: FrameSigner, check:
 
     try:
         open_copy(store, version)
-        read_from_holders(version, store, signer, lambda source, _: sending.mirror(source, target))
+        sending.mirror(*connect(version, store, signer), target)
     except CopyError as error:
         if error.number == errno.ENOSPC:
             with contextlib.suppress(OSError):

@@ -16,20 +16,22 @@ from flurm.node.copies.service import in_background, is_owner, open_store
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
-from flurm.node.data_sets import holding
+from flurm.node.data_sets import checksums, holding
 from flurm.node.data_sets.cache import Cache
 from flurm.node.data_sets.leader import ask_leader
 from flurm.slurm import name_service
 from flurm.util.file_copy import operations
 from flurm.util.file_copy.operations import Fields
+from flurm.util.terminal_text import sanitize_text
 from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError
 from flurm.util.tree_copy.store import READ_OPERATIONS
 from protocol.auth.identity import Identity
 from protocol.data_sets import CacheData, CacheState, FindVersion, ListUsedVersions, UseDataCopy
 from protocol.sizes import format_size
 
-_UPLOAD_ARGUMENTS = {"missing": "blobs", "put": "blob", "reserve": "size", "commit": "pages", "discard": "prefix"}
-"""The only argument that an uploader may give each operation."""
+_UPLOAD_OPERATIONS = ("missing", "put", "reserve", "commit", "discard")
+_UPLOAD_ARGUMENTS = ("do", "blobs", "blob", "size", "pages", "prefix")
+"""An uploader may not set the labels, which say who can read the version."""
 _UNKNOWN = "there is no such data set; it may have been removed"
 
 
@@ -64,9 +66,9 @@ def execute_for(caller: Identity, version_id: str, fields: Fields, data: bytes, 
         raise CopyError(errno.ENOENT, _UNKNOWN)
     if operation in READ_OPERATIONS:
         return store.execute(name, fields, data)
-    if head.generation or operation not in _UPLOAD_ARGUMENTS:
+    if head.generation or operation not in _UPLOAD_OPERATIONS:
         raise CopyError(errno.EROFS, "a version of a data set cannot be changed")
-    allowed = {key: fields[key] for key in ("do", _UPLOAD_ARGUMENTS[operation]) if key in fields}
+    allowed = {key: fields[key] for key in _UPLOAD_ARGUMENTS if key in fields}
     return store.execute(name, allowed, data)
 
 
@@ -96,6 +98,9 @@ def _prepare(caller: Identity, version_id: str, system: NodeSystem) -> CacheStat
         version = cache.find(version_id) or ask_leader(env.controllers, FindVersion(version_id))
         if version is None or not version.number or not (version.is_shared or _is_owner(caller, version.owner, env)):
             return CacheState(error=_UNKNOWN)
+        if damaged := checksums.list_damaged(cache.root / version_id):
+            text = f"{damaged[0]} is damaged on {env.settings.node_name}, and no holder has supplied it again"
+            return CacheState(error=sanitize_text(text), may_recover=True)
         if path := cache.use(version, caller.uid):
             return CacheState(path, is_ready=True)
         if version_id not in ask_leader(env.controllers, ListUsedVersions(env.settings.node_name)):

@@ -10,6 +10,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from flurm.util.tree_copy import blobs
 from flurm.util.tree_copy.calls import BLOB_BYTES, Call, CopyError
 
 MAX_ENTRIES, MAX_DEPTH = 10_000_000, 100
@@ -35,7 +36,7 @@ class Entry(NamedTuple):
     ctime_ns: int = 0
     target: str = ""
     blobs: Sequence[str] = ()
-    """A pack, the chunks, or the common prefix of the names of several chunks."""
+    """A pack, the chunks, or the common prefix of the names of numbered chunks (`flurm.util.tree_copy.blobs`)."""
     offset: int = 0
     """The position in a pack."""
     crc: int = -1
@@ -79,6 +80,11 @@ class Head(NamedTuple):
         """The pages of `remains`, or else of the current generation."""
         return self.pages if self.remains is None else self.remains
 
+    @property
+    def all_pages(self) -> Sequence[str]:
+        """The pages of both."""
+        return [*self.pages, *(self.remains or ())]
+
 
 def chunk_names(prefix: str, count: int) -> list[str]:
     """Return the names of a large file's chunks."""
@@ -101,9 +107,9 @@ def describe(path: str, status: os.stat_result, kind: str = FILE, target: str = 
 def walk(root: str, left_out: Container[str] = (), attached: Mapping[str, str] = _NOTHING) -> Iterator[Entry]:
     """Yield a directory and what is in it, except special files and other file systems. Raises OSError.
 
-    `attached` has the locations of files elsewhere, by the names under which they count as part of the directory.
+    `attached` has the locations of entries elsewhere, by the paths under which they count as part of the directory.
     """
-    names, top = sorted({*os.listdir(root), *attached}), os.stat(root)  # noqa: PTH116, PTH208
+    names, top = sorted({*os.listdir(root), *(name for name in attached if "/" not in name)}), os.stat(root)  # noqa: PTH116, PTH208
     yield describe("", top, DIRECTORY)
     for count, entry in enumerate(_walk(root, "", names, top.st_dev, left_out, attached)):
         if count == MAX_ENTRIES:
@@ -124,7 +130,7 @@ def _walk(
                 entry = describe(path, status)
             elif stat.S_ISLNK(status.st_mode):
                 entry = describe(path, status, LINK, os.readlink(location))  # noqa: PTH115
-            elif not stat.S_ISDIR(status.st_mode) or status.st_dev != device:
+            elif not stat.S_ISDIR(status.st_mode) or (status.st_dev != device and path not in attached):
                 continue
             elif path.count("/") == MAX_DEPTH:
                 entry = Entry(UNREADABLE, path, target="it is nested too deeply")
@@ -137,7 +143,7 @@ def _walk(
             entry = Entry(UNREADABLE, path, target=error.strerror or "")
         yield entry
         if children:
-            yield from _walk(root, path + "/", children, device, left_out, attached)
+            yield from _walk(root, path + "/", children, status.st_dev, left_out, attached)
 
 
 def encode_page(entries: Sequence[Entry]) -> bytes:
@@ -165,7 +171,11 @@ def read_entries(call: Call, pages: Iterable[str]) -> Iterator[Entry]:
     parents, last_key = [""], None
     for page in pages:
         try:
-            entries = [Entry(*row) for row in json.loads(call({"do": "get", "blob": page}, b"")[1].partition(b"\n")[2])]
+            content = blobs.fetch(call, page)
+        except CopyError as error:
+            raise name_damage(error, "the list of files") from None
+        try:
+            entries = [Entry(*row) for row in json.loads(content.partition(b"\n")[2])]
             for entry in entries:
                 parent, _, name = entry.path.rpartition("/")
                 if entry.path:
@@ -179,6 +189,11 @@ def read_entries(call: Call, pages: Iterable[str]) -> Iterator[Entry]:
         except (ValueError, TypeError, AttributeError, RecursionError) as error:
             raise CopyError(errno.EBADMSG, f"the listing of the copy is invalid: {error}") from None
         yield from entries
+
+
+def name_damage(error: CopyError, what: str) -> CopyError:
+    """Return an error that says what is damaged, if that is its cause."""
+    return CopyError(error.number, f"{what} is damaged: {error}") if error.number == blobs.DAMAGED else error
 
 
 def pair_up(left: Iterable[Entry], right: Iterable[Entry]) -> Iterator[tuple[Entry | None, Entry | None]]:

@@ -9,7 +9,6 @@ skips the files that are complete.
 
 from __future__ import annotations
 
-import errno
 import os
 import shutil
 import stat
@@ -19,7 +18,7 @@ from concurrent.futures import Future
 
 from flurm.util.output_errors import write_all
 from flurm.util.threads import create_thread_pool
-from flurm.util.tree_copy import listing
+from flurm.util.tree_copy import blobs, listing
 from flurm.util.tree_copy.calls import BLOB_BYTES, MAX_IN_FLIGHT, Call, CopyError
 from flurm.util.tree_copy.listing import DIRECTORY, FILE, LINK, LOG, ORIGINAL, Entry
 
@@ -40,15 +39,15 @@ def read_pieces(call: Call, entries: Iterable[Entry]) -> Iterator[Piece]:
     """The numbers of the waiting pieces that have started a request."""
     done = 0
 
-    def fetch(name: str) -> bytes:
-        return call({"do": "get", "blob": name}, b"")[1]
-
     def finish_piece() -> Piece:
         entry, offset, blob = waiting.popleft()
         length = min(BLOB_BYTES, entry.size - offset) if entry.kind in (FILE, LOG) else 0
-        data = memoryview(blob.result() if blob else b"")[entry.offset : entry.offset + length]
+        try:
+            data = memoryview(blob.result() if blob else b"")[entry.offset : entry.offset + length]
+        except CopyError as error:
+            raise listing.name_damage(error, entry.path) from None
         if len(data) != length:
-            raise CopyError(errno.EBADMSG, f"the copy of {entry.path} is damaged")
+            raise CopyError(blobs.DAMAGED, f"{entry.path} is damaged: a stored part has the wrong size")
         return entry, offset, data
 
     with create_thread_pool("reads a copy", MAX_IN_FLIGHT) as pool:
@@ -56,7 +55,7 @@ def read_pieces(call: Call, entries: Iterable[Entry]) -> Iterator[Piece]:
             for index, name in enumerate(entry.blob_names() or [""]):
                 if name:
                     if (blob := recent.pop(name, None)) is None:
-                        blob = pool.submit(fetch, name)
+                        blob = pool.submit(blobs.fetch, call, name)
                         started.append(done + len(waiting))
                     recent[name] = blob
                     if len(recent) > MAX_IN_FLIGHT:

@@ -1,8 +1,9 @@
 """Makes a generation from a directory, with the permissions of the calling process.
 
 The tree is compared with the holder's latest listing, page by page. Changed small files are packed at once. Changed
-large files are only opened, and are sent after the walk, so that they may be renamed or deleted in the meantime. If a
-file changes before it has been read, there is no generation, and the next attempt finds the blobs of this one.
+large files are only opened, and are sent after the walk, so that they may be renamed or deleted in the meantime. Their
+pages follow them, because a page names its blobs by their content. If a file changes before it has been read, there is
+no generation, and the next attempt finds the blobs of this one.
 """
 
 from __future__ import annotations
@@ -10,23 +11,30 @@ from __future__ import annotations
 import contextlib
 import errno
 import fcntl
-import hashlib
-import json
 import os
 import re
 import time
 import zlib
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from itertools import batched
 from typing import NamedTuple
 
 from flurm.util.file_copy.operations import Fields
-from flurm.util.tree_copy import listing
+from flurm.util.tree_copy import blobs, listing
 from flurm.util.tree_copy.calls import BLOB_BYTES, Call, CopyError
 from flurm.util.tree_copy.listing import DIRECTORY, FILE, LOG, ORIGINAL, UNREADABLE, VANISHED, Entry, Head
 
 MEAN_PAGE_ENTRIES, MAX_PAGE_BYTES = 1024, 1 << 20
 MAX_OPEN_FILES, MAX_NAMES, MAX_UNREADABLE = 500, 2000, 100
+MAX_PACKED_BYTES = 1 << 20
+"""A larger file has blobs of its own, so that it is not sent again after a rename."""
+MAX_NAMED_CHUNKS = 50_000
+"""The chunks of a larger file are numbered, because their names would not fit into a page."""
+WINDOW_BYTES = 2 * BLOB_BYTES
+"""How much is hashed before the holder is asked what it lacks."""
+_LOST = -1
+"""The `ctime_ns` of a previous entry whose blobs the holder has lost. It makes the file count as changed."""
 _BINARY = re.compile(rb"[\x00-\x06\x0e-\x1a]")
 _BINARY_LOG = re.compile(r"\.tfevents\.|\.wandb$")
 _ENTRY_BYTES = 150
@@ -56,6 +64,8 @@ class Moment(NamedTuple):
     keeps_deleted: bool = False
     is_after_kill: bool = False
     """Whether the restless files may be half written although they are closed."""
+    is_open: Callable[[int], bool] | None = None
+    """Replaces `is_open_for_writing`."""
 
 
 class Result(NamedTuple):
@@ -95,11 +105,12 @@ def send_tree(
     """
     started_s, head = time.monotonic(), listing.read_head(call)
     with contextlib.closing(_Sender(root, call, moment, originals or {}, progress, attached or {})) as sender:
-        pairs = listing.pair_up(listing.walk(root, left_out, attached or {}), listing.read_entries(call, head.pages))
+        pairs = listing.pair_up(listing.walk(root, left_out, attached or {}), _read_previous(call, head))
         try:
-            pages = [sender.send_page(page) for page in _paginate(sender.choose(pairs))]
+            for page in _paginate(sender.choose(pairs)):
+                sender.send_page(page)
             sender.send_large_files()
-            request = {"do": "commit", "pages": pages, "age_s": time.monotonic() - started_s}
+            request = {"do": "commit", "pages": sender.pages, "age_s": time.monotonic() - started_s}
             return Result(Head(**call(request | (commit or {}), b"")[0]), sender.unreadable, sender.skipped)
         except CopyError as error:
             if error.number == errno.ENOSPC:
@@ -108,13 +119,24 @@ def send_tree(
             raise
 
 
-def mirror(source: Call, target: Call) -> Head:
-    """Give an opened copy the current generation of another. Raises CopyError."""
-    head = listing.read_head(source)
+def _read_previous(call: Call, head: Head) -> Iterator[Entry]:
+    """Yield the entries of the current generation, as far as its listing is intact."""
+    try:
+        for entries in batched(listing.read_entries(call, head.pages), MAX_NAMES, strict=False):
+            lost = set(_find_missing(call, list({name for entry in entries for name in entry.blob_names()})))
+            for entry in entries:
+                yield entry._replace(ctime_ns=_LOST) if lost and not lost.isdisjoint(entry.blob_names()) else entry
+    except CopyError as error:
+        if error.number != blobs.DAMAGED:
+            raise
+
+
+def mirror(source: Call, head: Head, target: Call) -> Head:
+    """Give an opened copy the current generation of another, which has this head. Raises CopyError."""
     for page in head.pages:
-        names = [*listing.blobs_of_page(source({"do": "get", "blob": page}, b"")[1].partition(b"\n")[0]), page]
+        names = [*listing.blobs_of_page(blobs.fetch(source, page).partition(b"\n")[0]), page]
         for name in _find_missing(target, names):
-            target({"do": "put", "blob": name}, source({"do": "get", "blob": name}, b"")[1])
+            target({"do": "put", "blob": name}, blobs.fetch(source, name))
     return Head(**target({"do": "commit", "pages": head.pages, "epoch": head.epoch, "labels": head.labels}, b"")[0])
 
 
@@ -128,17 +150,24 @@ class _Pack:
     """Small files that are to become one blob. Their entries share the list that gets its name."""
 
     def __init__(self) -> None:
-        self.size, self._contents, self._versions, self._blobs = 0, list[bytes](), list[object](), list[str]()
+        self.size, self._contents, self._blobs = 0, list[bytes](), list[str]()
 
     def add(self, entry: Entry, content: bytes) -> Entry:
         offset, self.size = self.size, self.size + len(content)
         self._contents.append(content)
-        self._versions.append(entry[:7])
-        return Entry(*entry[:8], self._blobs, offset, zlib.crc32(content) if _is_text(content) else -1)
+        return entry._replace(blobs=self._blobs, offset=offset, crc=zlib.crc32(content) if _is_text(content) else -1)
 
     def finish(self) -> tuple[str, bytes]:
-        self._blobs.append(name := _name(json.dumps(self._versions).encode(), self.size))
-        return name, b"".join(self._contents)
+        self._blobs.append(name := blobs.name_of_pack(data := b"".join(self._contents)))
+        return name, data
+
+
+class _LargeFile(NamedTuple):
+    """An opened file. Its entry shares the list `names`, which is filled as the file is read."""
+
+    entry: Entry
+    fd: int
+    names: list[str]
 
 
 class _Sender:
@@ -148,13 +177,17 @@ class _Sender:
     ) -> None:  # fmt: skip
         self._attached = attached
         self._root, self._call, self._moment, self._originals, self._progress = root, call, moment, originals, progress
-        self._large_files: list[tuple[Entry, int]] = []
+        self._large_files: list[_LargeFile] = []
+        self._waiting_pages: dict[int, list[Entry]] = {}
+        """The pages whose large files have yet to be read, by their position."""
+        self._has_reserved = False
+        self.pages: list[str] = []
         self.unreadable: dict[str, str] = {}
         self.skipped = ""
 
     def close(self) -> None:
         while self._large_files:
-            os.close(self._large_files.pop()[1])
+            os.close(self._large_files.pop().fd)
 
     def choose(self, pairs: Iterable[tuple[Entry | None, Entry | None]]) -> Iterator[_Choice]:
         """Decide which version of each path the generation has."""
@@ -203,8 +236,8 @@ class _Sender:
         if len(self.unreadable) < MAX_UNREADABLE:
             self.unreadable[path] = reason
 
-    def send_page(self, choices: list[_Choice]) -> str:
-        """Send the small files of a page and the page itself, and return its name."""
+    def send_page(self, choices: list[_Choice]) -> None:
+        """Send the small files of a page, and the page itself unless it has to wait for large ones."""
         entries: list[Entry] = []
         pack, sparse = _Pack(), self._find_sparse_packs(choices)
         for entry, previous, needs_content in choices:
@@ -212,7 +245,7 @@ class _Sender:
                 content = self._try_to_repack(entry) if entry.blobs and entry.blobs[0] in sparse else None
             else:
                 try:
-                    if entry.size > BLOB_BYTES:
+                    if entry.size > MAX_PACKED_BYTES:
                         entries.append(self._open_large_file(entry))
                         continue
                     content = self._read_small_file(entry)
@@ -228,8 +261,15 @@ class _Sender:
             entries.append(entry)
         if pack.size:
             self._put(*pack.finish())
+        if any(entry.size and entry.kind == FILE and not entry.blobs for entry in entries):
+            self._waiting_pages[len(self.pages)] = entries
+            self.pages.append("")
+        else:
+            self.pages.append(self._put_page(entries))
+
+    def _put_page(self, entries: list[Entry]) -> str:
         page = listing.encode_page(entries)
-        self._put(name := _name(page), page)
+        self._put(name := blobs.digest_of(page), page)
         return name
 
     def _find_sparse_packs(self, choices: list[_Choice]) -> set[str]:
@@ -258,7 +298,7 @@ class _Sender:
             if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
                 raise ChangedError(entry.path) from None
             raise
-        if is_open_for_writing(fd):
+        if (self._moment.is_open or is_open_for_writing)(fd):
             os.close(fd)
             raise ChangedError(entry.path)
         return fd
@@ -266,7 +306,7 @@ class _Sender:
     def _read_small_file(self, entry: Entry) -> bytes:
         fd = self._open_unchanged(entry)
         try:
-            content, status = os.read(fd, entry.size), os.fstat(fd)
+            content, status = _read_at(fd, 0, entry.size), os.fstat(fd)
         finally:
             os.close(fd)
         if (status.st_mtime_ns, len(content), status.st_ino, status.st_ctime_ns) != entry.version:
@@ -277,27 +317,52 @@ class _Sender:
         if len(self._large_files) == MAX_OPEN_FILES:
             self.send_large_files()
         fd = self._open_unchanged(entry)
-        entry = entry._replace(blobs=(_name(repr(entry[:7]).encode()),))
-        self._large_files.append((entry, fd))
+        names: list[str] = []
+        entry = entry._replace(blobs=names)
+        self._large_files.append(_LargeFile(entry, fd, names))
         if listing.describe(entry.path, os.fstat(fd)).version != entry.version:
             raise ChangedError(entry.path)
         return entry._replace(crc=_crc_of(fd, entry.size)) if _is_text(os.pread(fd, 4096, 0)) else entry
 
     def send_large_files(self) -> None:
-        """Send the chunks that the holder lacks of the files that have been opened."""
-        missing = set(_find_missing(self._call, [name for file, _ in self._large_files for name in file.blob_names()]))
-        if missing:
-            self._call({"do": "reserve", "size": (len(missing) - len(self._large_files)) * BLOB_BYTES}, b"")
-        for entry, fd in self._large_files:
-            for index, name in enumerate(entry.blob_names()):
-                if name in missing:
-                    chunk, status = os.pread(fd, BLOB_BYTES, index * BLOB_BYTES), os.fstat(fd)
-                    if (status.st_mtime_ns, status.st_size) != (entry.mtime_ns, entry.size):  # A rename alters ctime.
-                        self._call({"do": "discard", "prefix": entry.blobs[0]}, b"")
-                        raise ChangedError(entry.path)
-                    self._call({"do": "put", "blob": name}, chunk)
-                self._progress(min(BLOB_BYTES, entry.size - index * BLOB_BYTES))
+        """Send the chunks that the holder lacks of the files that have been opened, and the pages that waited."""
+        window: dict[str, bytes] = {}
+        unsent = sum(file.entry.size for file in self._large_files)
+        for file in self._large_files:
+            for name, chunk in self._read_chunks(file):
+                window[name] = chunk
+                if (size := sum(map(len, window.values()))) >= WINDOW_BYTES:
+                    self._put_window(window, unsent)
+                    unsent -= size
+                self._progress(len(chunk))
+        self._put_window(window, 0)
         self.close()
+        while self._waiting_pages:
+            position, entries = self._waiting_pages.popitem()
+            self.pages[position] = self._put_page(entries)
+
+    def _read_chunks(self, file: _LargeFile) -> Iterator[tuple[str, bytes]]:
+        entry, is_numbered = file.entry, file.entry.size > MAX_NAMED_CHUNKS * BLOB_BYTES
+        if is_numbered:
+            file.names.append(blobs.digest_of(repr((entry.path, entry.version)).encode()))
+        for index, offset in enumerate(range(0, entry.size, BLOB_BYTES)):
+            chunk, status = _read_at(file.fd, offset, min(BLOB_BYTES, entry.size - offset)), os.fstat(file.fd)
+            if (status.st_mtime_ns, status.st_size) != (entry.mtime_ns, entry.size):  # A rename alters ctime.
+                chosen = {"prefix": file.names[0]} if is_numbered else {"blobs": file.names}
+                self._call({"do": "discard"} | chosen, b"")
+                raise ChangedError(entry.path)
+            if not is_numbered:
+                file.names.append(blobs.digest_of(chunk))
+            yield f"{file.names[0]}.{index}" if is_numbered else file.names[index], chunk
+
+    def _put_window(self, window: dict[str, bytes], unsent: int) -> None:
+        """Send the chunks that the holder lacks. Before the first, make sure that it has room for `unsent` bytes."""
+        for name in _find_missing(self._call, list(window)):
+            if unsent and not self._has_reserved:
+                self._has_reserved = True
+                self._call({"do": "reserve", "size": unsent}, b"")
+            self._call({"do": "put", "blob": name}, window[name])
+        window.clear()
 
     def _send_restless(self, path: str, previous: Entry | None) -> Entry | None:
         """Send a file that may change at any time, and return its entry unless it may be torn."""
@@ -312,18 +377,19 @@ class _Sender:
                 return None
             if is_open and previous and previous.version == entry.version:
                 return previous
-            blobs, crc, is_changed = [], 0, False
+            names, crc, is_changed = [], 0, False
+            stored = set(previous.blobs) if previous and previous.ctime_ns != _LOST else set()
             for offset in range(0, entry.size, BLOB_BYTES):
                 chunk = os.pread(fd, length := min(BLOB_BYTES, entry.size - offset), offset)
                 status = os.fstat(fd)
                 is_changed = (status.st_mtime_ns, status.st_size) != (entry.mtime_ns, entry.size)
                 if len(chunk) < length or (is_changed and not (is_log and status.st_size > entry.size)):
                     return None
-                blobs.append(name := _name(chunk))
+                names.append(name := blobs.digest_of(chunk))
                 crc = zlib.crc32(chunk, crc)
-                if not (previous and name in previous.blobs):
+                if name not in stored:
                     self._put(name, chunk)
-            return entry._replace(kind=LOG if is_open or is_changed else FILE, blobs=blobs, crc=crc)
+            return entry._replace(kind=LOG if is_open or is_changed else FILE, blobs=names, crc=crc)
         finally:
             os.close(fd)
 
@@ -347,7 +413,7 @@ def _paginate(choices: Iterable[_Choice]) -> Iterator[list[_Choice]]:
     for choice in choices:
         entry = choice.entry
         page.append(choice)
-        size += _ENTRY_BYTES + 6 * len(entry.path + entry.target) + 60 * len(entry.blobs[1:])
+        size += _ENTRY_BYTES + 6 * len(entry.path + entry.target) + 60 * min(entry.size // BLOB_BYTES, MAX_NAMED_CHUNKS)
         if size > MAX_PAGE_BYTES or zlib.crc32(os.fsencode(entry.path)) % MEAN_PAGE_ENTRIES == 1:
             yield page
             page, size = [], 0
@@ -360,8 +426,12 @@ def _find_missing(call: Call, names: Sequence[str]) -> list[str]:
     return [name for batch in batches for name in call({"do": "missing", "blobs": batch}, b"")[0]["blobs"]]
 
 
-def _name(identity: bytes, pack_bytes: int = 0) -> str:
-    return hashlib.sha256(identity).hexdigest()[:24] + (f".{pack_bytes}" if pack_bytes else "")
+def _read_at(fd: int, offset: int, size: int) -> bytes:
+    """Read `size` bytes unless the file ends. A network file system may return less at a time."""
+    data = os.pread(fd, size, offset)
+    while len(data) < size and (more := os.pread(fd, size - len(data), offset + len(data))):
+        data += more
+    return data
 
 
 def _is_text(content: bytes) -> bool:

@@ -1,17 +1,18 @@
 """The holder's side of copies: a private directory with a subdirectory for each.
 
     NAME/head      the `listing.Head` in JSON, which is replaced to commit a generation
-    NAME/blobs/    the blobs of its generations, and of the one that is being sent
+    NAME/blobs/    the blobs of its generations, and of the one that is being sent (`blob_files`)
 
 | Operation | Arguments | Effect or reply |
 |---|---|---|
 | open | owner, epoch, labels | Creates the copy if needed, shuts out senders with a lower epoch, and returns the head |
 | head | | Returns the head |
-| missing | blobs | Returns the `blobs` that it lacks |
-| put, get | blob | Stores or returns the data of a blob |
+| missing | blobs | Returns the `blobs` that neither it nor another copy of its owner has |
+| put | blob | Checks and stores the data of a blob |
+| get | blob, is_checked | Returns a blob, which it checks unless the caller does |
 | reserve | size | Fails unless there is room for so many bytes |
 | commit | pages, epoch, labels, age_s, is_whole | Makes a generation current, or stores it as `remains` |
-| discard | prefix | Deletes the blobs with this prefix that no generation has |
+| discard | blobs | Deletes these blobs, or all, if no generation has them |
 | remove | | Deletes the copy |
 """
 
@@ -22,22 +23,21 @@ import errno
 import json
 import os
 import re
-import secrets
 import shutil
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 
-from flurm.util.direct_io import write_uncached
 from flurm.util.file_copy.operations import Fields, Message, encode
+from flurm.util.tree_copy import blob_files, blobs
+from flurm.util.tree_copy.blob_files import BlobFiles
 from flurm.util.tree_copy.calls import BLOB_BYTES, CopyError
 from flurm.util.tree_copy.listing import Head, blobs_of_page
 
 NAME_PATTERN = "[a-z][A-Za-z0-9_.-]{0,199}"
 READ_OPERATIONS = ("head", "get")
 MIN_RESERVE_BYTES, MAX_RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 50 << 30, 0.1
-_BLOB_NAME = re.compile(r"[0-9a-f]{24}(\.[0-9]{1,8})?")
 _LOCKS = [threading.Lock() for _ in range(64)]
 
 
@@ -78,7 +78,7 @@ class Store:
         """Return the head of a copy, or None if there is none. Raises OSError."""
         try:
             return Head(**json.loads((self._directory(name) / "head").read_bytes()))
-        except FileNotFoundError, ValueError:
+        except FileNotFoundError, ValueError, TypeError:
             return None
 
     def changed_s(self, name: str, head: Head) -> float:
@@ -91,18 +91,39 @@ class Store:
     def remove(self, name: str) -> None:
         """Delete a copy if it exists. Raises OSError."""
         with self._lock(name), contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(self._directory(name) / "blobs", ignore_errors=True)  # The head keeps the rest findable.
+            files = self._files(name, self.head(name) or Head())
+            files.delete(files.sizes())  # The head keeps the rest findable.
+            files.forget_damage()
             shutil.rmtree(self._directory(name))
-
-    def link_blobs(self, source: str, target: str) -> None:
-        """Give an opened copy the blobs of another, without taking space. Raises OSError."""
-        for blob in filter(_BLOB_NAME.fullmatch, self._list_blobs(source)):
-            with contextlib.suppress(FileExistsError, FileNotFoundError):
-                self._blob(target, blob).hardlink_to(self._blob(source, blob))
 
     def measure(self, name: str) -> int:
         """Return the size of a copy's blobs, including those of no generation. Raises OSError."""
-        return sum(self._list_blobs(name).values())
+        return sum(self._files(name, Head()).sizes().values())
+
+    def check(self, name: str, pause: Callable[[], None], shared_inodes: set[int]) -> None:
+        """Reread a copy and record its damage. Blobs in `shared_inodes` are skipped, and added. Raises OSError."""
+        if (head := self.head(name)) is None:
+            if (self._directory(name) / "head").exists():
+                blob_files.note_damage(self.root)
+            return
+        files = self._files(name, head)
+        for blob in filter(blobs.NAME.fullmatch, files.sizes()):
+            with contextlib.suppress(FileNotFoundError):
+                if (status := files.path(blob).stat()).st_ino not in shared_inodes:
+                    shared_inodes.update([status.st_ino] if status.st_nlink > 2 else [])
+                    files.read(blob)
+                    pause()
+        self._find_missing(name)
+
+    def list_damaged(self) -> dict[str, Head]:
+        """Return the copies that lack a blob because of damage. Raises OSError."""
+        names = sorted(path.name for path in (self.root / blob_files.DAMAGED_DIR).glob("[a-z]*"))
+        return {name: head for name in names if self._find_missing(name) and (head := self.head(name))}
+
+    def delete_unshared(self) -> None:
+        """Delete the content that a crash has left without any copy. Raises OSError."""
+        for path in (self.root / blob_files.EQUAL_DIR).glob("*/*"):
+            blob_files.delete_if_unshared(path)
 
     def execute(self, name: str, request: Fields, data: bytes) -> bytes:
         """Perform an operation on a copy, and return the encoded reply."""
@@ -133,7 +154,8 @@ class Store:
         return self._require_head(name)._asdict(), b""
 
     def _missing(self, name: str, request: Fields, data: bytes) -> Message:
-        return {"blobs": [blob for blob in request["blobs"] if not self._blob(name, blob).exists()]}, b""
+        files = self._files(name, self.head(name) or Head())
+        return {"blobs": [blob for blob in request["blobs"] if not files.provide(blob)]}, b""
 
     def _reserve(self, name: str, request: Fields, data: bytes) -> Message:
         require_room(self.root, int(request["size"]))
@@ -143,14 +165,18 @@ class Store:
         if len(data) > BLOB_BYTES:
             raise ValueError("the blob is too large")
         require_room(self.root, len(data))
-        _write(self._blob(name, request["blob"]), data)
+        self._files(name, self._require_head(name)).write(request["blob"], data)
         return {}, b""
 
     def _get(self, name: str, request: Fields, data: bytes) -> Message:
-        try:
-            return {}, self._blob(name, request["blob"]).read_bytes()
-        except FileNotFoundError:
-            raise CopyError(errno.ENOENT, "the copy has been replaced or deleted") from None
+        files, blob = self._files(name, self.head(name) or Head()), request["blob"]
+        if (content := files.read(blob, checks=not request.get("is_checked"))) is not None:
+            return {}, content
+        if blob in self._find_missing(name):
+            raise CopyError(blobs.DAMAGED, "a stored part is damaged")
+        if (content := files.read(blob)) is not None:  # Another copy has supplied it.
+            return {}, content
+        raise CopyError(errno.ENOENT, "the copy has been replaced or deleted")
 
     def _commit(self, name: str, request: Fields, data: bytes) -> Message:
         with self._lock(name):
@@ -159,42 +185,41 @@ class Store:
             head = head._replace(labels=head.labels | request.get("labels", {}), updated_s=made_s, remains=pages)
             if request.get("is_whole", True):
                 head = head._replace(generation=head.generation + 1, made_s=made_s, pages=pages, remains=None)
-            sizes, needed = self._list_blobs(name), self._needed_blobs(name, head)
-            if not needed <= sizes.keys():
+            files = self._files(name, head)
+            new, sizes = _needed_blobs(files, pages), files.sizes()
+            if not new <= sizes.keys():
                 raise CopyError(errno.ENODATA, "the generation is incomplete")
-            _sync(self._directory(name) / "blobs")
-            self._save(name, head := head._replace(size=sum(sizes[blob] for blob in needed)))
-            self._delete(name, sizes.keys() - needed)
+            needed = new if head.remains is None else new | _needed_blobs(files, head.pages)
+            _sync(files.directory)
+            self._save(name, head := head._replace(size=sum(sizes.get(blob, 0) for blob in needed)))
+            _delete_unused(files, head, needed, sizes)
             return head._asdict(), b""
 
     def _discard(self, name: str, request: Fields, data: bytes) -> Message:
         with self._lock(name):
-            unused = self._list_blobs(name).keys() - self._needed_blobs(name, self._require_head(name))
-            self._delete(name, (blob for blob in unused if blob.startswith(request.get("prefix", ""))))
+            files = self._files(name, head := self._require_head(name))
+            chosen = (blob for blob in files.sizes() if blob.startswith(request.get("prefix", "")))  # As 0.4.0 asks.
+            candidates = set(chosen).intersection(request["blobs"]) if "blobs" in request else set(chosen)
+            _delete_unused(files, head, _needed_blobs(files, head.all_pages), candidates)
         return {}, b""
 
     def _remove(self, name: str, request: Fields, data: bytes) -> Message:
         self.remove(name)
         return {}, b""
 
-    def _needed_blobs(self, name: str, head: Head) -> set[str]:
-        needed = {*head.pages, *(head.remains or ())}
-        for page in list(needed):
-            with contextlib.suppress(FileNotFoundError), self._blob(name, page).open("rb") as file:
-                needed.update(blobs_of_page(file.readline()))
-        return needed
+    def _find_missing(self, name: str) -> set[str]:
+        """Return the blobs that a copy needs and lacks, and bring the record of its damage up to date."""
+        with self._lock(name):
+            files = self._files(name, head := self.head(name) or Head())
+            needed = _needed_blobs(files, head.all_pages)
+            if missing := {blob for blob in needed - files.sizes().keys() if not files.provide(blob)}:
+                files.note_missing(missing)
+            else:
+                files.forget_damage()
+            return missing
 
-    def _list_blobs(self, name: str) -> dict[str, int]:
-        sizes = {}
-        with os.scandir(self._directory(name) / "blobs") as entries:
-            for entry in entries:
-                with contextlib.suppress(FileNotFoundError):  # A temporary file has been renamed.
-                    sizes[entry.name] = entry.stat().st_size
-        return sizes
-
-    def _delete(self, name: str, blobs: Iterable[str]) -> None:
-        for blob in blobs:
-            (self._directory(name) / "blobs" / blob).unlink(missing_ok=True)
+    def _files(self, name: str, head: Head) -> BlobFiles:
+        return BlobFiles(self._directory(name), head.owner)
 
     def _require_head(self, name: str) -> Head:
         if (head := self.head(name)) is None:
@@ -202,18 +227,13 @@ class Store:
         return head
 
     def _save(self, name: str, head: Head) -> None:
-        _write(self._directory(name) / "head", json.dumps(head._asdict()).encode())
+        blob_files.write_whole(self._directory(name) / "head", json.dumps(head._asdict()).encode())
         _sync(self._directory(name))
 
     def _directory(self, name: str) -> Path:
         if not re.fullmatch(NAME_PATTERN, name):
             raise ValueError("the name of the copy is invalid")
         return self.root / name
-
-    def _blob(self, name: str, blob: str) -> Path:
-        if not _BLOB_NAME.fullmatch(blob):
-            raise ValueError("the name of a blob is invalid")
-        return self._directory(name) / "blobs" / blob
 
     def _lock(self, name: str) -> threading.Lock:
         return _LOCKS[hash(name) % len(_LOCKS)]
@@ -238,17 +258,18 @@ def _with_epoch(head: Head, request: Fields) -> Head:
     return head._replace(epoch=epoch)
 
 
-def _write(path: Path, data: bytes) -> None:
-    """Create a file that is whole if it exists. Syncing each one also keeps a backlog from delaying others' syncs."""
-    temp = path.with_name(f"{path.name}-{secrets.token_hex(4)}")
-    try:
-        with open(os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb", buffering=0) as file:
-            write_uncached(file.fileno(), data)
-            os.fsync(file.fileno())
-        temp.rename(path)
-    except OSError:
-        temp.unlink(missing_ok=True)
-        raise
+def _needed_blobs(files: BlobFiles, pages: Iterable[str]) -> set[str]:
+    """Return the pages, and the blobs that the intact ones name."""
+    needed = set(pages)
+    for page in list(needed):
+        if (content := files.read(page)) is not None:
+            needed.update(blobs_of_page(content.partition(b"\n")[0]))
+    return needed
+
+
+def _delete_unused(files: BlobFiles, head: Head, needed: Container[str], candidates: Iterable[str]) -> None:
+    if all(files.path(page).exists() for page in head.all_pages):  # A lost page may need any of them.
+        files.delete(blob for blob in candidates if blob not in needed)
 
 
 def _sync(directory: Path) -> None:

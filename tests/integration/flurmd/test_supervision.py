@@ -38,6 +38,7 @@ def cluster():
         "flurmd_gpus",
         "flurmd_copies",
         "flurmd_storage",
+        "flurmd_scrubber",
         "flurmd_conversions",
     ],
 )

@@ -27,7 +27,7 @@ from protocol.directory_cleanup import Request
 from protocol.errno import Errno
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
-from protocol.job_copies import CopyReport, CountSingleCopies, FindHolders, GetJobCopies
+from protocol.job_copies import CopyReport, CountSingleCopies, FindHolders, GetJobCopies, SendAgain
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
@@ -64,6 +64,8 @@ ON_THE_WIRE = [
     (ProbeRequest("a"), "notify", b'{"type":"test","name":"a"}'),
     (data_sets.ListData(), "data", b'{"type":"ListData","of_all_users":false}'),
     (data_sets.ListFullDisks(), "fulldisks", b""),
+    (data_sets.ListDamagedDisks(), "damageddisks", b""),
+    (SendAgain(7, "", "n1"), "sendagain", b'{"job_id":7,"name":"","holder":"n1"}'),
     (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
     (table.MayConvertFiles(), "convert", b""),
     (table.LocateGateways(), "gateway", b""),

@@ -7,12 +7,14 @@ import pytest
 
 from flurm.node.copies import service
 from flurm.node.output_records import MAX_RECORDS
+from flurm.util.tree_copy.blobs import digest_of
 from flurm.util.tree_copy.calls import CopyError, direct
 from protocol.auth.identity import Identity
 from protocol.extensions import CopiedOutput, StoredCopy
 from protocol.job_copies import OutputHeader
 
 ROOT, ALICE = Identity(0, 0), Identity(2001, 2001, name="alice")
+BLOB = digest_of(b"data")
 READ = {"do": "read", "job_id": 7, "stream": "stdout", "offset": 0}
 
 
@@ -29,20 +31,20 @@ def call_as(tmp_path):
         return direct(exchange)(request, b"data")
 
     call_as(ROOT, {"do": "open", "owner": "alice"})
-    call_as(ROOT, {"do": "put", "blob": "0" * 24})
+    call_as(ROOT, {"do": "put", "blob": BLOB})
     return call_as
 
 
 @pytest.mark.parametrize("caller", [ROOT, ALICE, Identity(7, 7, name="alice")])
 def test_owner_reads_a_copy_with_any_uid(call_as, caller):
-    assert call_as(caller, {"do": "get", "blob": "0" * 24})[1] == b"data"
+    assert call_as(caller, {"do": "get", "blob": BLOB})[1] == b"data"
 
 
 @pytest.mark.parametrize("name", ["bob", "Alice", "", None])
 @pytest.mark.parametrize("operation", ["head", "get"])
 def test_copy_does_not_exist_for_another_user(call_as, name, operation):
     with pytest.raises(CopyError, match="no such copy"):
-        call_as(Identity(2001, 2001, name=name), {"do": operation, "blob": "0" * 24})
+        call_as(Identity(2001, 2001, name=name), {"do": operation, "blob": BLOB})
 
 
 @pytest.mark.parametrize("operation", ["open", "missing", "reserve", "put", "commit", "discard", "remove", "create"])

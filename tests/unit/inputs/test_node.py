@@ -8,13 +8,14 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from flurm.client.data_sets import open_files, transfer
 from flurm.client.data_sets import source as sources
 from flurm.client.errors import CommandError
 from flurm.node.copies.service import open_store
 from flurm.node.data_sets import cache as caches
 from flurm.node.data_sets import holding, service
 from flurm.util.disk_space import NoRoomError
-from flurm.util.tree_copy import listing, sending
+from flurm.util.tree_copy import holders, listing, sending
 from flurm.util.tree_copy.calls import BLOB_BYTES, CopyError, direct
 from protocol import data_sets as wire
 from protocol.auth.identity import Identity
@@ -53,7 +54,7 @@ class Node:
     def put(self, name="corpus", **options):
         version_id, call = self.begin(name, **options)
         head = sending.send_tree(str(self.tree), call).head
-        self.world.ask(wire.PublishUpload(version_id, wire.digest_of(head.pages)))
+        self.world.ask(wire.PublishUpload(version_id, holders.digest_of(head.pages)))
         return self.world.ask(wire.FindVersion(version_id), "root")
 
     def fetch(self, version, progress=lambda size: None):
@@ -105,7 +106,7 @@ def test_private_version_and_any_upload_do_not_exist_for_others(node, user, oper
 
 def test_everybody_reads_a_shared_version(node):
     version = node.put(is_shared=True)
-    assert wire.digest_of(listing.read_head(node.call_as("bob", version.id)).pages) == version.digest
+    assert holders.digest_of(listing.read_head(node.call_as("bob", version.id)).pages) == version.digest
 
 
 @pytest.mark.parametrize("user", ["alice", "bob"])
@@ -191,3 +192,37 @@ def test_source_above_a_limit_is_refused(node, monkeypatch, limit):
     monkeypatch.setattr(sources, limit, 2)
     with pytest.raises(CommandError, match="too large"):
         sources.inspect_source(str(node.tree))
+
+
+def upload(node, **options):
+    """Upload the node's tree as `flurm data put` does, and return what a job would read."""
+    source = sources.inspect_source(str(node.tree), **options)
+    version_id = node.world.begin(size=source.size, files=source.files)
+    exchange = lambda data: node.ask(service.serve_copy, wire.UseDataCopy(version_id, data), "alice")  # noqa: E731
+    node.world.ask(wire.PublishUpload(version_id, transfer._send(exchange, source, lambda done: None)))
+    return contents(node.fetch(node.world.ask(wire.FindVersion(version_id), "root")) / "files")
+
+
+def test_links_that_lead_out_are_followed_on_request(node, tmp_path):
+    write(tmp_path, {"cache/hash": b"weights", "shards/1": b"one", "beside": b"two"})
+    links = {"tree/model": "../cache/hash", "tree/more": tmp_path / "shards", "tree/inner": "model"}
+    for link, target in (links | {"shards/2": "../beside", "shards/same": "1"}).items():
+        (tmp_path / link).symlink_to(target)
+    with pytest.raises(CommandError, match="--dereference"):
+        upload(node)
+    expected = {"model": b"weights", "inner": "model", "more": None, "more/1": b"one", "more/2": b"two"}
+    assert upload(node, dereferences=True) == FILES | expected | {"shards": None, "more/same": "1"}
+
+
+@pytest.mark.parametrize(("target", "message"), [("../absent", "cannot be read"), ("../tree", "which contains it")])
+def test_link_that_cannot_be_followed_is_named(node, target, message):
+    (node.tree / "odd").symlink_to(target)
+    with pytest.raises(CommandError, match=f"odd is a link to {target}.*{message}"):
+        upload(node, dereferences=True)
+
+
+def test_file_server_that_refuses_leases_is_no_obstacle_but_a_writer_is(node, monkeypatch):
+    monkeypatch.setattr(open_files, "is_open_for_writing", lambda fd: True)
+    assert upload(node) == contents(node.tree)
+    with (node.tree / "a.txt").open("ab"), pytest.raises(CommandError, match=r"a\.txt is being changed"):
+        upload(node)

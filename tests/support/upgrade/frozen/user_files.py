@@ -12,8 +12,9 @@ from flurm.node.data_sets import holding
 from flurm.node.data_sets.cache import Cache
 from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import BLOB_BYTES
+from flurm.util.tree_copy.holders import digest_of
 from flurm.util.tree_copy.sending import send_tree
-from protocol.data_sets import VersionInfo, digest_of
+from protocol.data_sets import VersionInfo
 from protocol.job_directory import marker_text
 from tests.support.code_snapshots import LocalSource, snapshot_of, store_snapshot, write_tree
 from tests.support.copies import Holder

@@ -1,0 +1,60 @@
+"""Replacing what this node has found damaged.
+
+A data set never changes, so its holder fetches the lost blobs from another. A copy is sent again by the node that has
+the job's directory or output, which then sends only what is missing.
+"""
+
+import errno
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from flurm.node.copies import peers, service
+from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.data_sets import checksums, holding
+from flurm.node.data_sets.leader import ask_leader
+from flurm.node.data_sets.service import open_cache
+from flurm.util.tree_copy.calls import CopyError
+from protocol.data_sets import FindVersion, VersionInfo
+from protocol.job_copies import FindHolders, SendAgain
+
+TIMEOUT_S = 10.0
+
+
+def list_repairs(env: NodeEnvironment) -> Iterator[tuple[str, Callable[[], None]]]:
+    """Yield what is damaged, each with its repair, which raises CopyError or OSError. Raises OSError."""
+    store, cache = service.open_store(env.settings), open_cache(env)
+    for name, head in store.list_damaged().items():
+        if name.startswith(holding.PREFIX):
+            yield f"the copy {name}", partial(_repair_version, env, name.removeprefix(holding.PREFIX))
+        elif "node" in head.labels:
+            request = SendAgain(head.labels["job_id"], name.rpartition(".")[0], env.settings.node_name)
+            yield f"the copy {name}", partial(_ask_origin, env, head.labels["node"], request)
+    for header in service.open_output_store(env.settings).list_damaged():
+        request = SendAgain(header.job_id, "", env.settings.node_name)
+        yield f"the {header.stream} of job {header.job_id}", partial(_ask_origin, env, header.node, request)
+    for path in cache.root.glob(f"*{checksums.DAMAGED_SUFFIX}"):
+        yield f"the cached data set {path.stem}", partial(_repair_cached, env, path.stem)
+
+
+def _find_version(env: NodeEnvironment, version_id: str) -> VersionInfo:
+    if (version := ask_leader(env.controllers, FindVersion(version_id))) is None:
+        raise CopyError(errno.ENOENT, "the data set has been removed")
+    return version
+
+
+def _repair_version(env: NodeEnvironment, version_id: str) -> None:
+    version, store = _find_version(env, version_id), service.open_store(env.settings)
+    holding.mend_version(version, store, env.authority.signer)
+
+
+def _repair_cached(env: NodeEnvironment, version_id: str) -> None:
+    version, store = _find_version(env, version_id), service.open_store(env.settings)
+    call, head = holding.connect(version, store, env.authority.signer)
+    checksums.repair(open_cache(env).root / version_id, call, head.pages)
+
+
+def _ask_origin(env: NodeEnvironment, node: str, request: SendAgain) -> None:
+    others = peers.find_holders(env.controllers, FindHolders(env.settings.node_name, [node])) or []
+    if (origin := next((other for other in others if other.name == node and other.is_up), None)) is None:
+        raise CopyError(errno.EHOSTUNREACH, f"{node}, which has the original, is not up")
+    peers.ask_holder((origin.host, origin.port), env.authority.signer, request, TIMEOUT_S)

@@ -1,0 +1,87 @@
+"""Rereading everything that this node stores, once a week, so that damage is found while another machine can mend it.
+
+A pass visits the copies, the copied output and the cached data sets in the order of their labels. The spool records how
+far it is, so a restart does not begin again.
+"""
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+import structlog
+
+from flurm.node import spool
+from flurm.node.copies.output_store import OutputStore
+from flurm.node.data_sets import checksums
+from flurm.node.data_sets.cache import Cache
+from flurm.util.tree_copy.blob_files import note_damage
+from flurm.util.tree_copy.store import Store
+
+INTERVAL_S = 7 * 86400
+DUTY_CYCLE, SLICE_S = 0.2, 0.02
+"""The share of its time in which a pass reads, and how long it reads at a stretch."""
+RECORD_NAME = "scrubbed"
+
+log = structlog.get_logger(__name__)
+
+
+class Pacer:
+    """A function that sleeps for a multiple of the time since its last sleep."""
+
+    def __init__(self, sleep: Callable[[float], None] = time.sleep) -> None:
+        """Start the first slice. `sleep` may raise an exception to end the work."""
+        self._sleep, self._since_s = sleep, time.monotonic()
+
+    def __call__(self) -> None:
+        """Sleep if a slice has been used up."""
+        if (worked_s := time.monotonic() - self._since_s) >= SLICE_S:
+            self._sleep(worked_s * (1 - DUTY_CYCLE) / DUTY_CYCLE)
+            self._since_s = time.monotonic()
+
+
+def record_new_versions(cache: Cache, pause: checksums.Pause) -> None:
+    """Record the checksums of the cached versions that lack them. Raises OSError."""
+    for version_id in cache.ids():
+        directory = cache.root / version_id
+        if not checksums.has_checksums(directory) and cache.find(version_id):
+            # It may have been evicted meanwhile, or its owner has replaced the directory.
+            with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+                checksums.record(directory, pause)
+
+
+def scrub_if_due(spool_dir: Path, store: Store, outputs: OutputStore, cache: Cache, pause: checksums.Pause) -> None:
+    """Begin or continue a pass if it is time for one. Raises OSError."""
+    progress = spool.read_record(spool_dir, RECORD_NAME) or {"started_s": 0, "after": None}
+    if progress["after"] is None:
+        if abs(time.time() - progress["started_s"]) < INTERVAL_S:
+            return
+        progress = {"started_s": time.time(), "after": ""}
+    for label, check in sorted(_list_checks(store, outputs, cache, pause), key=lambda pair: pair[0]):
+        if label <= progress["after"]:
+            continue
+        try:
+            check()
+        except FileNotFoundError:  # It has been deleted meanwhile.
+            continue
+        except OSError as error:
+            log.warning("cannot check stored files", files=label, reason=str(error))
+        spool.write_record(spool_dir, RECORD_NAME, progress | {"after": label})
+        pause()
+    store.delete_unshared()
+    spool.write_record(spool_dir, RECORD_NAME, progress | {"after": None})
+
+
+def _list_checks(
+    store: Store, outputs: OutputStore, cache: Cache, pause: checksums.Pause
+) -> Iterator[tuple[str, Callable[[], None]]]:
+    def check_cached(directory: Path) -> None:
+        if checksums.check(directory, pause):
+            note_damage(store.root)
+
+    shared_inodes: set[int] = set()
+    yield from ((f"copy {name}", partial(store.check, name, pause, shared_inodes)) for name in store.names())
+    yield from ((f"data {name}", partial(check_cached, cache.root / name)) for name in cache.ids())
+    for header in outputs.headers():
+        yield f"output {header.job_id} {header.node} {header.stream}", partial(outputs.check, header, pause)

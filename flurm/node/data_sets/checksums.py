@@ -1,0 +1,137 @@
+"""Checking and repairing the plain files of a cached version, which jobs read without FLURM in between.
+
+    data/ID.sums      a line of JSON with the path and CRC-32C of each file, recorded soon after the download
+    data/ID.damaged   the paths of the files that no longer match, in JSON. No job gets the version meanwhile
+
+A private version's directory belongs to its owner, who could put a link in the place of `files`. Everything here
+therefore goes through one descriptor of that directory, whose contents only the daemon can change.
+"""
+
+import contextlib
+import errno
+import json
+import os
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path, PurePosixPath
+
+import google_crc32c
+
+from flurm.util.atomic_write import replace_file, temp_path_for
+from flurm.util.output_errors import write_all
+from flurm.util.tree_copy import listing
+from flurm.util.tree_copy.calls import BLOB_BYTES, Call
+from flurm.util.tree_copy.restoring import read_pieces
+
+SUMS_SUFFIX, DAMAGED_SUFFIX = ".sums", ".damaged"
+Pause = Callable[[], None]
+"""Is called after each piece that has been read, to leave the disk to others."""
+
+
+def has_checksums(directory: Path) -> bool:
+    """Return whether the checksums of the version in a directory of the cache have been recorded."""
+    return directory.with_suffix(SUMS_SUFFIX).exists()
+
+
+def list_damaged(directory: Path) -> list[str]:
+    """Return the files of a version that are known to be damaged. Raises OSError."""
+    try:
+        return list(json.loads(directory.with_suffix(DAMAGED_SUFFIX).read_bytes()))
+    except FileNotFoundError, ValueError:  # The next check finds them again.
+        return []
+
+
+def record(directory: Path, pause: Pause) -> None:
+    """Record the checksums of a version's files. Raises OSError."""
+    sums = directory.with_suffix(SUMS_SUFFIX)
+    with _open_files(directory) as top, temp_path_for(sums) as temp_path:
+        with open(os.open(temp_path, os.O_WRONLY | os.O_CREAT, 0o600), "w") as lines:
+            for parent, _, names, _ in os.fwalk(dir_fd=top):
+                paths = (str(PurePosixPath(parent, name)) for name in names)
+                lines.writelines(f"{json.dumps([path, _checksum(top, path, pause)])}\n" for path in paths)
+            lines.flush()
+            os.fsync(lines.fileno())
+        temp_path.replace(sums)
+
+
+def check(directory: Path, pause: Pause) -> list[str]:
+    """Reread a version's files, and return the damaged ones, which no user can then open. Raises OSError."""
+    sums = directory.with_suffix(SUMS_SUFFIX)
+    with _open_files(directory) as top, sums.open("rb") as lines:
+        try:
+            damaged = [path for path, checksum in map(json.loads, lines) if _checksum(top, path, pause) != checksum]
+        except ValueError, TypeError:  # Nothing tells any longer which files are right.
+            damaged = [
+                str(PurePosixPath(parent, name)) for parent, _, names, _ in os.fwalk(dir_fd=top) for name in names
+            ]
+        if damaged:
+            replace_file(directory.with_suffix(DAMAGED_SUFFIX), json.dumps(damaged).encode(), mode=0o600)
+        for path in damaged:
+            with contextlib.suppress(OSError), _open(top, path, os.O_RDONLY) as fd:
+                os.fchmod(fd, 0o200)
+    return damaged
+
+
+def repair(directory: Path, call: Call, pages: Sequence[str]) -> None:
+    """Write a version's damaged files again, in place, because jobs are using it. Raises CopyError or OSError."""
+    damaged = set(list_damaged(directory))
+    with _open_files(directory) as top:
+        for entry in listing.read_entries(call, pages):
+            if entry.path in damaged:
+                _rewrite(top, entry, call)
+    directory.with_suffix(SUMS_SUFFIX).unlink(missing_ok=True)  # The damage may have been in there.
+    directory.with_suffix(DAMAGED_SUFFIX).unlink(missing_ok=True)
+
+
+def _rewrite(top: int, entry: listing.Entry, call: Call) -> None:
+    parents = [str(parent) for parent in reversed(PurePosixPath(entry.path).parents)]
+    for parent in parents:
+        with contextlib.suppress(FileExistsError):
+            os.mkdir(parent, dir_fd=top)
+        os.chmod(parent, 0o755, dir_fd=top)  # noqa: S103
+    if entry.kind == listing.LINK:
+        with contextlib.suppress(FileExistsError):
+            os.symlink(entry.target, entry.path, dir_fd=top)
+    else:
+        with _open(top, entry.path, os.O_WRONLY | os.O_CREAT) as fd:
+            for _, _, data in read_pieces(call, [entry]):
+                write_all(fd, data)
+            os.ftruncate(fd, entry.size)
+            os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
+            os.fsync(fd)
+            os.fchmod(fd, 0o555 if entry.mode & 0o100 else 0o444)
+    for parent in parents:
+        os.chmod(parent, 0o555, dir_fd=top)  # noqa: S103
+
+
+def _checksum(top: int, path: str, pause: Pause) -> int | str | None:
+    """Return the CRC-32C of a file, the target of a link, or None if it is missing or cannot be read."""
+    checksum = 0
+    try:
+        with _open(top, path, os.O_RDONLY) as fd:
+            while data := os.read(fd, BLOB_BYTES):
+                checksum = google_crc32c.extend(checksum, data)
+                pause()
+    except OSError as error:
+        if error.errno == errno.ELOOP:
+            return os.readlink(path, dir_fd=top)
+        if error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+            raise
+        return None
+    return checksum
+
+
+@contextlib.contextmanager
+def _open(top: int | None, path: str | Path, flags: int) -> Iterator[int]:
+    fd = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o200, dir_fd=top)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+@contextlib.contextmanager
+def _open_files(directory: Path) -> Iterator[int]:
+    with _open(None, directory / "files", os.O_RDONLY | os.O_DIRECTORY) as top:
+        if os.fstat(top).st_uid != os.geteuid():
+            raise OSError(errno.EPERM, "its owner has replaced the directory", str(directory / "files"))
+        yield top

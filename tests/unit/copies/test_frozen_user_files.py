@@ -1,0 +1,115 @@
+"""The snapshots, job directories, copies and data sets that earlier releases stored still open, and get checksums."""
+
+import json
+import random
+import tarfile
+
+import pytest
+
+from flurm.client.sync.unpack import unpack
+from flurm.node.copies import scrubbing
+from flurm.node.copies.output_store import OutputStore
+from flurm.node.data_sets import checksums, holding
+from flurm.node.data_sets.cache import Cache
+from flurm.storage.code_store import open_store
+from flurm.util.tree_copy import holders, listing, restoring
+from flurm.util.tree_copy.calls import CopyError
+from flurm.util.tree_copy.sending import mirror, send_tree
+from protocol import code_snapshots as wire
+from protocol.job_directory import OWN_NAMES
+from tests.support.code_snapshots import read_tree
+from tests.support.copies import HARMS, Holder
+from tests.support.upgrade.frozen import directory_of, frozen_versions
+from tests.support.upgrade.frozen import user_files as stored
+
+FIRST_VERSION_WITH_USER_FILES = 8
+
+
+@pytest.fixture(params=[version for version in frozen_versions() if version >= FIRST_VERSION_WITH_USER_FILES])
+def top(request, tmp_path):
+    with tarfile.open(directory_of(request.param) / stored.ARCHIVE) as archive:
+        archive.extraction_filter = lambda member, _: member.replace(uid=None, gid=None, uname=None, gname=None)
+        archive.extractall(tmp_path / "top")
+    return tmp_path / "top"
+
+
+class StoredSnapshot:
+    is_local = True
+
+    def __init__(self, top):
+        self.state_dir, self.digest = top / "state", json.loads((top / "digests.json").read_text())["snapshot"]
+
+    def manifest(self):
+        with open_store(self.state_dir, stored.UID) as store:
+            return store.read_manifest(self.digest)
+
+    def chunks(self, files):
+        digests = [digest for file in files for digest in file.chunks]
+        with open_store(self.state_dir, stored.UID) as store:
+            return iter([*map(wire.open_chunk, digests, store.read_chunks(digests))])
+
+
+def scrub(top):
+    cache, store = Cache(top / "spool", list), Holder(top / "spool/copies").store
+    (top / "spool" / scrubbing.RECORD_NAME).unlink(missing_ok=True)
+    scrubbing.record_new_versions(cache, lambda: None)
+    scrubbing.scrub_if_due(top / "spool", store, OutputStore(store.root / "_output"), cache, lambda: None)
+    return store
+
+
+def test_snapshot_and_copy_give_the_directory_as_the_job_left_it(top, tmp_path):
+    source, call = StoredSnapshot(top), Holder(top / "spool/copies", f"{stored.DIRECTORY}.0").call
+    unpack(source, source.digest, directory := tmp_path / stored.DIRECTORY, 1)
+    assert read_tree(directory) == stored.SENT
+    restoring.restore_tree(call, listing.read_head(call).pages, str(directory), left_out=OWN_NAMES)
+    assert read_tree(directory) == stored.LEFT
+
+
+def test_next_run_keeps_the_directory_and_continues_its_copy(top):
+    source, holder = StoredSnapshot(top), Holder(top / "spool/copies", f"{stored.DIRECTORY}.0")
+    unpack(source, source.digest, directory := top / "jobs" / stored.DIRECTORY, 1)
+    send_tree(str(directory), holder.call, left_out=OWN_NAMES)
+    assert {path: data for path, data in holder.restore().items() if data is not None} == stored.LEFT
+
+
+def test_data_set_reaches_another_holder_and_later_damage_is_found_and_mended(top, tmp_path):
+    old, new = Holder(top / "spool/copies", holding.PREFIX + stored.VERSION_ID), Holder(tmp_path / "new")
+    digest = json.loads((top / "digests.json").read_text())["data"]
+    mirror(*holders.connect({"old": old.call}, digest), new.call)
+    scrub(top)
+    for blob in sorted((old.store.root / old.name / "blobs").iterdir()):
+        HARMS["change"](blob, random.Random(0))
+        with pytest.raises(CopyError, match="is damaged"):
+            old.restore()
+        mirror(*holders.connect({"old": old.call, "new": new.call}, digest), old.call)
+    assert {path: data for path, data in old.restore().items() if data is not None} == stored.LEFT
+
+
+@pytest.mark.parametrize("harm", HARMS)
+@pytest.mark.parametrize("name", ["files/out/weights", "files/train.py", f"../{stored.VERSION_ID}.sums"])
+def test_cached_data_set_is_reread_and_mended_in_place(top, harm, name):
+    directory, call = (
+        top / "spool/data" / stored.VERSION_ID,
+        Holder(top / "spool/copies", f"data-{stored.VERSION_ID}").call,
+    )
+    scrub(top)
+    assert not checksums.list_damaged(directory)
+    for path in ((directory / name).parent, directory / name):
+        path.chmod(0o700)
+    HARMS[harm](directory / name, random.Random(0))
+    scrub(top)
+    if name.startswith("files/"):
+        assert checksums.list_damaged(directory) == [name.removeprefix("files/")]
+        assert harm == "delete" or not (directory / name).stat().st_mode & 0o444
+    checksums.repair(directory, call, listing.read_head(call).pages)
+    scrub(top)
+    assert (read_tree(directory / "files"), checksums.list_damaged(directory)) == (stored.LEFT, [])
+
+
+def test_link_in_the_place_of_a_cached_data_set_is_not_followed(top, tmp_path):
+    (directory := top / "spool/data" / stored.VERSION_ID).chmod(0o700)
+    (directory / "files").chmod(0o700)
+    (directory / "files").rename(directory / "moved")
+    (directory / "files").symlink_to("moved")
+    with pytest.raises(OSError, match=r"Not a directory|symbolic links"):
+        checksums.record(directory, lambda: None)
