@@ -1,6 +1,7 @@
 """A disk changes stored bytes, in a lab whose hosts share no files. Nobody gets them, and they are repaired."""
 
 import json
+import re
 
 import pytest
 
@@ -22,7 +23,7 @@ def lab():
 
 @pytest.fixture
 def project(lab, request):
-    yield lab.project(request.node.name[:50])
+    yield lab.project(re.sub(r"\W", "", request.node.name)[-40:])
     lab.power_on()
 
 
@@ -66,7 +67,7 @@ def test_data_set_comes_from_the_intact_holder_which_mends_the_other(lab, projec
     assert project.check(f"flurm run -w {bad.name} --data one 'md5sum < one/data'") == checksum
     await_repair(lab, bad)
     lab.power_off(good.name)
-    assert project.check("flurm data get one again; md5sum < again/data") == checksum
+    assert project.check("flurm data get one again >&2; md5sum < again/data") == checksum
 
 
 def test_data_set_without_an_intact_holder_fails_and_names_the_file(lab, project):
