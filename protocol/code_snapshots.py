@@ -75,7 +75,9 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
     links: list[tuple[bytes, bytes]]
     """Symbolic links and their targets."""
     mtimes_ns: list[Annotated[int, msgspec.Meta(ge=0, le=MAX_MTIME_NS)]] = []
-    """The modification time of each of the `paths`. Release 0.3.0 stored none, and skips this field."""
+    """The modification time of each of the `paths`. Release 0.3.0 stored none."""
+    modes: list[Annotated[int, msgspec.Meta(ge=0, le=0o777)]] = []
+    """The permissions of the directories and files. Release 0.4.0 stored none, and skips this field."""
 
     def paths(self) -> list[bytes]:
         """Return the paths of the directories, the files and the links."""
@@ -84,6 +86,10 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
     def mtimes_by_path(self) -> dict[bytes, int]:
         """Return the modification times, if the snapshot has them."""
         return dict(zip(self.paths(), self.mtimes_ns, strict=False))
+
+    def modes_by_path(self) -> dict[bytes, int]:
+        """Return the permissions, if the snapshot has them."""
+        return dict(zip(self.paths(), self.modes, strict=False))
 
     @property
     def size(self) -> int:
@@ -103,7 +109,8 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
 
 def encode_manifest(manifest: Manifest) -> tuple[str, bytes]:
     """Return a snapshot's digest and its compressed manifest. Raises InvalidSnapshotError."""
-    data = msgspec.msgpack.encode(manifest)
+    # Without modes, the encoding is that of 0.4.0, on which the digest of the empty snapshot depends.
+    data = msgspec.msgpack.encode(manifest if manifest.modes else msgspec.structs.astuple(manifest)[:-1])
     if len(data) > MAX_MANIFEST_BYTES:
         raise InvalidSnapshotError(f"the list of files is longer than {MAX_MANIFEST_BYTES >> 20} MiB")
     return hashlib.sha256(data).hexdigest(), compress(data)
@@ -144,6 +151,8 @@ def _check_tree(manifest: Manifest) -> None:
             raise InvalidSnapshotError(f"the link {path[:200]!r} leads out of the snapshot")
     if len(manifest.mtimes_ns) not in (0, len(seen)):
         raise InvalidSnapshotError("the manifest's modification times do not match its paths")
+    if len(manifest.modes) not in (0, len(seen) - len(manifest.links)):
+        raise InvalidSnapshotError("the manifest's modes do not match its paths")
 
 
 def is_inner_path(path: bytes) -> bool:

@@ -78,7 +78,7 @@ def fill(
     intact = {file.path for file in present if _is_intact(root, file)}
     # Without a marker, either the job has removed it, or the directory is new and has at most a failed launch's output.
     if previous not in (UNPACKING, RESTORING) and (previous or intact):
-        write_files(source, root, [file for file in present if _is_cut_off(root, file, mtimes_ns)], mtimes_ns)
+        write_files(source, root, [file for file in present if _is_cut_off(root, file, mtimes_ns)], manifest)
     else:
         kept = set() if previous else {file.path for file in present}
         files = [file for file in manifest.files if file.path not in kept]
@@ -93,7 +93,7 @@ def fill(
         if records_originals:  # Every later run can get these files in the same way, so they need no copy.
             _record_originals(root, [*(file.path for file in files), *copied])
     if not _is_intact(root, copy := File(MANIFEST_NAME.encode(), len(packed), False, ())):
-        _create(root, copy, lambda _, fd: write_all(fd, packed), {})
+        _create(root, copy, lambda _, fd: write_all(fd, packed))
 
 
 def _find_present(root: bytes, files: list[File]) -> list[File]:
@@ -105,7 +105,7 @@ def _find_present(root: bytes, files: list[File]) -> list[File]:
 def _record_originals(root: bytes, paths: list[bytes]) -> None:
     statuses = ((os.fsdecode(path), os.lstat(root + b"/" + path)) for path in paths)
     data = json.dumps({path: describe(path, status).version for path, status in statuses}).encode()
-    _create(root, File(ORIGINALS_NAME.encode(), len(data), False, ()), lambda _, fd: write_all(fd, data), {})
+    _create(root, File(ORIGINALS_NAME.encode(), len(data), False, ()), lambda _, fd: write_all(fd, data))
 
 
 def write_marker(marker: int, text: bytes) -> None:
@@ -116,23 +116,33 @@ def write_marker(marker: int, text: bytes) -> None:
 
 
 def _write_tree(source: Source, root: bytes, manifest: Manifest, files: list[File]) -> None:
-    mtimes_ns = manifest.mtimes_by_path()
+    modes = manifest.modes_by_path()
     for path in manifest.directories:
         with contextlib.suppress(FileExistsError):
             os.mkdir(root + b"/" + path)  # noqa: PTH102
         if not stat.S_ISDIR(os.lstat(root + b"/" + path).st_mode):  # Nothing is written through a link.
             raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), root + b"/" + path)
-    write_files(source, root, files, mtimes_ns)
+        if path in modes:
+            with contextlib.suppress(PermissionError):  # Some file servers refuse to change modes.
+                os.chmod(root + b"/" + path, modes[path] | stat.S_IRWXU)  # noqa: PTH101
+    write_files(source, root, files, manifest)
     for path, target in manifest.links:
         with contextlib.suppress(FileExistsError):
             os.symlink(target, root + b"/" + path)  # noqa: PTH211
-    _set_mtimes(root, [*manifest.directories, *(path for path, _ in manifest.links)], mtimes_ns)
+    mtimes_ns = manifest.mtimes_by_path()
+    for path in (*manifest.directories, *(path for path, _ in manifest.links)):
+        _set_mtime(root, path, mtimes_ns.get(path))
 
 
-def write_files(source: Source, root: bytes, files: list[File], mtimes_ns: dict[bytes, int]) -> None:
+def write_files(source: Source, root: bytes, files: list[File], manifest: Manifest) -> None:
     """Write some files of a snapshot, whose parents exist."""
+    mtimes_ns, modes = manifest.mtimes_by_path(), manifest.modes_by_path()
+
+    def create[T](file: File, fill: Callable[[File, int], T]) -> T:
+        return _create(root, file, fill, mtimes_ns.get(file.path), modes.get(file.path))
+
     if not source.is_local and (earlier := find_earlier_copy(Path(os.fsdecode(root)), files)) is not None:
-        files = [file for file in files if not _create(root, file, partial(copy_if_unchanged, earlier), mtimes_ns)]
+        files = [file for file in files if not create(file, partial(copy_if_unchanged, earlier))]
     chunks = source.chunks(files)
 
     def download(file: File, fd: int) -> None:
@@ -140,24 +150,35 @@ def write_files(source: Source, root: bytes, files: list[File], mtimes_ns: dict[
             write_all(fd, next(chunks))
 
     for file in files:
-        _create(root, file, download, mtimes_ns)
+        create(file, download)
 
 
-def _create[T](root: bytes, file: File, fill: Callable[[File, int], T], mtimes_ns: dict[bytes, int]) -> T:
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
-    fd = os.open(root + b"/" + file.path, flags, 0o777 if file.is_executable else 0o666)
+def _create[T](
+    root: bytes, file: File, fill: Callable[[File, int], T], mtime_ns: int | None = None, mode: int | None = None
+) -> T:
+    path, flags = root + b"/" + file.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
     try:
+        fd = os.open(path, flags, 0o777 if file.is_executable else 0o666)
+    except PermissionError:
+        if not os.path.lexists(path):
+            raise
+        # An earlier attempt has made it read-only.
+        os.chmod(path, 0o600)  # noqa: PTH101
+        fd = os.open(path, flags)
+    try:
+        if mode is not None:
+            with contextlib.suppress(PermissionError):  # Some file servers refuse to change modes.
+                os.fchmod(fd, mode | stat.S_IRUSR)
         return fill(file, fd)
     finally:
         os.close(fd)
-        _set_mtimes(root, [file.path], mtimes_ns)  # Also after a failure, so that the file still counts as cut off.
+        _set_mtime(root, file.path, mtime_ns)  # Also after a failure, so that the file still counts as cut off.
 
 
-def _set_mtimes(root: bytes, paths: list[bytes], mtimes_ns: dict[bytes, int]) -> None:
-    for path in paths:
-        if (mtime_ns := mtimes_ns.get(path)) is not None:
-            # Sites purge scratch files by their access time.
-            os.utime(root + b"/" + path, ns=(time.time_ns(), mtime_ns), follow_symlinks=False)
+def _set_mtime(root: bytes, path: bytes, mtime_ns: int | None) -> None:
+    if mtime_ns is not None:
+        # Sites purge scratch files by their access time.
+        os.utime(root + b"/" + path, ns=(time.time_ns(), mtime_ns), follow_symlinks=False)
 
 
 def _status(root: bytes, file: File) -> os.stat_result | None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from flurm.client.sync.scan import Snapshot, scan
@@ -71,7 +73,8 @@ class LocalSource:
     def __init__(self, snapshot: Snapshot, *, has_mtimes: bool = True) -> None:
         manifest = snapshot.manifest
         old = (manifest.directories, manifest.files, manifest.links)
-        self.digest, self._packed = wire.encode_manifest(manifest if has_mtimes else old)
+        data = msgspec.msgpack.encode(manifest if has_mtimes else old)
+        self.digest, self._packed = hashlib.sha256(data).hexdigest(), wire.compress(data)
         self._chunks = dict(zip(sizes := manifest.chunk_sizes(), snapshot.read_chunks(sizes), strict=True))
 
     def manifest(self) -> tuple[bytes, wire.Manifest]:

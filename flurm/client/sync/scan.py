@@ -40,6 +40,8 @@ class Tree:
     outside_links: list[str] = field(default_factory=list)
     """The symbolic links that are left out because they lead out of `root`."""
     mtimes_ns: dict[str, int] = field(default_factory=dict)
+    modes: dict[str, int] = field(default_factory=dict)
+    """The permissions of the directories and regular files."""
 
     def __len__(self) -> int:
         return len(self.directories) + len(self.sizes) + len(self.links)
@@ -54,9 +56,11 @@ class Snapshot:
         self._locations: dict[bytes, tuple[str, int, int]] = {}
         files = [file for path in sorted(tree.sizes) if (file := self._hash_file(path))]
         links = [(os.fsencode(path), os.fsencode(target)) for path, target in sorted(tree.links.items())]
-        self.manifest = Manifest(sorted(map(os.fsencode, tree.directories)), files, links, [])
+        self.manifest = Manifest(sorted(map(os.fsencode, tree.directories)), files, links, [], [])
         for path in self.manifest.paths():
             self.manifest.mtimes_ns.append(min(max(tree.mtimes_ns[os.fsdecode(path)], 0), wire.MAX_MTIME_NS))
+        with_modes = (*self.manifest.directories, *(file.path for file in files))
+        self.manifest.modes.extend(tree.modes[os.fsdecode(path)] for path in with_modes)
         try:
             self.digest, self.packed_manifest = wire.encode_manifest(self.manifest)
         except wire.InvalidSnapshotError as error:
@@ -95,7 +99,7 @@ class Snapshot:
             return None
         except OSError as error:
             raise unreadable(self.tree.root / path, error) from None
-        self.tree.mtimes_ns[path] = info.st_mtime_ns
+        self.tree.mtimes_ns[path], self.tree.modes[path] = info.st_mtime_ns, info.st_mode & 0o777
         return File(os.fsencode(path), size, bool(info.st_mode & stat.S_IXUSR), tuple(chunks))
 
 
@@ -129,7 +133,7 @@ def _add_entry(tree: Tree, path: str, entry: os.DirEntry[str]) -> None:
     if len(os.fsencode(path)) > wire.MAX_PATH_BYTES or len(os.fsencode(entry.name)) > wire.MAX_NAME_BYTES:
         raise CommandError(f"--sync: the path {entry.path} is too long; rename it, or list it in {FLURM_FILE}")
     info = entry.stat(follow_symlinks=False)
-    tree.mtimes_ns[path] = info.st_mtime_ns
+    tree.mtimes_ns[path], tree.modes[path] = info.st_mtime_ns, info.st_mode & 0o777
     if stat.S_ISREG(info.st_mode):
         tree.sizes[path] = info.st_size
     elif stat.S_ISDIR(info.st_mode):

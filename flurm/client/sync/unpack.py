@@ -155,7 +155,7 @@ def _write_some(digest: str, directory: Path, paths: set[str]) -> None:
     source = Source(lambda: connect().gateway(), digest)
     manifest = source.manifest()[1]
     files = [file for file in manifest.files if os.fsdecode(file.path) in paths]
-    write_files(source, os.fsencode(directory), files, manifest.mtimes_by_path())
+    write_files(source, os.fsencode(directory), files, manifest)
 
 
 def _open_restorer(text: str, directory: Path) -> Restorer:

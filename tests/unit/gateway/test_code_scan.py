@@ -52,7 +52,7 @@ def test_file_may_grow_but_not_change_before_its_upload(tmp_path):
         list(snapshot.read_chunks([digest]))
 
 
-def test_release_0_3_0_can_read_a_manifest_with_modification_times(tmp_path):
+def test_previous_release_can_read_a_manifest_with_more_fields(tmp_path):
     class OldManifest(msgspec.Struct, array_like=True):
         directories: list[bytes]
         files: list[File]

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 from flurm.client.errors import CommandError
-from protocol.job_directory import MANIFEST_NAME, MARKER_NAME
+from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, UNPACKING
 from tests.support.code_snapshots import LocalSource, read_tree, snapshot_of, write_tree
 
 FILES = {"train.py": b"print(1)", "todo/1": b"1", "todo/2": b"2", "lib/a.py": b"a"}
@@ -36,6 +36,17 @@ def test_files_directories_and_links_keep_their_modification_times(tmp_path, job
     for directory in (job, job.with_name("job-2-abcdef")):  # The second job copies the files of the first.
         source.unpack(directory)
         assert mtimes_of(directory) == mtimes_of(tmp_path / "code")
+
+
+def test_files_and_directories_keep_their_modes_but_no_special_bits(tmp_path, job, source):
+    modes = {"train.py": 0o600, "todo/1": 0o444, "todo/2": 0o4750, "lib/a.py": 0o666, "lib": 0o2700, "todo": 0o775}
+    for name, mode in modes.items():
+        (tmp_path / "code" / name).chmod(mode)
+    source = LocalSource(snapshot_of(tmp_path / "code", {}))
+    source.unpack(job)
+    (job / MARKER_NAME).write_bytes(UNPACKING)  # An interrupted attempt is repeated, also over a read-only file.
+    assert source.unpack(job) == FILES
+    assert {name: (job / name).stat().st_mode & 0o7777 for name in modes} == {k: v & 0o777 for k, v in modes.items()}
 
 
 def test_time_before_1970_does_not_prevent_a_snapshot(tmp_path, job):
