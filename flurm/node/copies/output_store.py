@@ -92,10 +92,16 @@ class OutputStore:
             size = min(CHUNK_BYTES, record["size"] - offset)
             chunks.append(chunk := _read_chunk(self._path(header), offset, size))
             if len(chunk) != size or (crcs is not None and crcs[offset // CHUNK_BYTES :][:1] != [zlib.crc32(chunk)]):
-                blob_files.note_damage(self._root.parent)
-                self._damage_mark(header).touch(0o600)
+                self._note_damage(header, is_cut_off=len(chunk) != size or chunk.endswith(b"\0"))
                 raise CopyError(DAMAGED, "the copy is damaged")
         return b"".join(chunks)
+
+    def _note_damage(self, header: OutputHeader, *, is_cut_off: bool) -> None:
+        (mark := self._damage_mark(header)).parent.mkdir(0o700, exist_ok=True)
+        is_before_boot = header.updated_s < time.time() - time.monotonic()
+        if not (mark.exists() or (is_cut_off and is_before_boot)):  # A power failure says nothing against the disk.
+            blob_files.note_damage(self._root.parent)
+        mark.touch(0o600)
 
     def _damage_mark(self, header: OutputHeader) -> Path:
         return self._root.with_name(blob_files.DAMAGED_DIR) / self._path(header).name

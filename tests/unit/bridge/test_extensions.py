@@ -139,7 +139,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache batch fulldisks"
+    names += " data cache batch fulldisks damageddisks"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -158,6 +158,7 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-copies/",
         "/dev/null/flurm-singlecopies",
         "/dev/null/flurm-fulldisks",
+        "/dev/null/flurm-damageddisks",
         "/dev/null/flurm-gpus",
         "/dev/null/flurm-quotas",
         "/dev/null/flurm-notify",

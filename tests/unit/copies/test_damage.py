@@ -184,3 +184,14 @@ def test_copy_of_output_gives_the_right_bytes_or_an_error(tmp_path, harm, seed):
     assert [each.job_id for each in store.list_damaged()] == [7]
     store.check(append(0, text), lambda: None)
     assert store.list_damaged() == []
+
+
+def test_output_that_a_power_failure_has_cut_off_is_sent_again_without_blaming_the_disk(tmp_path):
+    store, header = (
+        OutputStore(tmp_path / "_output"),
+        OutputHeader(7, "n1", "stdout", "a", "job-7-output", 0, "", 0, 3, True),
+    )
+    store.append([(msgspec.to_builtins(header), 0)], b"one")
+    (tmp_path / "_output/7.n1.stdout").write_bytes(b"")
+    store.check(header, lambda: None)  # Its time is 0, and so before this boot.
+    assert len(store.list_damaged()) == 1 and not blob_files.last_damage_s(tmp_path)
