@@ -34,11 +34,13 @@ from protocol.read_batch import ReadBatch
 from protocol.request import Request, reply_type
 from protocol.run_messages import RunReport, TimeLeft
 from protocol.schema import Record
+from protocol.work_directories import MAX_HOMES, MAX_PATH_CHARS, MAX_WORDS
 
 PREFIX = "/dev/null/flurm-"
 SLOW_TIMEOUT_S = 30.0
 """How long a node has for a request that works on files."""
 _NAME = re.compile(PREFIX + r"[a-z]+(/|\Z)")
+_Path = Annotated[str, msgspec.Meta(max_length=MAX_PATH_CHARS)]
 
 
 class ListGpus(msgspec.Struct, Request[list[GpuInfo]]):
@@ -138,6 +140,29 @@ class CleanDirectories(msgspec.Struct, Request[directory_cleanup.Reply]):
     data: directory_cleanup.Request
 
 
+class Sighting(msgspec.Struct, frozen=True):
+    """What a user finds at a path on one host."""
+
+    view: str = ""
+    """Empty if the user cannot enter a directory there."""
+    is_needed: bool = True
+    """False if it is the user's home directory, and none of the request's words names a file there."""
+
+
+class LookAtDirectory(msgspec.Struct, Request[Sighting]):
+    """A request to a node to examine a path as the sender. `homes` are the sender's home directories on all hosts."""
+
+    path: _Path
+    words: Annotated[tuple[_Path, ...], msgspec.Meta(max_length=MAX_WORDS)] | None = None
+    homes: Annotated[tuple[_Path, ...], msgspec.Meta(max_length=MAX_HOMES)] = ()
+
+
+class LookAtOwnDirectory(msgspec.Struct, Request[Sighting]):
+    """A request to the receiving controller, which need not lead, to examine a path on its host as the sender."""
+
+    look: LookAtDirectory
+
+
 class Callers(enum.Enum):
     """The callers who may send a request. The receiving daemon maps each member to one of its own permissions."""
 
@@ -228,6 +253,7 @@ TO_CONTROLLER = _by_address(
     Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
         max_json_bytes=16 << 20),
     Extension(MayConvertFiles, "convert", Callers.DAEMONS, "Ask whether a node may convert its stored files"),
+    Extension(LookAtOwnDirectory, "look", Callers.ANY_USER, "Identify a directory on this controller, as the caller"),
     Extension(LocateGateways, "gateway", Callers.ANY_USER, "Get the gateways' addresses and CA"),
     Extension(GetFaultTolerance, "tolerance", Callers.ANY_USER, "Get how many controllers may fail", is_relayed=True),
     Extension(personal_credentials.IssueRequest, "code", Callers.ANY_USER, "Issue a one-time login code",
@@ -246,6 +272,7 @@ TO_NODE = _by_address(
         (_VERSION_ID,), is_relayed=True, is_slow=True),
     Extension(data_sets.CacheData, "cache", Callers.ANY_USER, "Fetch a data set for a job of the node",
         (_VERSION_ID,), is_relayed=True, is_slow=True),
+    Extension(LookAtDirectory, "look", Callers.ANY_USER, "Identify a job's working directory, as the caller"),
     Extension(TimeLeft, "run", Callers.CONTROLLERS, "Update a run's time left"),
     Extension(JobOutputRequest, "output", Callers.OWNER, "Read a job's output or resource usage",
         (_JOB_ID, Argument("stream", "stdout|stderr|usage|pulls", str), Argument("offset", "[0-9]{1,18}"),

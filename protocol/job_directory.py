@@ -33,6 +33,8 @@ UNPACK_FAILED = 125
 """The exit code of a task without its snapshot or working directory. `env` and container runtimes use it likewise."""
 MISSING_DIRECTORY_TEXT = "cannot enter the working directory"
 """Part of the error of a job without a snapshot whose working directory is missing on its node."""
+WORKER_VARIABLE = "FLURM_WORKER"
+"""The variable with the settings of a worker of `flurm.Executor`, which can do without its working directory."""
 
 
 def job_directory_name(job: str, token: str) -> str:

@@ -31,6 +31,11 @@ SPEC = Supervisor(
             "actors.nodes.gpu_monitor:GpuMonitor",
             description="acts on idle and occupied GPUs",
         ),
+        Child(
+            "flurm_directory_checker",
+            "actors.nodes.directory_checker:DirectoryChecker",
+            description="finds the nodes with the directories of pending jobs",
+        ),
         # Last, because it may notify the others as soon as it starts.
         Child(
             "flurm_node_agent", "actors.nodes.agent:NodeAgent", description="sends launches, signals and pings to nodes"

@@ -23,6 +23,7 @@ CONTROLLER = {
     "flurm_failure_prober": _AUXILIARY,
     "flurm_step_waker": _AUXILIARY,
     "flurm_health_scheduler": _AUXILIARY,
+    "flurm_directory_checker": _AUXILIARY,
     "flurm_gpu_monitor": _AUXILIARY,
     "flurm_partition_manager": _MANAGER,
     "flurm_queue_manager": _SLOW_MANAGER,

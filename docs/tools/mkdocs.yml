@@ -143,4 +143,5 @@ nav:
           - decisions/051-user-names.md
           - decisions/053-tls-between-hosts.md
           - decisions/056-second-copies.md
+          - decisions/057-working-directories.md
   - Changelog: changelog.md

@@ -11,7 +11,7 @@ from typing import Any
 from flurm.api.connecting import connected
 from flurm.api.errors import Error, Unreachable, translate_errors
 from flurm.api.executor import Executor
-from flurm.api.handle import Job, submit_description
+from flurm.api.handle import Job, submit_description, submit_or_snapshot
 from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
 from flurm.api.options import Command, OptionValue, build_job_description, check_env, parse_sweep
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
@@ -113,8 +113,11 @@ class Cluster:
         check_env(env)
         controller = connected(self.config)
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
-        job = build_job_description(command, options, {**controller.variables, **(env or {})}, controller, after)
-        return submit_description(job, controller, submit_retry.TIMEOUT_S)
+        variables = {**controller.variables, **(env or {})}
+        return submit_or_snapshot(
+            lambda added: build_job_description(command, options | dict(added), variables, controller, after),
+            controller,
+        )
 
     def sweep(
         self,

@@ -30,6 +30,7 @@ from flurm.api.validation import check_timeout, require_int
 from flurm.api.worker_listener import WorkerListener
 from flurm.api.worker_pool import WorkerPool
 from flurm.calls import pickling, worker
+from flurm.client import work_directory
 from flurm.client.nodes import load_nodes
 from flurm.config import Config
 from flurm.config.discovery import is_started
@@ -129,6 +130,7 @@ class Executor(concurrent.futures.Executor):
         self._job = job = build_job_description(
             script, options, {**controller.variables, **(env or {})}, controller, dependencies
         )
+        work_directory.allow_anywhere(job, controller)  # Calls and results travel over the network.
         job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # Ignore SBATCH_* values.
         with translate_errors(controller):
             nodes = load_nodes(controller)

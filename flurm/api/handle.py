@@ -9,14 +9,14 @@ import signal as signals
 import time
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Literal
 
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
 from flurm.api.records import JobInfo, job_infos
 from flurm.api.validation import check_timeout, require_int
-from flurm.client import batch_submit, federation, job_monitor, jobs
+from flurm.client import batch_submit, federation, job_monitor, jobs, work_directory
 from flurm.client.cancelled_array_tasks import (
     PLACEHOLDER_JOB_ID,
     ArrayTaskTracker,
@@ -25,6 +25,7 @@ from flurm.client.cancelled_array_tasks import (
 )
 from flurm.client.connection import ControllerClient
 from flurm.client.history.report import JobHistory
+from flurm.client.options import ParsedOptions
 from flurm.client.output.errors import open_failure_message
 from flurm.client.output.paths import STREAMS
 from flurm.client.output.reader import OutputReader
@@ -493,6 +494,19 @@ def submit_description(job: wire.JobDescription, controller: ControllerClient, b
     """Submit a job description and return its handle, retrying a busy controller for `busy_timeout_s`."""
     with translate_errors(controller):
         job_id, messages = batch_submit.submit(job, controller, log.warning, busy_timeout_s)
+    return _new_handle(job_id, messages, job, controller)
+
+
+def submit_or_snapshot(build: Callable[[ParsedOptions], wire.JobDescription], controller: ControllerClient) -> Job:
+    """Submit what `build` makes of added options, with a snapshot if it needs nodes that lack its directory."""
+    with translate_errors(controller):
+        (job_id, messages), job = work_directory.submit_or_snapshot(
+            build, lambda job: batch_submit.submit(job, controller, log.warning), log.warning
+        )
+    return _new_handle(job_id, messages, job, controller)
+
+
+def _new_handle(job_id: int, messages: list[str], job: wire.JobDescription, controller: ControllerClient) -> Job:
     for line in messages:
         log.warning("job %d: %s", job_id, line)
     handle = Job(controller, job_id)

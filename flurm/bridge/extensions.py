@@ -67,6 +67,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     ListDamagedDisks: data_sets.list_damaged_disks,
     StorageRequest: data_sets.handle_node_request,
     extensions.MayConvertFiles: lambda _, context: extensions.encode_reply(supports_file_conversions(context.cluster)),
+    extensions.LookAtOwnDirectory: lambda request, context: request,  # The dispatcher starts a process for it.
     extensions.LocateGateways: gateway_location.handle_request,
     extensions.GetFaultTolerance: fault_tolerance.handle_request,
     IssueRequest: personal_credentials.issue_code,

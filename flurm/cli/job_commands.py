@@ -8,13 +8,13 @@ import re
 import shlex
 import shutil
 import signal
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import click
 
 from flurm.cli.jobs import job_hints
-from flurm.client import batch_submit, job_monitor, jobs
+from flurm.client import batch_submit, job_monitor, jobs, work_directory
 from flurm.client.connection import ControllerClient, client_from_config
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.job_variables import set_explicit_variables
@@ -25,6 +25,7 @@ from flurm.client.sbatch.request import Script
 from flurm.client.text_files import require_utf8, to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.client.version_negotiation import NegotiatingClient
+from flurm.config.discovery import has_lab_defaults
 from protocol import fault_tolerance
 from protocol.job_variables import ExplicitNames
 from protocol.messages import JobDescription, JobInfo
@@ -52,7 +53,8 @@ JOB_OPTIONS = (
     (
         "--sync [DIR], --no-sync",
         "Run the job in a snapshot of DIR (default: the current directory), without what git ignores and "
-        ".flurmignore lists. This is the default on a computer outside the cluster, except in the home directory.",
+        ".flurmignore lists. This is the default on a computer outside the cluster, and if the job needs nodes that "
+        "lack the directory, but never in the home directory. With --no-sync, the job may run on any node.",
     ),
     (
         "--requirements FILE, --no-venv",
@@ -129,8 +131,23 @@ def print_notice(text: str) -> None:
     click.echo(f"flurm: {text}", err=True)
 
 
-def build_job_description(args: Sequence[str], controller: ControllerClient, *, allow_array: bool) -> JobDescription:
-    """Build a batch job description from job options followed by a command.
+def submit_command(
+    args: Sequence[str], controller: ControllerClient, *, allow_array: bool,
+    prepare: Callable[[JobDescription], None] = lambda job: None,
+) -> tuple[int, JobDescription]:  # fmt: skip
+    """Submit job options followed by a command, with a snapshot if the job needs one. Return its ID and description."""
+
+    def build(added: ParsedOptions) -> JobDescription:
+        prepare(job := build_job_description(args, controller, allow_array=allow_array, added=added))
+        return job
+
+    return work_directory.submit_or_snapshot(build, lambda job: submit_job(job, controller), print_notice)
+
+
+def build_job_description(
+    args: Sequence[str], controller: ControllerClient, *, allow_array: bool, added: ParsedOptions | None = None
+) -> JobDescription:
+    """Build a batch job description from job options followed by a command, and the options of a second attempt.
 
     A command that consists of a single argument is run as a shell command line.
     """
@@ -148,12 +165,14 @@ def build_job_description(args: Sequence[str], controller: ControllerClient, *, 
         if is_script
         else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
     )
-    job = build_script_job(script, options, args, controller)
+    job = build_script_job(script, [*options, *(added or ())], args, controller)
     if job.array_inx and not allow_array:
         raise click.UsageError(
             "`flurm run` cannot stream the output of a job array: use `flurm submit`, then `flurm wait` and `flurm "
             "logs`"
         )
+    if added:  # The first attempt has printed the notices.
+        return job
     if not is_script and (path := batch_submit.script_with_ignored_directives(command)):
         name = path.removeprefix("./")
         args = (
@@ -222,7 +241,7 @@ def name_variables(options: ParsedOptions) -> ExplicitNames:
 
 def _record_origin_without_snapshot(job: JobDescription, controller: ControllerClient) -> None:
     """Record the commit of the directory in which a job runs. A site's submit lines are public, so they get none."""
-    if not job.work_dir or controller.is_remote_login or controller.config.slurm_conf is not None:
+    if not job.work_dir or controller.is_remote_login or not has_lab_defaults(controller.config):
         return
     work_dir = Path(os.path.realpath(job.work_dir))
     # Most jobs need none of the following modules.

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-from flurm.client import cluster_selection, fault_tolerance, submit_retry
+from flurm.client import cluster_selection, fault_tolerance, submit_retry, work_directory
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import expand_hostfiles
@@ -163,6 +163,8 @@ def build_submission(
         raise CommandError("a job with --data or --from runs in a directory of its own, so --chdir must lie in --sync")
     elif "FLURM_GIT_COMMIT" in os.environ:  # The commit of the job that submits this one.
         job.environment = [item for item in job.environment if item and not item.startswith("FLURM_GIT_")]
+    if directory is None and not inputs:
+        work_directory.add_note(job, controller, is_chosen="chdir" in options or "no_sync" in dict(given))
     return job
 
 
@@ -218,23 +220,13 @@ def can_sync_by_default(chdir: str | None, warn: Callable[[str], object]) -> boo
     work_dir = Path(os.path.realpath(chdir or "."))
     if not (os.path.isdir(work_dir) and work_dir.is_relative_to(Path.cwd())):  # noqa: PTH112
         return False
-    if _contains_home(Path.cwd()):
+    if work_directory.contains_home(Path.cwd()):
         warn(
             f"the job runs without a snapshot, because that of {Path.cwd()} would contain your home directory; "
             "change to a project's directory, or use --sync to send it anyway"
         )
         return False
     return True
-
-
-def _contains_home(directory: Path) -> bool:
-    """Return whether a directory is the home directory or a parent of it, under any name."""
-    home = Path(os.path.expanduser("~"))  # noqa: PTH111
-    resolved = Path(os.path.realpath(home))
-    return home.is_absolute() and any(
-        os.path.exists(path) and path.samefile(directory)  # noqa: PTH110
-        for path in (resolved, *resolved.parents, *home.parents)
-    )
 
 
 def submit(

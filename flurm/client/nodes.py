@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.config.discovery import has_lab_defaults
 from flurm.config.records import NodeConfig
 from flurm.net.hosts import local_address_for
 from flurm.slurm.state_names import format_node_state, with_cpu_usage
@@ -58,7 +59,7 @@ def find_holders(controller: ControllerClient, node: str) -> Holders:
     from flurm.client.extensions import ask  # Most commands that list nodes need none of this.
     from protocol.job_copies import FindHolders, Holders
 
-    if controller.config.slurm_conf is not None:
+    if not has_lab_defaults(controller.config):
         return Holders()
     try:
         return ask(controller.request, FindHolders(node))

@@ -46,6 +46,8 @@ REST_SOCKET = "rest.sock"
 """A socket in the state directory that serves the same as `http_port` to local users under their own identity."""
 CONFIGLESS_SLURM_CONF = "/run/slurm/conf/slurm.conf"
 """The file received from a controller, which Slurm's commands use if /etc/slurm/slurm.conf does not exist."""
+LAB_COMMENT = "# The cluster has no slurm.conf of its own, so FLURM's defaults apply."
+"""The second line of the slurm.conf that is generated for the clients of such a cluster."""
 HOME_TIMEOUT_S = 3.0
 _CLUSTER_IDENTITY = attrgetter("slurm_conf", "cluster_name", "controllers", "slurmctld_host", "slurmctld_port", "nodes")
 """The settings that identify a cluster. A flurm.toml that only adds to a slurm.conf, say `http_port`, sets none."""
@@ -77,6 +79,17 @@ def discover_config() -> Config:
 def is_unconfigured(config: Config) -> bool:
     """Return whether `config` is only the defaults, on a host where no cluster has run. DNS may then name one."""
     return config.source is None and config.slurm_conf is None and not _is_in_use(config.state_dir)
+
+
+def has_lab_defaults(config: Config) -> bool:
+    """Return whether a command's cluster runs without a slurm.conf, even if the command has read a generated one."""
+    if config.slurm_conf is None:
+        return True
+    try:
+        with Path(config.slurm_conf).open("rb") as file:
+            return f"\n{LAB_COMMENT}\n".encode() in file.read(1024)
+    except OSError:
+        return False
 
 
 def with_system_defaults(config: Config) -> Config:

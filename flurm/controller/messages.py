@@ -172,6 +172,10 @@ class Tick(msgspec.Struct, frozen=True):
     """The periodic timer message of a `Worker`."""
 
 
+class CheckDirectories(msgspec.Struct, frozen=True):
+    """A cast that tells the directory checker of a new job, so that it need not wait for its next tick."""
+
+
 class JobsEnded(msgspec.Struct, frozen=True):
     """A cast from the state manager with the jobs that committed commands have ended."""
 

@@ -39,6 +39,7 @@ from flurm.core.jobs import (
     suspend_gang,
     top,
     updates,
+    work_directories,
 )
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import (
@@ -143,6 +144,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RecordDamagedDisk: damaged_disks.record,
     c.RecordInputSupport: upkeep.record_input_support,
     c.EndShortages: full_disks.end_shortages,
+    c.RecordDirectoryNodes: work_directories.record,
     c.BeginUpload: data_sets.begin_upload,
     c.PublishUpload: data_sets.publish_upload,
     c.RemoveData: data_sets.remove,

@@ -36,6 +36,7 @@ from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.storage import DataVersion, FullDisk, Shortage
 from flurm.core.records.triggers import Trigger
 from flurm.core.records.users import HostAccount, HostReport
+from flurm.core.records.work_directories import DirectoryNodes
 
 
 class Command(Record, frozen=True, tag=True, kw_only=True):
@@ -479,6 +480,13 @@ class EndShortages(Command, frozen=True):
     """Forget full disks, each given with its user's uid. Reply: Done."""
 
     shortages: tuple[tuple[int, Shortage], ...]
+
+
+class RecordDirectoryNodes(Command, frozen=True):
+    """Say which nodes have the working directory of these pending jobs, or None if they need none. Reply: Done."""
+
+    job_ids: tuple[int, ...]
+    nodes: DirectoryNodes | None
 
 
 class BeginUpload(Command, frozen=True):
@@ -1177,6 +1185,7 @@ AnyCommand = (
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
     | StorePackageChunk | SetRollout | SetHostProgress
+    | RecordDirectoryNodes
     | RecordFullDisk | EndShortages | BeginUpload | PublishUpload | RemoveData | ReviseDataVersions
     | RecordInputSupport | RecordDamagedDisk
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import json
+import os
 import signal
 import socket
 from collections.abc import Callable
@@ -61,7 +63,7 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
     try:
         close_fds_except(block_fd, reply_socket.fileno())
         reset_signals()
-        signal.alarm(TIMEOUT_S + 1)
+        signal.alarm(request.get("timeout_s", TIMEOUT_S) + 1)
         if request.get("is_packed"):
             import lz4.block  # noqa: F401  # The user may be unable to read the library.
         operation = _find_operation(request["do"])
@@ -84,4 +86,12 @@ def _find_operation(name: str) -> Callable[[dict[str, Any], int], None]:
         from flurm.node.copies.small_trees import read_small_trees  # Imported late to keep the forks of stepds fast.
 
         return read_small_trees
+    if name == "look":
+        from flurm.portable.directory_views import prepare_look
+
+        return partial(_write_result, prepare_look())
     return _OPERATIONS[name]
+
+
+def _write_result(function: Callable[[dict[str, Any]], object], request: dict[str, Any], block_fd: int) -> None:
+    os.write(block_fd, json.dumps(function(request)).encode())

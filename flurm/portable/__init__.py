@@ -5,6 +5,7 @@
     socket_owners   the user who runs a TCP server on this host
     polling         waiting for many descriptors, a wakeup or a process exit
     machine         CPUs, memory and boot ID
+    directory_views whether two machines see the same directory
     kernel          per-process kernel settings
     processes       the process table, from /proc or psutil
     syscalls        Linux calls that some Python builds lack

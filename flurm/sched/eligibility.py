@@ -7,6 +7,7 @@ from copy import copy
 from msgspec.structs import replace
 
 from flurm.core.burst_buffer.pools import StageInAdmission
+from flurm.core.jobs.work_directories import holders_mask
 from flurm.core.nodes.power.max_powered import PoweredNodeLimit
 from flurm.core.policy import quotas
 from flurm.core.policy.effective_limits import MAX_CACHED_LIMITS
@@ -241,7 +242,7 @@ class EligibilityChecker:
         is_preemptible = quotas.is_preemptible(self._cluster, spec)
         owner = None if self._node_users is None else spec.user_id
         no_account = nodes_without_account(self._cluster, spec.user_id)
-        key = template_key, reservation, borrowed, label, owner, is_preemptible, no_account
+        key = template_key, reservation, borrowed, label, owner, is_preemptible, no_account, spec.directory_nodes
         if (shape := self._shapes.get(key)) is not None:
             return shape
         constraints = self.calendar.constraints_for(reservation, borrowed)
@@ -251,7 +252,10 @@ class EligibilityChecker:
             if template_key not in self._templates:
                 self._templates[template_key] = self._new_shape(spec, partition, context, UNCONSTRAINED, max_switches)
             shape = self._templates[template_key].fresh_copy(constraints)
-        job_shapes.exclude_nodes_without_account(shape, self._layout, no_account)
+        job_shapes.exclude_lacking_nodes(shape, self._layout, no_account, job_shapes.NO_ACCOUNT_TEXT)
+        if spec.directory_nodes is not None:
+            no_directory = ~holders_mask(self._cluster, spec.directory_nodes)
+            job_shapes.exclude_lacking_nodes(shape, self._layout, no_directory, job_shapes.NO_DIRECTORY_TEXT)
         self._shapes[key] = shape
         shape.mcs_label, shape.is_preemptible = label, is_preemptible
         if shape.is_user_exclusive and self._node_users is None:

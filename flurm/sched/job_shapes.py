@@ -31,6 +31,7 @@ from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S
 
 NO_ACCOUNT_TEXT = f"{Reason.NODE_NOT_AVAIL}, NoAccountOn:"
+NO_DIRECTORY_TEXT = f"{Reason.NODE_NOT_AVAIL}, NoWorkDirOn:"
 
 
 @dataclass(slots=True, eq=False)
@@ -129,14 +130,14 @@ def build_shape(
     return shape
 
 
-def exclude_nodes_without_account(shape: JobShape, layout: NodeLayout, nodes: int) -> None:
-    """Keep a shape off the nodes in a mask, on which its jobs' owner has no account."""
+def exclude_lacking_nodes(shape: JobShape, layout: NodeLayout, nodes: int, text: str) -> None:
+    """Keep a shape off the nodes in a mask, which lack what `text` names in a pending reason."""
     if lacking := shape.eligible & nodes:
         shape.eligible &= ~lacking
         is_stranded = shape.demand.required & lacking or not fits_when_idle(shape.demand, layout, shape.eligible)
         if is_stranded and shape.static_reason is None:
             names = compress(layout.names_in(shape.demand.required & lacking or lacking))
-            shape.static_reason = PendingReason(Reason.NODE_NOT_AVAIL, f"{NO_ACCOUNT_TEXT}{names}")
+            shape.static_reason = PendingReason(Reason.NODE_NOT_AVAIL, f"{text}{names}")
 
 
 def restrict_demand(shape: JobShape, layout: NodeLayout, max_nodes: int, max_switches: int) -> Demand:

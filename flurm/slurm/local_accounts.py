@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import grp
+import os
 import pwd
 from typing import NamedTuple
 
@@ -44,6 +45,17 @@ def find_account(name: str) -> pwd.struct_passwd | None:
         return None
     owner = name_service.local_entry(entry.pw_uid)
     return entry if owner is not None and sanitize_text(owner.pw_name) == name else None
+
+
+def describe_local_user(uid: int) -> dict[str, object] | None:
+    """Return the ids and home with which a child process acts as a local uid, or None if this process cannot be it."""
+    entry, own_uid = name_service.local_entry(uid), os.geteuid()
+    if uid != own_uid and (own_uid or entry is None):
+        return None
+    if entry is None:
+        return {"uid": uid, "gid": os.getegid(), "gids": os.getgroups(), "home": ""}
+    gids = os.getgrouplist(entry.pw_name, entry.pw_gid)
+    return {"uid": uid, "gid": entry.pw_gid, "gids": gids, "home": entry.pw_dir.rstrip("/")}
 
 
 def local_uid_of(uid: int) -> int:

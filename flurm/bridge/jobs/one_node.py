@@ -26,12 +26,16 @@ def with_one_node(cluster: Cluster, command: SubmitJob) -> SubmitJob:
     if not _leaves_shape_open(cluster, command.spec):
         return command
     limited = command.with_(spec=command.spec.with_(max_nodes=1))
-    return limited if validate_submission(cluster, limited) is None and _fits(cluster, limited.spec) else command
+    return (
+        limited
+        if validate_submission(cluster, limited) is None and fits_some_partition(cluster, limited.spec)
+        else command
+    )
 
 
 def several_nodes_warnings(cluster: Cluster, command: SubmitJob) -> Iterator[str]:
     """Yield a warning for an accepted batch job that `with_one_node` could not limit."""
-    if command.script.size and _leaves_shape_open(cluster, command.spec) and _fits(cluster, command.spec):
+    if command.script.size and _leaves_shape_open(cluster, command.spec) and fits_some_partition(cluster, command.spec):
         yield (
             "warning: no node is large enough for the job, so it gets several; its script runs on the first and needs "
             "srun to use the GPUs of the others"
@@ -49,8 +53,8 @@ def _leaves_shape_open(cluster: Cluster, spec: JobSpec) -> bool:
     )
 
 
-def _fits(cluster: Cluster, spec: JobSpec) -> bool:
-    """Return whether a valid job would fit one of its partitions if that were idle and all nodes were up."""
+def fits_some_partition(cluster: Cluster, spec: JobSpec, nodes: int = -1) -> bool:
+    """Return whether a valid job would fit one of its partitions if its nodes in the mask `nodes` were idle and up."""
     if any(name not in cluster.partitions for name in spec.partitions):  # One was created after this state.
         return False
     spec, layout = resolve_spec(cluster, spec), cached_layout(cluster)
@@ -59,7 +63,11 @@ def _fits(cluster: Cluster, spec: JobSpec) -> bool:
             demand = demand_of(cluster, resource_request_of(spec), partition)
         except KeyError, NodeListError, InvalidGresError:  # A held job may ask for what does not exist yet.
             return False
-        eligible = eligible_for(layout, demand, partition)
-        if demand.min_nodes <= demand.max_nodes and fits_when_idle(demand, layout, eligible):
+        eligible = eligible_for(layout, demand, partition) & nodes
+        if (
+            demand.min_nodes <= demand.max_nodes
+            and not demand.required & ~nodes
+            and fits_when_idle(demand, layout, eligible)
+        ):
             return True
     return False

@@ -11,6 +11,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.federation.descriptions import rebuild_request
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.jobs.inputs import with_same_versions
+from flurm.bridge.jobs.work_directories import note_for_resubmission
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import restore_requested_cpus
 from flurm.core.outcome import is_super_user
@@ -19,6 +20,7 @@ from flurm.core.records.jobs import Job, JobSpec
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.fault_tolerance import DIRECTIVE
+from protocol.work_directories import with_note
 
 
 def confirm_fault_tolerance() -> RpcResponse:
@@ -41,6 +43,8 @@ def describe_submission(job: Job, context: Context) -> RpcResponse | Rejected:
         return Rejected(Refusal.JOB_SCRIPT_MISSING)
     if not record.script:
         return Rejected(Refusal.JOB_SCRIPT_MISSING)
+    if context.cluster.settings.has_lab_defaults and job.spec.code is None:
+        record.spank_job_env = with_note(record.spank_job_env, note_for_resubmission(job))
     unset = wire.JobDescription()
     record.job_id, record.step_id, record.priority = unset.job_id, unset.step_id, NO_VAL
     fields = {

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from flurm.bridge import slurm_versions, unsupported
 from flurm.bridge.burst_buffer import directives
 from flurm.bridge.context import Context
@@ -42,6 +44,7 @@ from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, NO_VAL64, JobFlag
 from protocol.hostlist import expand
 from protocol.messages import JobDescription, JobDescriptionList
+from protocol.work_directories import with_note
 
 __all__ = [
     "MAX_SCRIPT_BYTES",
@@ -196,6 +199,8 @@ def parse_submission(record: JobDescription, context: Context) -> tuple[JobSpec,
 
     Will-run tests use this too.
     """
+    if record.spank_job_env:  # The note differs from job to job, and `work_directories` reads it from the original.
+        record = replace(record, spank_job_env=with_note(record.spank_job_env, None))
     is_ordinary = has_ordinary_texts(record, context)
     spec = translate_once(record, context, _build_spec) if is_ordinary else _build_spec(record, context)
     if isinstance(spec, Rejected):

@@ -21,6 +21,7 @@ from flurm.client.options import flag, recent, with_arg
 from flurm.client.output.paths import job_streams
 from flurm.client.sbatch.request import Script
 from flurm.client.tunnels import openssh, targets, websocket
+from flurm.config.discovery import has_lab_defaults
 from flurm.util.output_errors import INTERRUPTED
 from flurm.util.terminal_text import sanitize_text
 from protocol import fault_tolerance, tunnels, venvs
@@ -130,7 +131,7 @@ def _wait_for_start(job_id: int, request: JobDescription, controller: Controller
     def move_to_top() -> None:
         """Put the job ahead of its owner's other jobs, or it would wait for the whole of a sweep that fills a quota."""
         nonlocal due_s
-        if controller.config.slurm_conf is None and time.monotonic() >= due_s:
+        if has_lab_defaults(controller.config) and time.monotonic() >= due_s:
             due_s = time.monotonic() + TOP_INTERVAL_S
             with contextlib.suppress(RpcError):  # The cluster may not allow it, or the job has just started.
                 controller.request(MessageType.REQUEST_TOP_JOB, TopJob(job_id_str=str(job_id)))

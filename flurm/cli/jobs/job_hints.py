@@ -10,6 +10,7 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
+from flurm.client.work_directory import is_refusal
 from flurm.slurm.times import format_full_duration
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno
@@ -29,7 +30,7 @@ _GPU_TYPE = re.compile(r"(?:^|,)gpu:([^:,(]+):\d")
 
 def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
     """Add the size of the cluster to the message of a job that was rejected for its resource request."""
-    if error.number in _RESOURCE_ERRORS and (capacity := _describe_capacity(controller)):
+    if error.number in _RESOURCE_ERRORS and not is_refusal(error) and (capacity := _describe_capacity(controller)):
         error.message = f"{error.message or error}\n{capacity}"
     elif error.number == Errno.ESLURM_INVALID_ARRAY and not error.message:
         error.message = f"{error}; indexes must be below the MaxArraySize in `flurm scontrol show config`"

@@ -35,12 +35,13 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm run --gpus 1 --time 2h python train.py
     """
     with job_commands.connect(job_commands.resolve_config_option(words, config_path)) as controller:
-        request = job_commands.build_job_description(words, controller, allow_array=False)
         reader = job_monitor.open_output(controller, job_commands.print_notice, follows=True)
-        reader.skip_existing_content(request)
-        job_id = str(job_commands.submit_job(request, controller))
+        number, request = job_commands.submit_command(
+            words, controller, allow_array=False, prepare=reader.skip_existing_content
+        )
+        job_id = str(number)
         try:
-            for hint in job_hints.after_submission(int(job_id), request, controller):
+            for hint in job_hints.after_submission(number, request, controller):
                 job_commands.print_notice(hint)
             job = job_monitor.show_output(job_id, controller, job_commands.print_notice, follow=True, reader=reader)
         except OutputMissingError as error:

@@ -20,6 +20,7 @@ from flurm.client.purged_jobs import fetch_finished_history, fetch_retained_reco
 from flurm.client.scontrol.show import choose_job_version
 from flurm.client.scontrol.show_job import format_job
 from flurm.client.sync.expiry import describe_directories
+from flurm.config.discovery import has_lab_defaults
 from flurm.slurm.provenance import Provenance
 from flurm.util.terminal_text import sanitize_text
 from protocol.errno import Errno
@@ -80,7 +81,7 @@ def _describe_copies(job: JobInfo, controller: ControllerClient) -> list[str]:
 
 
 def _may_have_copies(job: JobInfo, controller: ControllerClient) -> bool:
-    return bool(job.batch_flag and (job.batch_host or job.restart_cnt)) and controller.config.slurm_conf is None
+    return bool(job.batch_flag and (job.batch_host or job.restart_cnt)) and has_lab_defaults(controller.config)
 
 
 def _fetch_or_summarize(name: str, controller: ControllerClient, *, is_range: bool) -> list[JobInfo] | None:

@@ -34,8 +34,7 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
       flurm submit "make && make test"
     """
     with job_commands.connect(job_commands.resolve_config_option(words, config_path)) as controller:
-        request = job_commands.build_job_description(words, controller, allow_array=True)
-        job_id = job_commands.submit_job(request, controller)
+        job_id, request = job_commands.submit_command(words, controller, allow_array=True)
         if parsable or job_commands.wants_parsable(words):
             click.echo(job_id)
             return 0

@@ -16,6 +16,7 @@ from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.tunnels.targets import idle_reason
+from flurm.config.discovery import has_lab_defaults
 from flurm.slurm import state_names
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.container_images import IMAGE_COMMENT
@@ -95,7 +96,7 @@ def _print_state(name: str, records: list[JobInfo], controller: ControllerClient
 def _find_pulls(job: JobInfo, controller: ControllerClient) -> dict[str, list[str]]:
     """Ask a job's nodes which images they are pulling for it, and return the nodes by image."""
     pulls: dict[str, list[str]] = {}
-    if controller.config.slurm_conf is not None and IMAGE_COMMENT not in (job.system_comment or ""):
+    if not has_lab_defaults(controller.config) and IMAGE_COMMENT not in (job.system_comment or ""):
         return pulls  # A site's nodes may be out of this host's reach.
     nodes = NodeClient(controller, list(expand(job.nodes))[:_MAX_NODES_ASKED])
     request = encode_request(JobOutputRequest(job.job_id, "pulls", 0))

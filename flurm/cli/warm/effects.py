@@ -85,7 +85,8 @@ def _is_private_file(path: Any) -> bool:
             return False
     own = f"/proc/{os.getpid()}/"
     resolved = os.fsdecode(os.path.realpath(path))
-    return resolved.startswith(own) and not resolved.startswith(f"{own}net/")
+    # The worker is in its caller's namespaces.
+    return resolved.startswith(own) and not resolved.startswith((f"{own}net/", f"{own}mountinfo"))
 
 
 _PROC_DEVICE = os.stat("/proc/self").st_dev  # noqa: PTH116

@@ -29,6 +29,7 @@ from flurm.client.output.run_marks import Mark, describe_run_start, find_marks, 
 from flurm.client.output.sources import SourceError, Sources
 from flurm.client.output.spans import OVERLAP_BYTES, Position, Span, keep_last_lines
 from flurm.client.read_ahead import ReadAhead
+from flurm.config.discovery import has_lab_defaults
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState, OpenMode
 from protocol.fault_tolerance import reported_options
@@ -223,7 +224,7 @@ class OutputReader:
         """Return where reading continues in a file to which all runs write."""
         new_starts = [part.start for part in parts if part.run > (self._run or 0)]
         # If a run without a recorded start truncates the file after all, the span notices that.
-        appends = self._submitted_to_append or _has_retries(job) or self._controller.config.slurm_conf is None
+        appends = self._submitted_to_append or _has_retries(job) or has_lab_defaults(self._controller.config)
         is_truncated = 0 in new_starts or (None in new_starts and not appends)
         return Position() if is_truncated else self._position_so_far(parts[-1].stream)
 
@@ -287,7 +288,7 @@ class OutputReader:
             node is not None
             and node != self.unreachable_node
             and is_missing
-            and self._controller.config.slurm_conf is None
+            and has_lab_defaults(self._controller.config)
         ):
             place = describe_unreachable(self._controller, node)
             self._log(f"the output of job {jobs.format_job_id(job)} may be incomplete: it is written on {place}")

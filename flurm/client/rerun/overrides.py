@@ -19,6 +19,7 @@ from flurm.client.options import ParsedOptions
 from flurm.client.sbatch.environment import option_env
 from flurm.client.sbatch.options import collect_options, resolve_options
 from flurm.client.sbatch.request import Script, build_base_description
+from protocol import work_directories
 from protocol.code_snapshots import requested_snapshot
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag
 from protocol.fault_tolerance import SPANK_PREFIX, format_arguments, merge_values, requested_options
@@ -109,6 +110,8 @@ def _apply_paths(job: JobDescription, changed: JobDescription, options: Mapping[
         if requested_snapshot(job.spank_job_env):
             raise CommandError("the job runs in its snapshot, so --chdir needs --sync")
         job.work_dir = changed.work_dir
+        if work_directories.read_note(job.spank_job_env):
+            job.spank_job_env = work_directories.with_note(job.spank_job_env, work_directories.ANYWHERE)
     for option, name in _STREAMS.items():
         if path := options.get(option):
             setattr(job, name, getattr(changed, name) if path.lower() == "none" else path)

@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from flurm.client import cluster_selection, plugins
+from flurm.client import cluster_selection, plugins, work_directory
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError, exit_status_overrides
 from flurm.client.hostfiles import HOSTFILE_ENV_VAR, expand_hostfiles
@@ -69,8 +69,9 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         "salloc", cluster_selection.requested_clusters("salloc", options, controller), jobs, controller
     )
     inbox = Inbox(client)
-    for job in jobs:
+    for job, item in zip(jobs, component_options, strict=True):
         job.other_port = 0 if "no_shell" in options else inbox.port
+        work_directory.add_note(job, client, is_chosen="chdir" in item, command=command)
     try:
         allocations = allocation.allocate(
             jobs, client, inbox, log, int_option(options, "immediate", log),

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from flurm.client import caller, cluster_selection, federation, plugins
+from flurm.client import caller, cluster_selection, federation, plugins, work_directory
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.formatting import format_time
@@ -99,6 +99,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         if flurm_options := select_flurm_options({**item, **notify}):
             _add_flurm_options(job, flurm_options)
     client = cluster_selection.choose_cluster("sbatch", requested, jobs, controller)
+    for job, item in zip(jobs, component_options, strict=True):
+        work_directory.add_note(job, client, is_chosen="chdir" in item)
     if "test_only" in options:
         return _run_hetjob_test_only(jobs, client) if jobs[1:] else run_test_only(jobs[0], client)
     return _submit(jobs, options, client, client.cluster if requested else None)

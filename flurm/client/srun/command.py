@@ -10,12 +10,13 @@ import os
 import resource
 import signal
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 
 import msgspec
 
 import protocol.messages.interactive as wire
-from flurm.client import caller, cluster_selection, plugins
+from flurm.client import caller, cluster_selection, plugins, work_directory
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError, exit_status_overrides
 from flurm.client.job_names import name_of_command
@@ -180,9 +181,13 @@ class _Srun:
         """Allocate a job, run the step in it, release it, and return the step's wait status."""
         for component, job in zip(self._components, self._jobs, strict=True):
             job.argv, job.other_port = list(component.command[:1]), self._inbox.port
+        requests = [*map(copy, self._jobs)]  # The steps need no note.
+        for component, job in zip(self._components, requests, strict=True):
+            is_chosen = "chdir" in component.options
+            work_directory.add_note(job, self._controller, is_chosen=is_chosen, command=component.command)
         try:
             allocs = allocation.allocate(
-                self._jobs, self._controller, self._inbox, self._log, self._timeout_s,
+                requests, self._controller, self._inbox, self._log, self._timeout_s,
                 lambda job_id: self._shepherd.set_targets(make_step_id(job_id)),
             )  # fmt: skip
             self._shepherd.set_targets(make_step_id(job_id := allocs[0].job_id))

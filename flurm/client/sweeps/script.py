@@ -29,6 +29,7 @@ from flurm.client.errors import CommandError
 from flurm.client.options import ParsedOptions
 from flurm.client.sbatch.request import Script
 from flurm.client.sweeps.parameters import Axis, Sweep
+from flurm.config.discovery import has_lab_defaults
 from flurm.config.site_settings import MAX_SCRIPT_BYTES
 
 _HEAD = '#!/bin/sh\n# flurm sweep\n: "${SLURM_ARRAY_TASK_ID:?a sweep runs as a job array}"\n'
@@ -157,6 +158,6 @@ def with_sweep_options(
         if used := {*names_in([value or ""], sweep.names)} & {*sweep.names}:
             raise CommandError(f"{{{min(used)}}} is replaced only in the command, not in --{option.replace('_', '-')}")
     added: ParsedOptions = [("array", f"1-{sweep.size}" + f"%{max_running}" * bool(max_running))]
-    if controller.session is None and controller.config.slurm_conf is None and not {"sync", "no_sync"} & given.keys():
+    if controller.session is None and has_lab_defaults(controller.config) and not {"sync", "no_sync"} & given.keys():
         added += [("sync", None)] if batch_submit.can_sync_by_default(given.get("chdir"), warn) else []
     return [*options, *added]

@@ -9,6 +9,8 @@ retry.
 from __future__ import annotations
 
 import errno
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -33,13 +35,15 @@ from flurm.config.addresses import routable_client_host
 from flurm.controller import mailbox_depth
 from flurm.controller import messages as m
 from flurm.controller.base_environment import BaseEnvironment
+from flurm.controller.directory_checks import look_here
 from flurm.controller.ha.step_down import FailureStreak
 from flurm.controller.job_submit import SubmitPluginChain
-from flurm.controller.names import JOB_MANAGER
+from flurm.controller.names import DIRECTORY_CHECKER, JOB_MANAGER
 from flurm.controller.read_replica.listings import is_listing, serve_from_replica
 from flurm.controller.rpc import routing
 from flurm.controller.rpc.admission_control import AdmissionControl
 from flurm.controller.rpc.burst_buffer_script import BurstBufferScript, needs_burst_buffer_script
+from flurm.controller.rpc.directory_binding import DirectoryBinder
 from flurm.controller.rpc.exchange import ReplyFrame, ReplyFramer, RequestRefusedError, RpcRequest
 from flurm.controller.rpc.forwarding import (
     ForwardedRequest,
@@ -76,7 +80,7 @@ from protocol.auth import CredentialError, Identity, credential_id
 from protocol.auth.authenticator import AccessDenied, UserNameConflict, get_forwarded_identity
 from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
-from protocol.extensions import encode_node_reply
+from protocol.extensions import LookAtOwnDirectory, encode_node_reply, encode_reply
 from protocol.frame import Frame, decode_frame
 from protocol.messages import ReturnCodeText, TokenResponse, WillRunResponse
 from protocol.versions import Version, describe_unsupported, is_supported
@@ -142,6 +146,7 @@ class RpcService:
         self._forwarder = env.forwarder
         self.submit_plugins = SubmitPluginChain()
         self._buffer_script = BurstBufferScript()
+        self._directories = DirectoryBinder(env)
 
     def decode_request(
         self, data: bytes, peer: tuple[str, int], forwarded: ForwardedRequest | None = None
@@ -169,6 +174,7 @@ class RpcService:
             rpc_request.request_id, rpc_request.is_forwarded = forwarded.request_id, not forwarded.is_local
             rpc_request.may_forward, rpc_request.is_retry = forwarded.may_forward, forwarded.is_retry
             rpc_request.is_from_http = forwarded.is_local and not forwarded.is_from_gateway
+            rpc_request.is_from_outside = forwarded.is_local or forwarded.is_from_outside
         else:
             rpc_request.request_id = credential_id(frame) or (self._request_ids.next() if self._request_ids else "")
         return rpc_request
@@ -284,6 +290,7 @@ class RpcService:
         request = ForwardedRequest(
             rpc_request.request_id, rpc_request.data, identity.uid, identity.gid, rpc_request.peer,
             is_retry=rpc_request.is_retry, user_name=identity.name, origin=identity.origin,
+            is_from_outside=rpc_request.is_from_outside,
         )  # fmt: skip
         hand_off_dispatcher()
         with self.pool.blocking(system):
@@ -364,6 +371,10 @@ class RpcService:
             hand_off_dispatcher()
             with self.pool.blocking(system):
                 call = answer_from_history(call, context, self.env.accounts)
+        if isinstance(call, LookAtOwnDirectory):
+            with self._waiting(system):
+                found = look_here(call.look, context.uid)
+            call = replies.rc_response(found) if isinstance(found, int) else encode_reply(found)
         if isinstance(call, _FINAL_REPLIES):
             return self._encode_reply(call, rpc_request, context)
         if isinstance(call, leases.LeaseRequest):
@@ -426,7 +437,15 @@ class RpcService:
             hand_off_dispatcher()
             with self.pool.blocking(system):
                 call = self._buffer_script.intercept(rpc_request.record, call, context) or call
+        if isinstance(call, ManagerCall) and isinstance(call.command, SubmitJob):
+            bound = self._directories.bind(call.command, rpc_request, context, partial(self._waiting, system))
+            return bound if isinstance(bound, Rejected) else call._replace(command=bound)
         return call
+
+    def _waiting(self, system: SystemPort[object]) -> AbstractContextManager[object]:
+        """Leave the dispatcher thread, and return the context in which a handler waits for another host or process."""
+        hand_off_dispatcher()
+        return self.pool.blocking(system)
 
     def _execute_command(
         self, call: ManagerCall, rpc_request: RpcRequest, context: Context, system: SystemPort[object]
@@ -455,8 +474,11 @@ class RpcService:
                 raise Overloaded(call.manager, len(self.admission))
             return self._framer.return_code(frame, _errno_of(reply))
         if isinstance(reply, Submitted) and isinstance(command, SubmitJob):
+            found = command.spec.directory_nodes
+            if found is not None and len(found.own) < len(context.cluster.nodes):
+                system.cast(DIRECTORY_CHECKER, m.CheckDirectories())
             if context.cluster.settings.fair_sharing:
-                rpc_request.warnings = tuple(submission_warnings(context.cluster, rpc_request.record, command))
+                rpc_request.warnings += tuple(submission_warnings(context.cluster, rpc_request.record, command))
             if context.cluster.settings.architecture_features:
                 rpc_request.warnings += tuple(architecture_warnings(context.cluster, command))
             if command.spec.tres_per_job:

@@ -66,6 +66,8 @@ class RpcRequest(msgspec.Struct):
     """Whether the request may be forwarded to another controller."""
     is_retry: bool = False
     """Whether an earlier forwarding attempt may still be executed."""
+    is_from_outside: bool = False
+    """Whether it is from REST, the web UI or a laptop, through this controller or another."""
     submit_result: PluginResult | None = None
     """The result of the job submit plugins, which run only once per request."""
     warnings: tuple[str, ...] = ()

@@ -6,6 +6,7 @@ from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.core.records.cluster import Cluster
 from flurm.raft.effects import RejectReason
 from protocol.constants import NO_VAL, MessageType
+from protocol.extensions import TO_CONTROLLER, LookAtOwnDirectory, find_extension
 from protocol.messages import JobIdRequest, JobStateRequest, StepInfoRequest
 from protocol.schema import Record
 
@@ -21,6 +22,8 @@ def route_for(msg_type: int, record: Record | None, cluster: Cluster, *, is_stal
 
     A replica never reports that a job is unknown, because a client waiting for the job would consider it finished.
     """
+    if (extension := find_extension(TO_CONTROLLER, record)) and extension.request is LookAtOwnDirectory:
+        return ServedBy.RECEIVER
     route = lookup_rpc(msg_type).served_by
     if route is ServedBy.UP_TO_DATE and (is_stale or _refers_to_unknown_job(record, cluster)):
         return ServedBy.CONFIRMED_LEADER

@@ -26,3 +26,8 @@ def supports_file_conversions(cluster: Cluster) -> bool:
 def supports_damaged_disks(cluster: Cluster) -> bool:
     """Return whether the state can record that a node has found stored files damaged."""
     return cluster.machine_version >= 9
+
+
+def supports_directory_nodes(cluster: Cluster) -> bool:
+    """Return whether a job can be restricted to the nodes with its working directory. A sibling could not check it."""
+    return cluster.machine_version >= 9 and cluster.settings.has_lab_defaults and cluster.federation is None

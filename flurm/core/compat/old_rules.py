@@ -252,6 +252,7 @@ VERSION_8 = rule_table(
     replace(leaving_default.move_usage_and_jobs, v8.move_usage_and_jobs),
     replace(leaving_default.in_present_account, v8.in_present_account),
     replace(data_sets.remember_last_number, v8.remember_last_number),
+    replace(runs.lacked_directory, v8.lacked_directory),
 )
 
 OLD_RULES = {

@@ -4,7 +4,8 @@ from collections.abc import Sequence
 
 from flurm.core.commands import RegisterNode
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import JobSpec
+from flurm.core.records.fault_tolerance import JobRun
+from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.registry import Row
 
 
@@ -26,3 +27,8 @@ def in_present_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
 def remember_last_number(cluster: Cluster, owner: str, name: str, number: int) -> Cluster:
     """Forget a removed data set, so that a new one of its name starts again at version 1."""
     return cluster
+
+
+def lacked_directory(cluster: Cluster, job: Job, run: JobRun) -> bool:
+    """Count a run that could not enter its working directory against its nodes, like any other failure."""
+    return False

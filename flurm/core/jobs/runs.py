@@ -9,11 +9,14 @@ from flurm.core.nodes.health import avoidance, failures
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
+from flurm.core.records.wait_status import split_wait_status
 
 MAX_RUNS = 10
 """The number of ended runs that a job remembers."""
 MIN_RUNS, MAX_NODE_NAMES = 3, 2560
 """A wide job remembers fewer runs, because each one lists its nodes. Accounting keeps all of them."""
+MISSING_DIRECTORY = 125
+"""The exit code of a task that cannot enter its working directory."""
 
 
 @versioned
@@ -36,10 +39,19 @@ def record_run(
         run = run.with_(peak_memory_bytes=cluster.steps[job.id].peak_memory_bytes)
     if job.full_disk is not None:  # It says nothing about the health of the nodes.
         return cluster, job.with_(runs=_bounded((*job.runs, run.with_(full_disk=job.full_disk))), full_disk=None)
+    if lacked_directory(cluster, job, run):
+        return cluster, job.with_(runs=_bounded((*job.runs, run)))
     cluster = failures.record_run(cluster, job, run)
     if cluster.settings.quarantine is not None:
         cluster = avoidance.follow_run(cluster, job, run)
     return cluster, job if is_first_success else job.with_(runs=_bounded((*job.runs, run)))
+
+
+@versioned
+def lacked_directory(cluster: Cluster, job: Job, run: JobRun) -> bool:
+    """Return whether a run ended like one that cannot enter its working directory, for which no node is to blame."""
+    has_status = run.cause is RunCause.EXIT and split_wait_status(run.exit_status) == (MISSING_DIRECTORY, 0)
+    return has_status and job.spec.code is None and cluster.settings.has_lab_defaults
 
 
 def _bounded(runs: tuple[JobRun, ...]) -> tuple[JobRun, ...]:

@@ -382,6 +382,8 @@ def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     script_changes = {name: changes.pop(name) for name in command.spec_changes if name in _SCRIPT_FIELDS}
     if script_changes:
         job = job.with_(script=job.script.with_(**script_changes))
+    if "work_dir" in script_changes and job.script.origin is not None:  # As with --chdir, the user has chosen.
+        job = job.with_(spec=job.spec.with_(directory_nodes=None), script=job.script.with_(origin=None))
     return with_spec_changes(cluster, job, changes, command.end_s)
 
 

@@ -16,6 +16,7 @@ from flurm.core.records.record import Record
 from flurm.core.records.resources import NO_RESOURCES, Resources
 from flurm.core.records.steps import Step
 from flurm.core.records.storage import FullDisk, JobInput
+from flurm.core.records.work_directories import DirectoryNodes, DirectoryOrigin
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
@@ -41,6 +42,8 @@ class Script(Record, frozen=True):
     std_err: str | None = None
     job_dir: str | None = None
     """The directory into which nodes unpack the job's code snapshot, if it has one."""
+    origin: DirectoryOrigin | None = None
+    """Where `work_dir` was submitted from, if the job has `JobSpec.directory_nodes`."""
 
     def for_job(self, job_id: str) -> Script:
         """Return this record with the ID of a job, such as "12" or "12_3", in the name of its directory."""
@@ -253,6 +256,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """The --container-* options, in shell syntax. Empty if only steps name an image. None before machine version 7."""
     inputs: tuple[JobInput, ...] = ()
     """The data sets and other jobs' files in the job's directory. Empty before machine version 8."""
+    directory_nodes: DirectoryNodes | None = None
+    """The nodes that have the job's working directory. None if it may run anywhere, and before machine version 9."""
 
     @property
     def needs_runtime(self) -> bool:

@@ -39,6 +39,7 @@ from flurm.node.daemon import (
     time_limits,
     tunnels,
     usage,
+    work_directory,
 )
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.authorization import RpcAccess, authorization_error
@@ -63,6 +64,7 @@ from protocol.extensions import (
     CopiedOutput,
     CopyFiles,
     Extension,
+    LookAtDirectory,
     OpenTunnel,
     PromptRenewal,
     StoredCopy,
@@ -343,6 +345,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     JobOutputRequest: lambda request, exchange, system: job_output.read_output(request, system),
     UseDataCopy: data_service.serve_copy,
     CacheData: data_service.serve_cache,
+    LookAtDirectory: work_directory.serve,
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import socket
+from typing import cast
 
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeSystem
@@ -43,7 +44,7 @@ def request_file_op(request: dict[str, object], system: NodeSystem, block: bytes
         child_end.close()
         if not was_sent:
             return errno.EAGAIN, b""
-        reply_socket.settimeout(TIMEOUT_S)
+        reply_socket.settimeout(cast("int", request.get("timeout_s", TIMEOUT_S)))
         try:
             error_number = int(reply_socket.recv(16) or errno.EIO)
         except TimeoutError:

@@ -2,7 +2,7 @@
 
 Slurm would run it in /tmp or in a new, empty directory, where a program may well succeed with a wrong result. Here, a
 batch script and the tasks on a step's first node fail. Those on its other nodes start in the user's home, because
-multi-node scripts often need the directory only on the first.
+multi-node scripts often need the directory only on the first. So do the workers of `flurm.Executor`.
 
 The directory is never created, since the next job would then run in it. Output that belongs there is appended to a file
 in the home directory instead. Standard library only.
@@ -14,7 +14,7 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from flurm.node.stepd.task_files import is_within
-from protocol.job_directory import MISSING_DIRECTORY_TEXT
+from protocol.job_directory import MISSING_DIRECTORY_TEXT, WORKER_VARIABLE
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan, TaskPlan
@@ -37,10 +37,13 @@ def find_fallback(plan: StepPlan, task_plan: TaskPlan) -> Fallback | None:
         return None
     has_home = _try_to_enter(plan["home"]) is None
     is_added_shell = "tasks" in plan and "tunnel_server" in plan  # Its job is running, and has deleted the directory.
-    is_fatal = not (has_home and (is_added_shell or not plan.get("is_first_node", True)))
+    is_worker = WORKER_VARIABLE in plan.get("environment", ())
+    is_fatal = not (has_home and (is_added_shell or is_worker or not plan.get("is_first_node", True)))
     problem = f"{plan['work_dir']} on {plan['node']}: {reason}"
     if is_fatal:
         message = f"{MISSING_DIRECTORY_TEXT} {problem}; send your files with --sync, or choose a directory with --chdir"
+    elif is_worker:  # A notice would leave an output file behind.
+        message = ""
     else:
         message = f"cannot use the working directory {problem}; starting in {plan['home']}"
     home_plan, home_task = plan.copy(), _with_output_in_home(plan, task_plan)

@@ -219,8 +219,9 @@ class _TaskSetup:
             os.write(2, os.fsencode(f"flurm: {unpack_notice}\n"))
         if fallback and fallback.is_fatal:
             _exit_with_error(plan, fallback.message, UNPACK_FAILED)
-        if fallback:
+        if fallback and fallback.message:
             write_task_error(2, fallback.message, prefix)
+        if fallback:
             environment["PWD"] = fallback.plan["work_dir"]
         return environment
 

@@ -48,11 +48,9 @@ class EquivalenceKeyCache(dict[JobSpec, EquivalenceKeys]):
         if len(request) > MAX_UNCOUNTED_CHARS or _needs_individual_check(spec):
             keys = EquivalenceKeys(request, limit_key, NO_GROUP)
         else:
-            group = (
-                request
-                + limit_key
-                + marshal.dumps((*_OTHER_FIELDS(spec), not spec.code, not spec.inputs), _MARSHAL_VERSION)
-            )
+            directory_nodes = msgspec.structs.astuple(spec.directory_nodes) if spec.directory_nodes else None
+            others = *_OTHER_FIELDS(spec), not spec.code, not spec.inputs, directory_nodes
+            group = request + limit_key + marshal.dumps(others, _MARSHAL_VERSION)
             keys = self._shared.setdefault(group, EquivalenceKeys(request, limit_key, group))
         self[spec] = keys
         return keys

@@ -41,6 +41,7 @@ from flurm.sched.diagnostics.why_cleanup import (
     describe_silent_nodes,
     nodes_in_cleanup,
 )
+from flurm.sched.diagnostics.why_directory import explain_directory
 from flurm.sched.diagnostics.why_quota import describe_quota
 from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
 from flurm.sched.job_shapes import NO_ACCOUNT_TEXT, max_duration_s
@@ -78,6 +79,8 @@ def explain_pending(cluster: Cluster, job: Job, reasons: Mapping[int, PendingRea
         if pending.reason in _WAITS_FOR_NODES and (first_node := describe_first_node(cluster, job, now_s)):
             text += f"; {first_node}"
         partition = cluster.partitions.get(pending.partition or job.partition)
+        if pending.reason in _WAITS_FOR_NODES:
+            text = explain_directory(cluster, job, partition, pending, text)
         if pending.reason in _WAITS_FOR_NODES and (no_account := describe_missing_accounts(cluster, job, partition)):
             text = f"cannot start: {no_account}" if NO_ACCOUNT_TEXT in (pending.text or "") else f"{text}; {no_account}"
         cleaning = nodes_in_cleanup(cluster, job, partition) if partition and pending.reason in _WAITS_FOR_NODES else []

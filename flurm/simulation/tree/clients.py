@@ -22,6 +22,7 @@ from protocol.messages import (
 )
 from protocol.messages.common import StepId
 from protocol.messages.job_info import JobInfoRequest, JobInfoResponse
+from protocol.work_directories import ANYWHERE, with_note
 
 USER_UID = 1001
 TIMEOUT_S = 12.0
@@ -97,6 +98,7 @@ class SimClient:
             user_id=self.uid, group_id=self.uid, name=name, script=f"#!/bin/sh\n# {name}\n{self.directives}",
             environment=["A=b"], work_dir="/tmp", time_limit=10, **fields,
         )  # fmt: skip
+        record.spank_job_env = with_note(record.spank_job_env, ANYWHERE)  # Simulated nodes have no files.
         if held:
             record.priority = 0
         op = self._start_operation("submit", name)

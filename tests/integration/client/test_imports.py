@@ -27,7 +27,7 @@ UNUSED_PACKAGES = {
 UNUSED_WITH_NATIVE_CORE = {"Crypto", "_hashlib", "inspect", "protocol.compiler", "subprocess"}
 MAX_MODULES = {
     "squeue": 183,
-    "sbatch -H --wrap true": 185,
+    "sbatch -H --wrap true": 188,
     "sinfo": 159,
     "scancel -n none": 163,
     "scontrol ping": 230,

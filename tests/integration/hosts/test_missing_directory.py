@@ -1,4 +1,4 @@
-"""A job never succeeds in an empty directory or in /tmp because its node lacks its working directory."""
+"""A job never succeeds in an empty directory or in /tmp because its node lacks the directory that its user chose."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def project(lab, request):
 def test_batch_job_fails_every_time_and_says_why(lab, options, request):
     project = Project(lab.controllers[0], f"batch{request.node.callspec.indices['options']}")
     for _ in range(2):
-        result = project.run(f"flurm run -w node1 {options} echo started")
+        result = project.run(f"flurm run --no-sync -w node1 {options} echo started")
         output = result.stdout + result.stderr
         assert result.exit == 125 and f"{project.path} on node1" in output and ADVICE in output, result
         assert "started" not in output
@@ -35,7 +35,7 @@ def test_batch_job_fails_every_time_and_says_why(lab, options, request):
 
 
 def test_why_and_logs_explain_the_failure(project):
-    job = project.submit("-w node1 python train.py")
+    job = project.submit("--no-sync -w node1 python train.py")
     assert "Submit with --sync to send your files along, or use --chdir" in project.check(
         f"flurm wait {job} || flurm why {job}"
     )
@@ -44,26 +44,26 @@ def test_why_and_logs_explain_the_failure(project):
 
 def test_output_does_not_replace_a_file_in_the_home_directory(lab, project):
     lab.nodes[0].check("echo kept > train.log", "alice")
-    assert project.run("flurm run -w node1 -o train.log true").exit == 125
+    assert project.run("flurm run --no-sync -w node1 -o train.log true").exit == 125
     assert lab.nodes[0].check("cat train.log", "alice") == "kept\n"
 
 
 def test_step_fails_if_its_first_node_lacks_the_directory(project):
-    result = project.run("srun -w node1 pwd")
+    result = project.run("srun -D $PWD -w node1 pwd")
     assert (result.exit, result.stdout) == (125, "") and ADVICE in result.stderr, result
 
 
 def test_step_does_not_wait_for_its_other_nodes_if_the_first_lacks_the_directory(project):
-    result = project.run("timeout 60 srun -N2 sleep 999")
+    result = project.run("timeout 60 srun -D $PWD -N2 sleep 999")
     assert result.exit not in (0, 124) and ADVICE in result.stderr, result
 
 
 def test_other_nodes_of_a_step_start_in_the_home_directory(lab, project):
     lab.nodes[0].check(f"mkdir {project.path}", "alice")
-    output = project.check("flurm run -N2 srun -l --ntasks-per-node=1 pwd")
+    output = project.check("flurm run --no-sync -N2 srun -l --ntasks-per-node=1 pwd")
     assert f"0: {project.path}\n" in output and "1: /mnt/alice\n" in output
     assert f"{project.path} on node2: No such file or directory; starting in /mnt/alice" in output
-    project.check("flurm run -N2 srun --ntasks-per-node=1 -o rank%t true")
+    project.check("flurm run --no-sync -N2 srun --ntasks-per-node=1 -o rank%t true")
     lab.nodes[1].check(f"test ! -e {project.path}")
 
 

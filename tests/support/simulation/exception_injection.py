@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from actors.node_manager import HeartbeatSlice, HeldRegistration, RecheckDue
+from actors.nodes.directory_checker import Checked
 from actors.nodes.failure_prober import ProbeEvent
 from actors.nodes.step_waker import StepDebounce
 from actors.protocol_decoder import CodecCrashed
@@ -107,6 +108,8 @@ EXTRA_MESSAGES = (
     ("info", "flurm_node_manager", ProbeResult(ReachabilitySurvey(("n1",), ()), "c2", None)),
     ("cast", "flurm_node_agent", m.Reconfigured()),
     ("cast", "flurm_health_scheduler", m.Reconfigured()),
+    ("cast", "flurm_directory_checker", m.CheckDirectories()),
+    ("info", "flurm_directory_checker", Checked((0, "n1", "/p", None, None), frozenset(), None)),
     ("cast", "flurm_node_agent", m.ExecuteEffects((ProbeJobNodes(1), SendTimeLimit(1), WakeMoreSruns(1)))),
     ("info", "flurm_node_agent", Callback(lambda: None)),
     ("cast", "flurm_node_manager", RequestRegistrationLater("n1", 1)),

@@ -33,8 +33,7 @@ def test_cancelled_submission_leaves_no_orphan_job(monkeypatch, mode):
         await task
 
     monkeypatch.setattr(cluster, "connected", lambda _: SimpleNamespace(variables={}))
-    monkeypatch.setattr(cluster, "build_job_description", lambda *_: None)
-    monkeypatch.setattr(cluster, "submit_description", slow_submit)
+    monkeypatch.setattr(cluster, "submit_or_snapshot", slow_submit)
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(submit_and_cancel())
     assert cancelled.is_set()

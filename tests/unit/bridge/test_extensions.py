@@ -68,6 +68,7 @@ ON_THE_WIRE = [
     (SendAgain(7, "", "n1"), "sendagain", b'{"job_id":7,"name":"","holder":"n1"}'),
     (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
     (table.MayConvertFiles(), "convert", b""),
+    (table.LookAtOwnDirectory(table.LookAtDirectory("/p")), "look", b'{"look":{"path":"/p","words":null,"homes":[]}}'),
     (table.LocateGateways(), "gateway", b""),
     (table.GetFaultTolerance(), "tolerance", b""),
     (IssueRequest(DIGEST), "code", f'{{"digest":"{DIGEST}","user":null}}'.encode()),
@@ -78,6 +79,7 @@ ON_THE_WIRE = [
     (HealthChecks(), "health", b'{"mounts":[],"disks":[],"min_free_mib":0,"gpus":0,"timeout_s":30,"gpu_indexes":[],'
         b'"is_in_service":true}'),
     (table.PromptRenewal(), "lease", b""),
+    (table.LookAtDirectory("/p", ("a",), ("/h",)), "look", b'{"path":"/p","words":["a"],"homes":["/h"]}'),
     (data_sets.UseDataCopy(DIGEST[:24], b"x"), f"data/{DIGEST[:24]}", b"x"),
     (data_sets.CacheData(DIGEST[:24]), f"cache/{DIGEST[:24]}", b""),
     (TimeLeft(1, 2, None), "run", b'{"type":"TimeLeft","job_id":1,"run":2,"left_s":null}'),
@@ -148,6 +150,7 @@ def test_only_the_expected_extensions_are_open_to_users():
     assert open_to_users == {
         "/dev/null/flurm-data",
         "/dev/null/flurm-gateway",
+        "/dev/null/flurm-look",
         "/dev/null/flurm-tolerance",
         "/dev/null/flurm-code",
         "/dev/null/flurm-credentials",
@@ -224,7 +227,7 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-CHECKED_BY_HANDLER = ("tunnel", "gather", "copy", "copiedoutput", "data", "cache", "batch")
+CHECKED_BY_HANDLER = ("look", "tunnel", "gather", "copy", "copiedoutput", "data", "cache", "batch")
 
 
 @pytest.mark.parametrize(

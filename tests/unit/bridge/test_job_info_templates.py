@@ -41,6 +41,7 @@ from flurm.core.records.jobs import (
 from flurm.core.records.resources import Resources
 from flurm.core.records.storage import FullDisk
 from flurm.core.records.tables import put_new_jobs
+from flurm.core.records.work_directories import DirectoryOrigin
 from flurm.rest import versions
 from flurm.rest.request_context import RequestContext
 from flurm.rest.tables.jobs import JOB
@@ -65,6 +66,7 @@ TIMES, SMALL_INTS, STRINGS = (
 ONE_CPU, TWO_CPUS = Resources(1, 100), Resources(2, 200)
 SCRIPT_FIELD_VALUES = dict.fromkeys(Script.__struct_fields__, STRINGS) | {
     "name": STRINGS[1:], "size": SMALL_INTS, "argv": ((), ("s",), ("s", "1"), ("s", "2")),
+    "origin": (None, DirectoryOrigin("n1")),
 }  # fmt: skip
 JOB_FIELD_VALUES = {
     "spec": [recorded_state.SPEC.with_(**{k: v for k, v in each.items() if k in JobSpec.__struct_fields__})

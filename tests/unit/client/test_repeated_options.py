@@ -12,6 +12,7 @@ from flurm.client.sbatch.request import Script
 from flurm.client.scrontab.parser import parse_crontab
 from flurm.client.srun.options import effective_options
 from flurm.client.steps.diagnostics import CommandLog
+from flurm.config import Config
 from flurm.web.pages import submit
 from protocol.constants import MailFlag, MemBind
 from tests.support.client.fake_controllers import run_sbatch
@@ -48,7 +49,9 @@ def test_mail_types_accumulate_in_scrontab():
 
 
 def test_mail_types_accumulate_in_python_api_and_web_ui():
-    job = batch_submit.build_submission(Script(SCRIPT, "job", []), MAIL_OPTIONS, "", SimpleNamespace(session=None))
+    job = batch_submit.build_submission(
+        Script(SCRIPT, "job", []), MAIL_OPTIONS, "", SimpleNamespace(session=None, config=Config())
+    )
     assert job.mail_type == COMBINED_FLAGS
     user = SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1)
     assert submit.job_from_form(ImmutableMultiDict(script=SCRIPT), user, 0).mail_type == BEGIN | END

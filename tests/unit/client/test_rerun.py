@@ -11,6 +11,8 @@ from flurm.client.batch_submit import build_submission, wrap_command
 from flurm.client.errors import CommandError
 from flurm.client.rerun.overrides import apply_overrides
 from flurm.client.rerun.submission import Submission
+from flurm.config import Config
+from protocol.work_directories import ANYWHERE, Note, read_note, with_note
 
 
 def parse(text):
@@ -19,12 +21,12 @@ def parse(text):
 
 def describe(options):
     return build_submission(
-        wrap_command(["true"], is_shell_line=False), parse(options), "", SimpleNamespace(session=None)
+        wrap_command(["true"], is_shell_line=False), parse(options), "", SimpleNamespace(session=None, config=Config())
     )
 
 
 def fields(job):
-    return msgspec.structs.asdict(job) | {"environment": sorted(job.environment)}
+    return msgspec.structs.asdict(job) | {name: sorted(getattr(job, name)) for name in ("environment", "spank_job_env")}
 
 
 @pytest.mark.parametrize(
@@ -64,3 +66,10 @@ def test_unusable_option_is_refused(override, text):
 def test_damaged_submission_is_recognized(text):
     with pytest.raises(ValueError, match=r"Expecting value|not the record of a submission"):
         Submission.parse(text)
+
+
+def test_chdir_lets_a_job_without_a_snapshot_run_anywhere():
+    job = describe("--no-sync")
+    job.spank_job_env = with_note([], Note(True, host="n1"))
+    apply_overrides(job, parse("-D /srv"))
+    assert read_note(job.spank_job_env) == ANYWHERE

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from flurm.config import load, render_slurm_conf
+from flurm.config import Config, load, render_slurm_conf
+from flurm.config.discovery import has_lab_defaults
 from flurm.config.drop_in import load_drop_in
 from flurm.config.managed.cache import DEFAULT_TEXT, ClusterConfig
 from flurm.config.managed.editing import set_key
@@ -32,7 +33,7 @@ def render(**settings: str) -> str:
     ],
 )
 def test_clients_get_only_what_every_release_accepts(key, value, expected):
-    assert dict(line.split("=", 1) for line in render(**{key: value}).splitlines()[1:]).get(key) == expected
+    assert dict(line.split("=", 1) for line in render(**{key: value}).splitlines()[2:]).get(key) == expected
 
 
 def test_node_tells_its_clients_where_its_spool_is():
@@ -58,3 +59,9 @@ def test_settings_of_a_sites_own_file_reach_its_clients(tmp_path):
     )
     config = load(None, overrides={"slurm_conf": str(path)}, role=ConfigRole.COMMAND)
     assert "MetricsType=metrics/openmetrics" in render_slurm_conf(config).splitlines()
+
+
+@pytest.mark.parametrize("site_conf", [None, "/etc/slurm/slurm.conf"])
+def test_generated_file_tells_commands_whether_the_cluster_has_lab_defaults(tmp_path, site_conf):
+    (path := tmp_path / "slurm.conf").write_text(render_slurm_conf(Config(slurm_conf=site_conf)))
+    assert has_lab_defaults(Config(slurm_conf=str(path))) == (site_conf is None)

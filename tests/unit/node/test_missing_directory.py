@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.calls.worker import SETTINGS_VARIABLE
 from flurm.node.stepd.missing_directory import find_fallback
 
 
@@ -42,3 +43,8 @@ def test_nothing_changes_if_the_directory_exists(plan, tmp_path):
 
 def test_nothing_changes_under_a_slurm_conf(plan):
     assert find_fallback(plan | {"programs": {}}, files_of(plan)) is None
+
+
+def test_worker_of_an_executor_starts_in_the_home_directory_without_a_notice(plan):
+    fallback = find_fallback(plan | {"environment": {SETTINGS_VARIABLE: "{}"}}, files_of(plan))
+    assert (fallback.is_fatal, fallback.message, fallback.plan["work_dir"]) == (False, "", plan["home"])
