@@ -21,6 +21,8 @@ ORIGINAL = "o"
 """A file without content in the copy, because a restore takes it from another source."""
 UNREADABLE, VANISHED = "u", "v"
 """Only `walk` yields these. `target` has the reason why an entry is unreadable."""
+LINKED, SPARSE = "h", "s"
+"""The letters in the `target` of a file that has other hard links, or holes. Release 0.4.0 ignores them."""
 _NOTHING: Mapping[str, str] = MappingProxyType({})
 
 
@@ -99,6 +101,8 @@ def sort_key(entry: Entry) -> str:
 def describe(path: str, status: os.stat_result, kind: str = FILE, target: str = "") -> Entry:
     """Return the entry for the status of a file."""
     size = status.st_size if kind == FILE else 0
+    if kind == FILE:
+        target = (LINKED if status.st_nlink > 1 else "") + (SPARSE if status.st_blocks * 512 < size - 4096 else "")
     return Entry(
         kind, path, status.st_mode & 0o777, status.st_mtime_ns, size, status.st_ino, status.st_ctime_ns, target
     )

@@ -9,20 +9,26 @@ skips the files that are complete.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import stat
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
+from functools import partial
+from itertools import groupby
 
 from flurm.util.output_errors import write_all
 from flurm.util.threads import create_thread_pool
 from flurm.util.tree_copy import blobs, listing
 from flurm.util.tree_copy.calls import BLOB_BYTES, MAX_IN_FLIGHT, Call, CopyError
-from flurm.util.tree_copy.listing import DIRECTORY, FILE, LINK, LOG, ORIGINAL, Entry
+from flurm.util.tree_copy.listing import DIRECTORY, FILE, LINK, LINKED, LOG, ORIGINAL, SPARSE, Entry
 
 MAX_WAITING_ENTRIES = 5000
+_HARD_LINK = "h"
+"""The kind that a file gets during a restore if an earlier one has its inode. `target` is the path of that one."""
+_ZERO_BLOCK = bytes(4096)
 
 Piece = tuple[Entry, int, memoryview]
 """An entry, an offset in its file, and the data there."""
@@ -86,7 +92,7 @@ def restore_tree(
     entries = (entry for entry in listing.read_entries(call, pages) if entry.path not in left_out)
     fd, directories = -1, list[Entry]()
     try:
-        for entry, offset, data in read_pieces(call, (entry for entry in entries if _is_missing(root, entry))):
+        for entry, offset, data in read_pieces(call, _list_missing(root, entries)):
             path = f"{root}/{entry.path}"
             if entry.kind == DIRECTORY:
                 _finish_directories(root, directories, entry.path)
@@ -94,10 +100,15 @@ def restore_tree(
                 directories.append(entry)
             elif entry.kind == LINK:
                 os.symlink(entry.target, path)
+                os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns), follow_symlinks=False)
+            elif entry.kind == _HARD_LINK:
+                with contextlib.suppress(FileNotFoundError):
+                    os.unlink(path)
+                os.link(f"{root}/{entry.target}", path, follow_symlinks=False)
             else:
                 if not offset:
                     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-                write_all(fd, data)
+                write_piece(fd, entry, data)
                 progress(len(data))
                 if offset + len(data) == entry.size:
                     os.fchmod(fd, entry.mode & 0o777)
@@ -116,10 +127,33 @@ def _may_stay(found: Entry, wanted: Entry) -> bool:
     return found.kind == FILE if wanted.kind == ORIGINAL else (found.kind, found.target) == (wanted.kind, wanted.target)
 
 
-def _is_missing(root: str, entry: Entry) -> bool:
-    if entry.kind == DIRECTORY:
-        return bool(entry.path)
-    return entry.kind != ORIGINAL and not os.path.lexists(f"{root}/{entry.path}")
+def _list_missing(root: str, entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Yield the entries that have to be written, and all directories and hard links."""
+    first_paths: dict[object, str] = {}
+    for entry in entries:
+        is_linked = entry.kind == FILE and LINKED in entry.target
+        if is_linked and (first := first_paths.setdefault(entry.version, entry.path)) != entry.path:
+            yield Entry(_HARD_LINK, entry.path, target=first)
+        elif entry.kind == DIRECTORY:
+            if entry.path:
+                yield entry
+        elif entry.kind in (FILE, LOG, LINK) and not os.path.lexists(f"{root}/{entry.path}"):
+            yield entry
+
+
+def write_piece(fd: int, entry: Entry, data: memoryview) -> None:
+    """Append data to a file. One that had holes gets one for each block of zeros. Raises OSError."""
+    if SPARSE not in entry.target:
+        write_all(fd, data)
+        return
+    start, step, content = os.lseek(fd, 0, os.SEEK_CUR), len(_ZERO_BLOCK), bytes(data)
+    offsets = range(0, len(content), step) if content.count(0) < len(content) else ()
+    for is_hole, run in groupby(offsets, key=partial(content.startswith, _ZERO_BLOCK)):
+        if not is_hole:
+            first, *rest = run
+            os.lseek(fd, start + first, os.SEEK_SET)
+            write_all(fd, data[first : first + (1 + len(rest)) * step])
+    os.ftruncate(fd, os.lseek(fd, start + len(content), os.SEEK_SET))
 
 
 def _remove(root: str, found: Entry) -> None:

@@ -25,11 +25,10 @@ def resume_restore(call: Call, pages: Sequence[str], root: str, progress: Callab
 
 def _complete(call: Call, path: str, entry: Entry, chunks_done: int, progress: Callable[[int], None]) -> None:
     rest = entry._replace(size=entry.size - chunks_done * BLOB_BYTES, blobs=entry.blob_names()[chunks_done:])
-    with open(os.open(path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
-        file.seek(chunks_done * BLOB_BYTES)
+    with open(os.open(path, os.O_WRONLY | os.O_NOFOLLOW), "wb", buffering=0) as file:
+        os.ftruncate(file.fileno(), file.seek(chunks_done * BLOB_BYTES))
         for _, _, data in restoring.read_pieces(call, [rest]):
-            file.write(data)
+            restoring.write_piece(file.fileno(), entry, data)
             progress(len(data))
-        file.flush()
         os.fchmod(file.fileno(), entry.mode & 0o777)
         os.utime(file.fileno(), ns=(entry.mtime_ns, entry.mtime_ns))

@@ -327,7 +327,7 @@ class _Sender:
     def send_large_files(self) -> None:
         """Send the chunks that the holder lacks of the files that have been opened, and the pages that waited."""
         window: dict[str, bytes] = {}
-        unsent = sum(file.entry.size for file in self._large_files)
+        unsent = sum(file.entry.size for file in self._large_files if not file.entry.target)  # Those take less.
         for file in self._large_files:
             for name, chunk in self._read_chunks(file):
                 window[name] = chunk
@@ -358,7 +358,7 @@ class _Sender:
     def _put_window(self, window: dict[str, bytes], unsent: int) -> None:
         """Send the chunks that the holder lacks. Before the first, make sure that it has room for `unsent` bytes."""
         for name in _find_missing(self._call, list(window)):
-            if unsent and not self._has_reserved:
+            if unsent > 0 and not self._has_reserved:
                 self._has_reserved = True
                 self._call({"do": "reserve", "size": unsent}, b"")
             self._call({"do": "put", "blob": name}, window[name])
