@@ -104,7 +104,7 @@ class Nodes:
             except NodeOffError as error:
                 return results, f"left out {error}"
             except NoDirectoryError:
-                return results, f"left out node {node}, which runs Slurm's slurmd or a flurmd older than 0.4"
+                return results, f"left out node {node}, which runs Slurm's slurmd"
             except CommandError as error:
                 return results, str(error)
             return results, ""

@@ -2,7 +2,7 @@
 
 A command takes the tasks in *windows*. For each, it has `ReadAhead` fetch the replies to the requests that it expects
 to make, and then runs the code for a single task, whose requests find their replies here. Any other request goes to its
-node as usual, so a wrong guess, a large file or a node of release 0.3.0 costs only time.
+node as usual, so a wrong guess or a large file costs only time.
 """
 
 from __future__ import annotations

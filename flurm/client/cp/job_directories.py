@@ -185,7 +185,7 @@ class JobDirectory:
         place = hostlist.fold_sorted(end.node for end in ends)
         cause = "it was deleted or is not unpacked yet"
         if not self.has_snapshot:
-            cause = "it was removed, or flurmd is older than 0.3 or has forgotten the job"
+            cause = "it was removed, or flurmd has forgotten the job"
         return CommandError(f"cannot find {self.root}, the directory of job {self._name}, on {place}: {cause}")
 
     def _describe(self, error: CommandError, relation: str = "has its directory") -> str:

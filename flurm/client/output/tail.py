@@ -18,7 +18,6 @@ from protocol.job_output import CHUNK_BYTES
 TAIL_BYTES = 64 << 10
 MAX_LINES, MAX_LINE_CHARS = 10, 300
 """The limits of a `RunOutput`."""
-MAX_STEPS_BACK = 60
 _ESCAPE_SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
 
 
@@ -47,11 +46,8 @@ def read_tail(file: OutputFile, start: int = 0, known_size: int = 0) -> Tail:
     if len(chunk.data) == CHUNK_BYTES or (offset and not chunk.data):
         size = file.size() or 0
         start = start if start <= size else 0  # A script can truncate its own output.
-        # To a third party, a node of 0.3.0 reports a size that includes the private content that it does not serve.
-        for step in range(MAX_STEPS_BACK):
-            offset = max(start, size - TAIL_BYTES - step * CHUNK_BYTES)
-            if (chunk := file.read(offset)).data or offset == start:
-                break
+        offset = max(start, size - TAIL_BYTES)
+        chunk = file.read(offset)
     return Tail(chunk.data[-TAIL_BYTES:], offset + len(chunk.data), chunk.path)
 
 

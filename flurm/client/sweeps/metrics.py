@@ -19,7 +19,7 @@ from flurm.client.copies import find_directory_copies
 from flurm.client.cp.array_download import Wanted, fetch_from_copies
 from flurm.client.cp.copy_end import CopyEnd
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES, NodeEnd
-from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.cp.node_files import NodeFiles, NodeOffError
 from flurm.client.cp.originals import OriginalsReader
 from flurm.client.cp.transfer import End, Source, call, read_file_request
 from flurm.client.errors import CommandError, RpcError
@@ -148,21 +148,12 @@ class _NodeReader:
     def _read_from_node(self) -> None:
         files, remaining = NodeFiles(self._controller, self._node), self._tasks
         while remaining:
-            try:
-                page = files.ask(ReadJobFiles([*map(_directory_name, remaining[:MAX_DIRECTORIES])], self._path))
-            except NoDirectoryError:  # This is how release 0.3.0 refuses a request that it does not know.
-                page = [self._read_alone(job) for job in remaining]
+            page = files.ask(ReadJobFiles([*map(_directory_name, remaining[:MAX_DIRECTORIES])], self._path))
             if not page:
                 raise CommandError(f"node {self._node} sent no files")
             for job, file in zip(remaining, page, strict=False):
                 self._metrics[job.job_id] = self._parse(job, file)
             remaining = remaining[len(page) :]
-
-    def _read_alone(self, job: JobInfo) -> JobFile:
-        try:
-            return _read_from(self._end_of(job), self._path)
-        except NoDirectoryError:
-            return JobFile(error=NO_DIRECTORY)
 
     def _end_of(self, job: JobInfo) -> NodeEnd:
         return NodeEnd(self._controller, self._node, job.job_id, _directory_name(job))

@@ -131,7 +131,7 @@ def apply_revisions(cluster: Cluster, command: ReviseDataVersions) -> Outcome:
 
 
 def fetches_inputs(cluster: Cluster, node: Node) -> bool:
-    """Return whether a node's daemon has reported. One of release 0.3.0 does not, and would ignore a job's inputs."""
+    """Return whether a node's daemon has reported, since it started, that it fetches jobs' inputs."""
     return node.facts is None or cluster.input_nodes.get(node.name) == node.facts.daemon_start_s
 
 

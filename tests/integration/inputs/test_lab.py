@@ -183,7 +183,7 @@ def test_interrupted_upload_is_listed_and_resumed(lab, project):
     before = int(lab.laptop.check(sent))
     project.check("flurm data put corpus corpus")
     assert int(lab.laptop.check(sent)) - before < 30 << 20
-    assert [row["number"] for row in json.loads(project.check("flurm data list --json"))] == [1]
+    assert len(json.loads(project.check("flurm data list --json"))) == 1
     project.check("flurm data get corpus again; diff -r corpus again")
 
 

@@ -7,14 +7,12 @@ import tempfile
 import pytest
 
 from flurm.client.errors import CommandError
-from flurm.client.sweeps import metrics
 from flurm.client.sweeps.metrics import Metrics, parse_metrics
 from flurm.client.sweeps.parameters import Sweep, parse_grid
 from flurm.client.sweeps.results import build_table
 from flurm.node import job_directory
 from flurm.node.daemon.job_files import read_many
 from flurm.node.small_files import read_small_files
-from flurm.util.file_copy import operations
 from flurm.util.safe_csv import format_csv
 from protocol.auth.identity import Identity
 from protocol.constants import JobState
@@ -124,26 +122,6 @@ def test_reply_ends_after_a_page(tmp_path):
     for _ in range(6):
         node.add(bytes(MAX_FILE_BYTES))
     assert len(node.read(ALICE)) == 3
-
-
-def test_node_of_the_previous_release_is_asked_for_each_file(tmp_path, monkeypatch):
-    def ask(self, request, retry_s=0):
-        if isinstance(request, ReadJobFiles):
-            raise metrics.NoDirectoryError("unknown request")
-        return operations.encode(*operations.execute(tmp_path, *operations.decode(request.data)))
-
-    monkeypatch.setattr(metrics.NodeFiles, "__init__", lambda *_: None)
-    monkeypatch.setattr(metrics.NodeFiles, "ask", ask)
-    (tmp_path / "metrics.json").write_text('{"loss": 1}')
-    job = JobInfo(
-        job_id=7,
-        array_job_id=7,
-        array_task_id=1,
-        job_state=JobState.COMPLETE,
-        batch_host="n1",
-        work_dir="/jobs/job-7_1-abcdef",
-    )
-    assert metrics.read_metrics([job], None) == {7: Metrics({"loss": 1})}
 
 
 def test_request_names_only_job_directories():

@@ -202,7 +202,7 @@ def test_mistake_deletes_nothing(lab, line):
     ("fault", "text"),
     [
         (NodeOffError("node n1, which is off"), "left out node n1, which is off"),
-        (NoDirectoryError(""), "older than 0.4"),
+        (NoDirectoryError(""), "runs Slurm's slurmd"),
     ],
 )
 def test_node_that_cannot_be_asked_is_named_and_the_others_are_cleaned(lab, fault, text):

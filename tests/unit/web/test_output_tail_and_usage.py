@@ -36,7 +36,6 @@ class FakeNodes:
         self.jobs = [world.job(world.start(num_tasks=2)) for _ in range(2)]
         nodes = {name: node.with_(facts=NodeFacts(is_flurm=is_flurm)) for name, node in world.cluster.nodes.items()}
         self.size, self.request_uids, self.hung_node, self.release = size, [], None, threading.Event()
-        self.hidden_bytes = 0
         self.env = SimpleNamespace(
             published=SimpleNamespace(cluster=world.cluster.with_(nodes=nodes)), node_uids={}, call_node=self.call,
             authority=Authenticator(NoneSigner(0, 0, "")),
@@ -50,7 +49,7 @@ class FakeNodes:
         self.request_uids.append(signer.uid)
         request = decode_request(find_extension(TO_NODE, record), record)
         if request.for_status:
-            return rpc.RpcResponse(None, msg_type, ForwardData("/out", 0, b"1 %d" % (self.size + self.hidden_bytes)))
+            return rpc.RpcResponse(None, msg_type, ForwardData("/out", 0, b"1 %d" % self.size))
         offset = request.offset
         end = max(offset, min(self.size, offset + CHUNK_BYTES))
         # Only lines near the end are ever shown.
@@ -91,14 +90,6 @@ def test_tail_of_any_file_size_takes_few_requests_as_job_owner(size):
     lines = range(size // LINE_BYTES)[-probes.MAX_LINES :]
     assert (tail.size, tail.is_complete, list(map(int, tail.text.split()))) == (size, size == 16, list(lines))
     assert len(nodes.request_uids) <= 3 and set(nodes.request_uids) == {ALICE}
-
-
-@pytest.mark.parametrize("hidden_bytes", [16, TAIL_BYTES, 3 * CHUNK_BYTES + 16])
-def test_third_party_gets_the_end_from_a_node_of_0_3_0_that_counts_hidden_content(hidden_bytes):
-    nodes = FakeNodes(2 * CHUNK_BYTES)
-    nodes.hidden_bytes = hidden_bytes
-    tail = asyncio.run(NodeProbes(nodes.env).tail(nodes.jobs[0], "stdout"))
-    assert (tail.size, int(tail.text.split()[-1])) == (nodes.size, nodes.size // LINE_BYTES - 1)
 
 
 def test_grown_file_takes_one_request_and_truncated_file_is_reread():
