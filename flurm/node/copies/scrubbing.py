@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import structlog
 
@@ -53,7 +54,7 @@ def record_new_versions(cache: Cache, pause: checksums.Pause) -> None:
 
 def scrub_if_due(spool_dir: Path, store: Store, outputs: OutputStore, cache: Cache, pause: checksums.Pause) -> None:
     """Begin or continue a pass if it is time for one. Raises OSError."""
-    progress = {"started_s": 0, "after": None} | (spool.read_record(spool_dir, RECORD_NAME) or {})
+    progress: dict[str, Any] = {"started_s": 0, "after": None} | (spool.read_record(spool_dir, RECORD_NAME) or {})
     if progress["after"] is None:
         if abs(time.time() - progress["started_s"]) < INTERVAL_S:
             return
