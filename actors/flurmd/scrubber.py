@@ -22,6 +22,7 @@ from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.data_sets.service import open_cache
 from flurm.otp import GenServer, NoReply, Ok
 from flurm.util.linked_pool import LinkedPool
+from flurm.util.scrub_pace import Pacer
 from flurm.util.tree_copy.calls import CopyError
 
 TICK_S, MAX_REPAIR_DELAY_S = 5.0, 600.0
@@ -80,10 +81,10 @@ class Scrubber(GenServer[NodeEnvironment]):
             state.attempts[what] = time.monotonic() + delay_s, min(2 * delay_s, MAX_REPAIR_DELAY_S)
 
     def _record(self, state: State) -> None:
-        scrubbing.record_new_versions(open_cache(self.system.env), scrubbing.Pacer(partial(_sleep, state)))
+        scrubbing.record_new_versions(open_cache(self.system.env), Pacer(partial(_sleep, state)))
 
     def _scrub(self, state: State) -> None:
-        env, pause = self.system.env, scrubbing.Pacer(partial(_sleep, state))
+        env, pause = self.system.env, Pacer(partial(_sleep, state))
         store, outputs = service.open_store(env.settings), service.open_output_store(env.settings)
         scrubbing.scrub_if_due(Path(env.settings.spool_dir), store, outputs, open_cache(env), pause)
 

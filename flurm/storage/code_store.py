@@ -2,7 +2,7 @@
 
 Chunks are shared only among the snapshots of one user, so an upload reveals nothing about other users' files and never
 waits for their transactions. Adding a manifest reserves the space of its chunks, and only reserved chunks are accepted.
-Every change is synced before its method returns. The next upload or copy of a snapshot replaces its corrupt parts.
+Every change is synced before its method returns. Adding a snapshot again replaces its corrupt parts.
 """
 
 from __future__ import annotations
@@ -198,6 +198,27 @@ class CodeStore:
                     self._database.execute("UPDATE chunks SET stored = 0 WHERE digest = ?", (digest,))
                 raise CorruptSnapshotError(self._path, error) from error
             yield row[0]
+
+    def discard_damaged_chunks(self, pause: Callable[[], None]) -> int:
+        """Reread all chunks with a pause after each, and return how many were corrupt."""
+        damaged = 0
+        for (digest,) in self._database.execute("SELECT digest FROM chunks WHERE stored").fetchall():
+            try:
+                next(self.read_chunks([digest]))
+            except CorruptSnapshotError:
+                damaged += 1
+            except SnapshotMissingError:  # It has been deleted meanwhile.
+                continue
+            pause()
+        return damaged
+
+    def list_broken(self) -> Iterator[str]:
+        """Yield the snapshots that lack chunks or whose manifest is corrupt."""
+        for (digest,) in self._database.execute("SELECT digest FROM snapshots").fetchall():
+            try:
+                self.read_manifest(digest)
+            except SnapshotMissingError, CorruptSnapshotError:
+                yield digest
 
     def mark_used(self, digests: Iterable[str], now_s: int) -> None:
         """Restart the retention period of snapshots."""

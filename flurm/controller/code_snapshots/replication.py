@@ -15,7 +15,7 @@ from urllib.parse import quote
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError, GatewayUnreachableError
 from flurm.raft.records import Configuration
-from flurm.storage.code_store import SnapshotMissingError, open_store, owners
+from flurm.storage.code_store import CodeStore, SnapshotMissingError, open_store, owners
 from flurm.storage.errors import StorageError
 from flurm.util.threads import background_thread
 from protocol.code_snapshots import OWNER_HEADER, OWNER_NAME_HEADER
@@ -31,6 +31,11 @@ class NoMajorityError(Exception):
     """Too few controllers have stored a snapshot. The message gives each one's reason."""
 
 
+def owner_headers(uid: int, store: CodeStore) -> dict[str, str]:
+    """Return the headers with which a controller tells another whose snapshots a request is about."""
+    return {OWNER_HEADER: str(uid), OWNER_NAME_HEADER: quote(store.owner_name or "")}
+
+
 class Copy:
     """A complete snapshot of this controller, ready to be sent."""
 
@@ -44,7 +49,7 @@ class Copy:
     def send(self, peer: GatewayClient) -> None:
         """Return once the peer has the snapshot on disk. Raises GatewayError or StorageError."""
         with open_store(self._state_dir, self.uid) as store:
-            owner = {OWNER_HEADER: str(self.uid), OWNER_NAME_HEADER: quote(store.owner_name or "")}
+            owner = owner_headers(self.uid, store)
             send = partial(send_snapshot, peer, self._digest, self._packed, self._sizes, headers=owner)
             try:
                 send(partial(store.read_chunks, checks=False))

@@ -19,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from flurm.config.records import Config
-from flurm.controller.code_snapshots import references, replication
+from flurm.controller.code_snapshots import references, repair, replication
 from flurm.controller.gateway.handling import (
     Caller,
     HttpError,
@@ -31,7 +31,14 @@ from flurm.controller.gateway.handling import (
     read_body,
 )
 from flurm.net.gateway_client import GatewayClient
-from flurm.storage.code_store import CodeStore, OtherOwnerError, QuotaExceededError, SnapshotMissingError, open_store
+from flurm.storage.code_store import (
+    CodeStore,
+    CorruptSnapshotError,
+    OtherOwnerError,
+    QuotaExceededError,
+    SnapshotMissingError,
+    open_store,
+)
 from flurm.storage.errors import StorageError
 from flurm.util.user_names import is_same_user
 from protocol import code_snapshots as wire
@@ -136,10 +143,12 @@ async def download_chunks(request: Request, caller: Caller) -> Response:
 
 
 async def maintain(request: Request, caller: Caller) -> Response:
-    """Delete expired snapshots, and copy those of unfinished jobs to all peers. Return a list of the problems."""
+    """Delete expired snapshots, copy those of unfinished jobs to all peers, and scrub. Return the problems."""
     needed = await in_controller(request, references.needed_snapshots, None)
-    peers = await _peers(request) if needed else {}
-    return json_response(await in_thread(replication.maintain, Path(config_of(request).state_dir), needed, peers))
+    state_dir, peers = Path(config_of(request).state_dir), await _peers(request)
+    problems = await in_thread(replication.maintain, state_dir, needed, peers)
+    await in_thread(repair.scrub_if_due, state_dir, peers.values())
+    return json_response(problems)
 
 
 async def _peers(request: Request) -> dict[str, GatewayClient]:
@@ -213,6 +222,8 @@ async def _with_store[T](request: Request, owner: _Owner, work: Callable[[CodeSt
         raise HttpError(413, str(error)) from None
     except StorageError as error:
         log.error("cannot use the store of code snapshots", uid=owner.uid, reason=str(error))
+        if isinstance(error, CorruptSnapshotError):
+            repair.start_repair(state_dir, owner.uid, (await _peers(request)).values())
         raise HttpError(503, str(error)) from None
 
 

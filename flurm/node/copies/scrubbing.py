@@ -17,29 +17,13 @@ from flurm.node import spool
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.data_sets import checksums
 from flurm.node.data_sets.cache import Cache
+from flurm.util import scrub_pace
 from flurm.util.tree_copy.blob_files import note_damage
 from flurm.util.tree_copy.store import Store
 
-INTERVAL_S = 7 * 86400
-DUTY_CYCLE, SLICE_S = 0.2, 0.02
-"""The share of its time in which a pass reads, and how long it reads at a stretch."""
 RECORD_NAME = "scrubbed"
 
 log = structlog.get_logger(__name__)
-
-
-class Pacer:
-    """A function that sleeps for a multiple of the time since its last sleep."""
-
-    def __init__(self, sleep: Callable[[float], None] = time.sleep) -> None:
-        """Start the first slice. `sleep` may raise an exception to end the work."""
-        self._sleep, self._since_s = sleep, time.monotonic()
-
-    def __call__(self) -> None:
-        """Sleep if a slice has been used up."""
-        if (worked_s := time.monotonic() - self._since_s) >= SLICE_S:
-            self._sleep(worked_s * (1 - DUTY_CYCLE) / DUTY_CYCLE)
-            self._since_s = time.monotonic()
 
 
 def record_new_versions(cache: Cache, pause: checksums.Pause) -> None:
@@ -56,7 +40,7 @@ def scrub_if_due(spool_dir: Path, store: Store, outputs: OutputStore, cache: Cac
     """Begin or continue a pass if it is time for one. Raises OSError."""
     progress: dict[str, Any] = {"started_s": 0, "after": None} | (spool.read_record(spool_dir, RECORD_NAME) or {})
     if progress["after"] is None:
-        if abs(time.time() - progress["started_s"]) < INTERVAL_S:
+        if not scrub_pace.is_due(progress["started_s"]):
             return
         progress = {"started_s": time.time(), "after": ""}
     for label, check in sorted(_list_checks(store, outputs, cache, pause), key=lambda pair: pair[0]):

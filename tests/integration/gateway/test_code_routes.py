@@ -18,12 +18,15 @@ from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.unpack import Source, unpack
 from flurm.client.sync.upload import confirm_snapshot
+from flurm.controller.code_snapshots import repair
 from flurm.controller.code_snapshots.replication import Copy
 from flurm.net.gateway_client import GatewayClient, GatewayError
-from flurm.storage.code_store import CorruptSnapshotError
+from flurm.storage.code_store import CorruptSnapshotError, open_store
+from flurm.storage.errors import StorageError
 from protocol import code_snapshots as wire
 from tests.support.code_snapshots import read_tree, snapshot_of, store_snapshot, upload, write_tree
 from tests.support.controller.gateway import controller_with_gateway, diverged, gateway_of
+from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 OWNER, OTHER = 41001, 41002
@@ -139,6 +142,35 @@ def test_corrupt_chunk_is_not_used_and_the_next_upload_replaces_it(
             unpack_into(tmp_path / "job", gateway, snapshot)
     upload(gateway, snapshot)
     assert unpack_into(tmp_path / "job", gateway, snapshot) == files
+
+
+@pytest.mark.parametrize("table", ["contents", "manifests"])
+@pytest.mark.parametrize("damage", ["zeroblob(length(data))", "substr(data, 1, 9)"])
+def test_weekly_pass_repairs_a_snapshot_that_nobody_reads(tmp_path, application, stored, table, damage):
+    def is_whole():
+        with contextlib.suppress(StorageError), open_store(state_dir, OWNER) as store:
+            chunks = store.read_manifest(stored.digest)[1].chunk_sizes()
+            return len(list(store.read_chunks(chunks))) == len(chunks)
+        return False
+
+    def damage_store():
+        with contextlib.closing(sqlite3.connect(state_dir / f"code/{OWNER}.db")) as database, database:
+            database.execute(f"UPDATE {table} SET data = {damage}")
+
+    state_dir, peer = tmp_path / "state", gateway_of(application, os.geteuid())
+    store_snapshot(state_dir, OWNER, stored, int(time.time()))
+    damage_store()
+    repair.scrub_if_due(state_dir, [peer.only(f"{tmp_path}/off.sock")])
+    assert not is_whole()
+    repair.scrub_if_due(state_dir, [peer])
+    assert is_whole()
+    damage_store()
+    repair.scrub_if_due(state_dir, [peer])
+    assert not is_whole()  # The next pass is a week away, but a reader has it repaired at once.
+    with open_store(state_dir, OWNER) as store:
+        store.discard_damaged_chunks(lambda: None)
+    repair.start_repair(state_dir, OWNER, [peer])
+    wait_until(is_whole, 15)
 
 
 def test_other_user_cannot_tell_or_use_a_stored_snapshot(tmp_path, application, gateway, stored):

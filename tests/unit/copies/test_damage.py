@@ -137,7 +137,7 @@ def test_pass_continues_after_a_restart_and_then_rests_for_a_week(tree, holder, 
     for _ in range(2):
         scrubbing.scrub_if_due(*arguments)
     assert checked == ["a", "b", "b", "copy"]
-    monkeypatch.setattr(scrubbing, "INTERVAL_S", 0)
+    monkeypatch.setattr("flurm.util.scrub_pace.INTERVAL_S", 0)
     scrubbing.scrub_if_due(*arguments)
     assert checked[4:] == ["a", "b", "copy"]
 

@@ -1,0 +1,86 @@
+"""Finding damage in this controller's code snapshots, and getting the damaged parts again from its peers."""
+
+import threading
+import time
+from collections.abc import Iterable
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import structlog
+
+from flurm.controller.code_snapshots.replication import owner_headers
+from flurm.net.code_transfer import TIMEOUT_S
+from flurm.net.gateway_client import GatewayClient, GatewayError, GatewayUnreachableError
+from flurm.storage.code_store import DIRECTORY, CodeStore, open_store, owners
+from flurm.storage.errors import StorageError
+from flurm.util import scrub_pace
+from flurm.util.threads import background_thread
+from protocol import code_snapshots as wire
+
+_repairing: set[int] = set()
+_lock = threading.Lock()
+
+log = structlog.get_logger(__name__)
+
+
+def scrub_if_due(state_dir: Path, peers: Iterable[GatewayClient]) -> None:
+    """Reread and repair the snapshots of each user for whom that is due."""
+    for uid in owners(state_dir):
+        record = state_dir / DIRECTORY / f"{uid}.scrubbed"
+        try:
+            if not record.exists() or scrub_pace.is_due(record.stat().st_mtime):
+                with open_store(state_dir, uid) as store:
+                    if damaged := store.discard_damaged_chunks(scrub_pace.Pacer()):
+                        log.error("the disk has damaged code snapshots", uid=uid, chunks=damaged)
+                    if _repair(store, uid, peers):
+                        record.touch()
+        except (StorageError, OSError) as error:
+            log.warning("cannot check code snapshots", uid=uid, reason=str(error))
+
+
+def start_repair(state_dir: Path, uid: int, peers: Iterable[GatewayClient]) -> None:
+    """Repair a user's snapshots on a new thread, unless one is at it already."""
+
+    def repair() -> None:
+        try:
+            with open_store(state_dir, uid) as store:
+                _repair(store, uid, peers)
+        except StorageError as error:
+            log.warning("cannot repair code snapshots", uid=uid, reason=str(error))
+        finally:
+            with _lock:
+                _repairing.discard(uid)
+
+    with _lock:
+        if uid not in _repairing:
+            background_thread("repairs code snapshots", repair).start()
+            _repairing.add(uid)
+
+
+def _repair(store: CodeStore, uid: int, peers: Iterable[GatewayClient]) -> bool:
+    """Complete the snapshots that a peer has. Return False if an unreachable one might have more."""
+    broken, has_asked_all = set(store.list_broken()), True
+    for peer in peers:
+        try:
+            broken -= {digest for digest in broken if _fetch(store, uid, digest, peer)}
+        except GatewayUnreachableError:
+            has_asked_all = False
+    return has_asked_all or not broken
+
+
+def _fetch(store: CodeStore, uid: int, digest: str, peer: GatewayClient) -> bool:
+    """Return whether the peer had what a snapshot lacks. Raises GatewayUnreachableError or StorageError."""
+    request = partial(peer.request, headers=owner_headers(uid, store), timeout_s=TIMEOUT_S)
+    try:
+        packed = request("GET", wire.SNAPSHOT_PATH.format(digest=digest))
+        manifest = wire.decode_manifest(digest, packed)
+        sizes, missing = manifest.chunk_sizes(), store.add_manifest(digest, packed, manifest, int(time.time()))
+        for batch in wire.batches((chunk, sizes[chunk]) for chunk in missing):
+            reply = request("POST", wire.DOWNLOAD_PATH, msgspec.msgpack.encode(batch))
+            store.add_chunks(msgspec.msgpack.decode(reply, type=list[bytes]))
+    except GatewayUnreachableError:
+        raise
+    except GatewayError, wire.InvalidSnapshotError:
+        return False
+    return True
