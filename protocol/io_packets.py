@@ -1,6 +1,6 @@
 """The packet format of srun's I/O connections (see `protocol.stdio`).
 
-This module uses only the standard library, because step daemons import it and must stay small.
+It is a module of its own, because step daemons import it and must stay small.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The conventions for the directory of a job with a code snapshot.
-
-Standard library only.
-"""
+"""The conventions for the directory of a job with a code snapshot."""
 
 import re
 

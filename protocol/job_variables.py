@@ -1,11 +1,9 @@
 """Where the variables of a job come from, which decides how long their values are kept.
 
-    a parameter   written by the user, as in `--env LR=0.1`      as long as the job's directory
-    FLURM's own   derived from the options, as SLURM_NTASKS is   as long as the job's directory
-    required      asked of the shell by name: `--env TOKEN`      for `job_retention`; a later rerun needs it again
-    inherited     the rest of the shell's environment            for `job_retention`; a later rerun takes the caller's
-
-Standard library only.
+a parameter   written by the user, as in `--env LR=0.1`      as long as the job's directory
+FLURM's own   derived from the options, as SLURM_NTASKS is   as long as the job's directory
+required      asked of the shell by name: `--env TOKEN`      for `job_retention`; a later rerun needs it again
+inherited     the rest of the shell's environment            for `job_retention`; a later rerun takes the caller's
 """
 
 import json

@@ -1,4 +1,4 @@
-"""The limit on PMI data that step daemons and srun agree on. Standard library only."""
+"""The limit on PMI data that step daemons and srun agree on."""
 
 from __future__ import annotations
 

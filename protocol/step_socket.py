@@ -18,7 +18,7 @@ disconnects on an unknown code.
 | 0x464c | Usage of adopted logins (FLURM only) | 1, seven 8-byte counters | root, job owner |
 
 In a socket's name, the batch step has the number 4294967291, and the extern step, which holds adopted SSH logins, has
-4294967292. This module uses only the standard library.
+4294967292.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""FLURM's additions to Slurm's protocol for TLS between the hosts of a joined cluster. Standard library only.
+"""FLURM's additions to Slurm's protocol for TLS between the hosts of a joined cluster.
 
 On a TLS connection to a daemon, each request follows a *greeting*: one byte that says whether the connection was used
 before, and the pin (`flurm.util.tls_socket`) of the sender's callback ports, or zeros. On a used connection, the client

@@ -1,7 +1,4 @@
-"""The conventions for a job's Python environment, which its nodes build with uv (`flurm.node.venvs`).
-
-Standard library only.
-"""
+"""The conventions for a job's Python environment, which its nodes build with uv (`flurm.node.venvs`)."""
 
 from __future__ import annotations
 

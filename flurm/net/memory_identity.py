@@ -1,4 +1,4 @@
-"""The TLS context of a server whose key exists only in memory. Standard library only."""
+"""The TLS context of a server whose key exists only in memory."""
 
 from __future__ import annotations
 

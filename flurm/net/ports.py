@@ -1,4 +1,4 @@
-"""Opens listening sockets and identifies the local user behind a TCP connection. Standard library only."""
+"""Opens listening sockets and identifies the local user behind a TCP connection."""
 
 from __future__ import annotations
 

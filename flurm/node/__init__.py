@@ -4,6 +4,6 @@
 `stepd` is the step daemon that executes a plan, like slurmstepd. `gres`, `pmix` and `spank` implement the Slurm
 features of those names.
 
-This package imports neither `flurm.controller` nor `flurm.client`. Modules marked "Standard library only" run in a
-stepd and must not import third-party packages.
+This package imports neither `flurm.controller` nor `flurm.client`. An import contract in pyproject.toml says what the
+zygote, the stepds and their helpers may import.
 """

@@ -7,8 +7,7 @@ step (see `job_cgroups`).
 
 Device isolation works in any such subtree. Memory, CPU and process limits need controllers, which a cgroup can enable
 for its children only if it has no process of its own. Either the jobs need a separate scope (see `systemd_scope`) or
-flurmd must run in a subgroup of its unit. Otherwise the stepd uses CPU affinity and polls memory usage. Standard
-library only.
+flurmd must run in a subgroup of its unit. Otherwise the stepd uses CPU affinity and polls memory usage.
 """
 
 from __future__ import annotations

@@ -3,7 +3,6 @@
 Everything runs as the user. The task writes its own bundle to the step's scratch directory and then executes the
 runtime. That bundle is the user's config.json and root file system with the task's command and environment. With
 IgnoreFileConfigJson no copy is made, and the user's argument, which may be an image or a URL, is passed unchanged.
-Standard library only.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """A cgroup v2 eBPF filter that denies access to devices, whatever path is used to open them.
 
-The kernel passes three words to the program: device and access type, major number and minor number. Standard library
-only.
+The kernel passes three words to the program: device and access type, major number and minor number.
 """
 
 from __future__ import annotations

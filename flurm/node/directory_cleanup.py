@@ -1,8 +1,7 @@
 """Measuring and deleting several job directories for `flurm clean`, in a process that runs as their owner.
 
 The data block holds the paths in JSON, and the results for the first of them are appended to it. The work runs on a
-thread that ends with the process, so that a huge directory or a hung file server cannot delay the reply. Standard
-library only.
+thread that ends with the process, so that a huge directory or a hung file server cannot delay the reply.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Energy consumed by this node's processors and memory, from the kernel's RAPL counters.
 
-As in Slurm, the value covers the whole node, including other jobs. Only root can read the counters. Standard library
-only.
+As in Slurm, the value covers the whole node, including other jobs. Only root can read the counters.
 """
 
 from __future__ import annotations

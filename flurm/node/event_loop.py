@@ -1,4 +1,4 @@
-"""A minimal single-threaded event loop based on poll(2). Standard library only."""
+"""A minimal single-threaded event loop based on poll(2)."""
 
 from __future__ import annotations
 

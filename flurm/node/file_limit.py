@@ -2,7 +2,7 @@
 
 flurmd has one connection per step. A job that calls srun has two or three steps, so a node with 384 CPUs needs more
 than the usual 1,024 files. Jobs must not inherit the higher limit, because it breaks programs that use select(2). The
-zygote, from which all jobs descend, therefore restores the original limit. Standard library only.
+zygote, from which all jobs descend, therefore restores the original limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Many reading operations of `flurm.node.user_file_ops` in one process of their user. Standard library only."""
+"""Many reading operations of `flurm.node.user_file_ops` in one process of their user."""
 
 from __future__ import annotations
 

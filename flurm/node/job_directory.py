@@ -1,7 +1,7 @@
 """The directories of jobs with a code snapshot (`--sync`): filling, recording, copying and removing them.
 
 Only the job's user touches a directory. The spool has a record of each one, by which flurmd finds it for `flurm cp`,
-`flurm clean` and `job_directory_days`. Standard library only.
+`flurm clean` and `job_directory_days`.
 """
 
 from __future__ import annotations

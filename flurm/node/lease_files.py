@@ -2,7 +2,7 @@
 
 The spool's `leases` directory has one file per run. flurmd overwrites it in place and never syncs it. Its checksum
 exposes a torn read, and also a record from an earlier boot, whose times mean nothing now. Each step that may still
-execute holds a shared lock on the file, and a deleted file counts as revoked. Standard library only.
+execute holds a shared lock on the file, and a deleted file counts as revoked.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A node's view of the lease of one fenced run (`flurm.core.fencing`). Pure code; standard library only."""
+"""A node's view of the lease of one fenced run (`flurm.core.fencing`). Pure code."""
 
 from __future__ import annotations
 

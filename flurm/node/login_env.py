@@ -2,7 +2,7 @@
 
 A login profile is untrusted. It may hang, print endlessly, leave processes behind or kill its parent, so time and
 output are bounded and it can affect only its own job. `su` is not used because it needs root, takes the groups from
-this host instead of the job, and may open a session outside the job's cgroup. Standard library only.
+this host instead of the job, and may open a session outside the job's cgroup.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Binding of a task's memory to NUMA nodes (`--mem-bind`).
 
-The task binds itself after its CPU affinity is set. Standard library only.
+The task binds itself after its CPU affinity is set.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The spool has a record of the owner and the output paths of each recent job, which outlives the job. A second record
 identifies the files that the job really opened. Reads use the owner's permissions, so a third party (an operator in the
-web UI) gets only what the job wrote to those files, or a file that every user may read anyway. Standard library only.
+web UI) gets only what the job wrote to those files, or a file that every user may read anyway.
 """
 
 from __future__ import annotations

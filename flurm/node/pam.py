@@ -2,7 +2,7 @@
 
 As in slurmd, a step establishes credentials and opens a session of the service "slurm". It does not authenticate, check
 the account or export the modules' variables. Modules act on the calling process, and may block or crash it, so the
-session belongs to the child of the stepd that forks the tasks (see `spank.host`). Standard library only.
+session belongs to the child of the stepd that forks the tasks (see `spank.host`).
 """
 
 from __future__ import annotations

@@ -6,8 +6,7 @@ starts such a task, it sends its plan to a socket in the spool that only stepds 
 environment, with which the `starter` can run it.
 
 A preparer runs as the user but outside the job's limits, so it takes only small snapshots from the array's cache, and
-starts no program. Otherwise, and after any error, it replies with nothing and the task prepares itself. Standard
-library only, until the process runs.
+starts no program. Otherwise, and after any error, it replies with nothing and the task prepares itself.
 """
 
 from __future__ import annotations

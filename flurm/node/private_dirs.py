@@ -2,7 +2,7 @@
 
 flurmd creates each directory inside a root-owned parent and records it in the spool. Every process of the job mounts
 them in its own namespace. They are emptied, as the user, when the job ends. As in slurmd, the job's input and output
-paths therefore refer to the host's files (see `host_path`). Standard library only.
+paths therefore refer to the host's files (see `host_path`).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 `close_fds_except` drops the inherited descriptors, `enter_job` applies the job's cgroup, CPU affinity and limits, and
 `become_user` drops privileges permanently. From then on the user's permissions, quotas and groups apply, and a blocked
-call delays only this job. `starter.c` performs the same steps for a plain script. Standard library only.
+call delays only this job. `starter.c` performs the same steps for a plain script.
 """
 
 from __future__ import annotations

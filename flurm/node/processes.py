@@ -2,7 +2,7 @@
 
 A stepd is a child subreaper, so a step's processes, including daemons, are the stepd's descendants. macOS has no
 subreapers, so the orphans in the stepd's session are added there. Because PIDs are reused, a process is identified by
-its PID and start time, which is checked before signalling it. Standard library only.
+its PID and start time, which is checked before signalling it.
 """
 
 from __future__ import annotations

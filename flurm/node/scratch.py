@@ -1,6 +1,6 @@
 """A step's temporary directory for container bundles, PMIx files and X11 cookies.
 
-It belongs to the user, and only the user's processes access it. Standard library only.
+It belongs to the user, and only the user's processes access it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Detection of steps that were killed by a node shutdown. Standard library only.
+"""Detection of steps that were killed by a node shutdown.
 
 At shutdown, init sends SIGTERM to every process. A job then dies, or traps the signal and exits with any status, so its
 exit status says nothing about its work. Its stepd receives the same signal and records the step as `interrupted`. That

@@ -1,4 +1,4 @@
-"""Reading many small files in one process of their owner (`flurm.node.user_file_ops`). Standard library only."""
+"""Reading many small files in one process of their owner (`flurm.node.user_file_ops`)."""
 
 from __future__ import annotations
 

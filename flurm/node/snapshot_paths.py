@@ -1,6 +1,6 @@
 """The step of a task's setup that makes its search paths lead to its snapshot, and not to the live project.
 
-It runs as the job's user, once the directory is filled. Standard library only.
+It runs as the job's user, once the directory is filled.
 """
 
 import os

@@ -25,7 +25,6 @@
 
 A step directory is renamed into place once it is complete, so its presence means that the step was accepted. Without
 `started`, it may be handed to a stepd. With `started` but no `status` and no lock, the stepd died or the node rebooted.
-Standard library only, because stepds are forked from a small process.
 """
 
 # Making a Path costs more than most of the calls here.

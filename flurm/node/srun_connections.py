@@ -1,4 +1,4 @@
-"""A step daemon's non-blocking connections to the ports of an srun or sattach. Standard library only."""
+"""A step daemon's non-blocking connections to the ports of an srun or sattach."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Like the native core, the starter is optional. It declines any unusual case or error, and `task` then takes over as the
 single definition of task setup and its error messages. A plan is plain if it uses only the keys listed here, so new
-plan features fall back to `task` automatically. Standard library only.
+plan features fall back to `task` automatically.
 """
 
 from __future__ import annotations

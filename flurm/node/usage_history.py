@@ -3,7 +3,7 @@
 The spool has one file per recent job, which outlives the job. Each step appends lines at an interval that grows with
 its age. A line holds the start and end time, the CPU milliseconds in between, and the memory in bytes. A line that
 starts with `GPU_PREFIX` has the same for the step's GPUs. Recording is best effort, and a step that ends before its
-first sample writes nothing. Standard library only.
+first sample writes nothing.
 """
 
 from __future__ import annotations

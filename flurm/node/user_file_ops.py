@@ -1,7 +1,7 @@
 """Operations on a user's files, run for flurmd by a child of the zygote that becomes that user.
 
 A request names the operation, the user and the path. It comes with a file descriptor for the data block and a socket on
-which the child replies with an errno, or 0 on success. Standard library only.
+which the child replies with an errno, or 0 on success.
 """
 
 from __future__ import annotations

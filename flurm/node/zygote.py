@@ -5,7 +5,7 @@ imports the stepd's modules and then only forks. Each request is one message: ei
 stepd's end of a socket pair, or a JSON request for `user_file_ops`, `launch_reply_fallback`, `preparer` or
 `tls_relay`. The zygote does not reply; flurmd sees the outcome on its end of the socket pair.
 
-The zygote exits with flurmd, but its stepds keep running. Standard library only.
+The zygote exits with flurmd, but its stepds keep running.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A path proves nothing, since each machine may have its own clone there. Under on
 identify a directory. A network file system has another device number on each machine, but shows the inode numbers and
 change times of its server, which no copy keeps. Nothing is written, so this also works for a read-only directory.
 
-Run as a program, this module answers one `look` request on stdin, as the user that it names. Standard library only.
+Run as a program, this module answers one `look` request on stdin, as the user that it names.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks the Linux kernel which user runs a TCP server on this host. Standard library only."""
+"""Asks the Linux kernel which user runs a TCP server on this host."""
 
 from __future__ import annotations
 

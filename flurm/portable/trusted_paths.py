@@ -2,8 +2,7 @@
 
 That user can replace any name with a link at any time, so a path is resolved one component at a time relative to open
 directories. Symbolic links made by root or this process's user are followed and other users' are refused, as are hard
-links to files that they do not own. A file is opened before it is inspected for a change of owner. Standard library
-only.
+links to files that they do not own. A file is opened before it is inspected for a change of owner.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""File locks that only the file's owner can take. Standard library only.
+"""File locks that only the file's owner can take.
 
 `flock` works on any open descriptor, so a user who can read a daemon's lock file could keep the daemon from starting.
 Lock files are therefore created with mode 0600. A file with wider permissions, as the first release created, is

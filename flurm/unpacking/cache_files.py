@@ -1,4 +1,4 @@
-"""Where a user's cached snapshots are on a node, who writes one, and their removal. Standard library only.
+"""Where a user's cached snapshots are on a node, who writes one, and their removal.
 
     flurm-jobs/job-12_3-5f3a9c/                  the directory of an array task
     flurm-jobs/.snapshots-UID/job-12-5f3a9c      the `array_cache` of its array, or an empty file until that is saved

@@ -4,7 +4,7 @@
     flurm-jobs/.submissions-UID/job-12-5f3a9c     its submission, without the values of the submitter's shell
 
 A copy of the directory has the file as its entry `SUBMISSION_NAME`. Releases up to 0.4.0 kept a file of that name in
-the directory itself, with all variables. Functions run as the job's user. Standard library only.
+the directory itself, with all variables. Functions run as the job's user.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""The free space on a file system, as the calling user may use it. Standard library only."""
+"""The free space on a file system, as the calling user may use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The listening sockets, locks and log that a daemon keeps open through a restart in place. Standard library only.
+"""The listening sockets, locks and log that a daemon keeps open through a restart in place.
 
 Descriptors have no names. The code that would bind an address or lock a file first looks here for a descriptor that
 already refers to it, and gets a duplicate. The originals stay open for a rollback until the handover ends.

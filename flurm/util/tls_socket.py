@@ -1,4 +1,4 @@
-"""TLS 1.3 on a connected socket, for code that was written for plain sockets. Standard library only.
+"""TLS 1.3 on a connected socket, for code that was written for plain sockets.
 
 `ssl.SSLSocket` refuses flags, `sendmsg` and `dup`, raises errors of its own when it would block, and cannot be read and
 written by two threads. `TlsSocket` has none of these limits, because it does its own I/O around a `Session`.

@@ -1,4 +1,4 @@
-"""Reads what a user's jobs have added to their output, in a process that runs as that user. Standard library only."""
+"""Reads what a user's jobs have added to their output, in a process that runs as that user."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the directories of several ended jobs, in one process that runs as their user. Standard library only."""
+"""Reads the directories of several ended jobs, in one process that runs as their user."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The process that watches and copies one job's directory as the job's user. The zygote forks it.
 
-It has no credentials, and talks only to flurmd, which passes its calls on to the holder. Standard library only.
+It has no credentials, and talks only to flurmd, which passes its calls on to the holder.
 
     from flurmd   {"do": "look", "is_new_holder": false, "ending": null}
     to flurmd     {"do": "reply", "state": "unfilled" | "shared" | "current" | "waiting" | "due"}

@@ -5,5 +5,5 @@ each joins the container's user and mount namespaces just before exec (`entry`).
 descriptors and terminal, and signals, exit codes and accounting need no translation.
 
 Start with `keeper`, the process that drives the runtime (`podman`, `apptainer`) and the user's `cache`. `detection`
-finds a node's runtime. Everything that a stepd imports uses only the standard library.
+finds a node's runtime.
 """

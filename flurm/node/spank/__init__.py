@@ -9,5 +9,5 @@ loading.
     helper_process, daemon_side   slurmd and job_script contexts: a process for each; flurmd's side
 
 srun, sbatch and salloc load plugins themselves (`flurm.client.spank`). Only `launch_options` and `daemon_side` run in
-flurmd; the other modules must not import third-party packages.
+flurmd.
 """

@@ -2,7 +2,7 @@
 
 Logins are children of sshd, so the stepd must poll for their exit. A process belongs to them if it is in the step's
 cgroup, was found by the previous poll, or descends from such a process. Without a cgroup, a process orphaned between
-two polls is recognised by its user and environment. Standard library only.
+two polls is recognised by its user and environment.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The flurmd that launched the step is connected from the start. A restarted flurmd connects to the `control` socket in
 the step's directory. Every client receives all events, including earlier ones, and may send commands. Both directions
-use one JSON object per line. Standard library only.
+use one JSON object per line.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 pam_slurm_adopt uses the step's socket to find a user's job, to hand over a login (see `adopted_logins`), and to get the
 job's X11 display and private directories. Logins are suspended, memory-limited and terminated like tasks, but the step
-outlives them. Standard library only.
+outlives them.
 """
 
 from __future__ import annotations

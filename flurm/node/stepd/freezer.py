@@ -1,4 +1,4 @@
-"""Freezing, thawing and killing all processes of a fenced step. Standard library only."""
+"""Freezing, thawing and killing all processes of a fenced step."""
 
 from __future__ import annotations
 

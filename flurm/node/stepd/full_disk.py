@@ -1,7 +1,4 @@
-"""Finds out whether a failed job has filled a disk. Its error message may not have reached its output, then.
-
-Standard library only.
-"""
+"""Finds out whether a failed job has filled a disk. Its error message may not have reached its output, then."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Child processes of a stepd other than its tasks.
 
 They run task epilogs and UnkillableStepProgram, write messages to the job's output, and do other work as the user. The
-stepd itself never touches the user's files. Standard library only.
+stepd itself never touches the user's files.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A step's I/O connection to its srun or to an sattach (see `protocol.stdio`). Standard library only."""
+"""A step's I/O connection to its srun or to an sattach (see `protocol.stdio`)."""
 
 from __future__ import annotations
 

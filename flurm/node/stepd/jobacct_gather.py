@@ -2,7 +2,6 @@
 
 The kernel totals CPU time, page faults and I/O for a process and its reaped children, and records the highest memory
 peak among them, so these values are complete. The combined memory of several processes is sampled periodically.
-Standard library only.
 """
 
 from __future__ import annotations

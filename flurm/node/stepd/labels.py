@@ -1,7 +1,7 @@
 """Support for `srun --label` when a task writes to files on its node instead of to srun.
 
 A process running as the user sits between the task and its files and prefixes each line with the task ID. It is not a
-child of the task, blocks every signal it can, and exits after the task. Standard library only.
+child of the task, blocks every signal it can, and exits after the task.
 """
 
 from __future__ import annotations

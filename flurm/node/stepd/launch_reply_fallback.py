@@ -1,7 +1,7 @@
 """A process that replies to srun's launch request if flurmd dies while waiting for the prolog.
 
 The step is already spooled, and the next flurmd starts it, but srun gives up if its connection breaks. A child of the
-zygote therefore also holds the connection, with a prepared success reply. Standard library only.
+zygote therefore also holds the connection, with a prepared success reply.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ dies, the stepd kills them. Neither needs flurmd for this.
 
 The guard tells the stepd until when the step may run. Beyond that time, the stepd waits in its `LeaseGate` and executes
 no command or timer, so nothing that it does can thaw or start a process. If the guard is silent at that time, the
-stepd freezes the step itself: a hung spool disk blocks both the renewals and the guard's reads. Standard library only.
+stepd freezes the step itself: a hung spool disk blocks both the renewals and the guard's reads.
 """
 
 from __future__ import annotations

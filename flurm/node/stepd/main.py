@@ -7,7 +7,6 @@ behind, the stepd reports that it is idle and waits up to `IDLE_TIMEOUT_S` for a
     from flurmd   {"do": "manage", "step": "job00043.0.batch"}
 
 A stepd serves only one user, because its memory may still hold data of earlier steps and tasks are forked from it.
-Standard library only.
 """
 
 from __future__ import annotations

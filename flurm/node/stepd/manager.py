@@ -10,7 +10,7 @@ flurmd and the zygote, and a restarted flurmd reconnects (see `control_socket`).
     to flurmd     {"event": "started", "pid": 4711, "manager": 4710}
                   {"event": "ended", "status": {the spool's status record}}
 
-Single-threaded; standard library only.
+A stepd has only one thread.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ batch script and the tasks on a step's first node fail. Those on its other nodes
 multi-node scripts often need the directory only on the first. So do the workers of `flurm.Executor`.
 
 The directory is never created, since the next job would then run in it. Output that belongs there is appended to a file
-in the home directory instead. Standard library only.
+in the home directory instead.
 """
 
 from __future__ import annotations

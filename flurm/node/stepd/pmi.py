@@ -8,7 +8,6 @@ Each task has a socket to its stepd and sends requests such as:
 Values become visible after a fence, a barrier across all tasks of the step. Each node sends its values to srun as `u32
 length | u16 0 | u32 node | name | u32 1 | u32 fence | key, value ...`. srun returns all values to every node, through
 flurmd, as `u16 1 | u32 fence | key, value ...`. This matches the observed behaviour of mpi/pmi2 in slurmd 22.05.
-Standard library only.
 """
 
 from __future__ import annotations

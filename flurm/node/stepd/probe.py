@@ -1,4 +1,4 @@
-"""Measurements that may block, such as those of a file server or a GPU driver. Standard library only."""
+"""Measurements that may block, such as those of a file server or a GPU driver."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The clock of a step's running time. Standard library only."""
+"""The clock of a step's running time."""
 
 import time
 from collections.abc import Callable

@@ -2,7 +2,7 @@
 
 The step's result can no longer be reported, so the stepd claims not to be running and the controller treats the job as
 lost. slurmd is then asked to terminate the job and contacts every step in the spool. The stepd complies and keeps
-slurmd waiting until the step is gone, so that the job's next run cannot overlap with it. Standard library only.
+slurmd waiting until the step is gone, so that the job's next run cannot overlap with it.
 """
 
 from __future__ import annotations

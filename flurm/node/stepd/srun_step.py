@@ -8,7 +8,6 @@ numbered from 0 and go through flurmd, which holds the cluster's key:
 
 {"event": "gives up"} requests termination of the step on all its nodes. The command {"do": "pmi", "data": "..."}
 delivers PMI data from srun, and {"do": "attach", "host": ..., "port": ..., "opening": ...} connects an sattach.
-Standard library only.
 """
 
 from __future__ import annotations

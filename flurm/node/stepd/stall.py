@@ -1,4 +1,4 @@
-"""Stall detection for a batch step (--stall-timeout). Standard library only.
+"""Stall detection for a batch step (--stall-timeout).
 
 A probe periodically describes the watched files, and any change in that description counts as progress. File times are
 only compared with each other, so the file server's clock does not matter. All other times are on the `RunClock`.

@@ -2,7 +2,7 @@
 
 Any user may connect and is identified by the socket's peer credentials. `handlers` lists the supported requests and
 their access levels; any other request closes the connection. The stepd never blocks on a client. It handles one request
-per iteration, and the next only after sending the reply. Standard library only.
+per iteration, and the next only after sending the reply.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 All streams share one connection, which the stepd opens (see `io_connection`). Buffers are bounded in both directions: a
 task blocks if srun does not read, and srun blocks if a task does not. If srun is gone, further output is discarded.
-Each sattach gets the same output on its own connection but never slows the tasks. Standard library only.
+Each sattach gets the same output on its own connection but never slows the tasks.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ its program. The task reports its progress as JSON messages on a close-on-exec s
     {"stage": "io", "error": "...", "wait_status": 4021, "slurm_rc": 0}    the program will not run
 
 If the native `starter` is built, it performs these steps for plain batch scripts without a Python fork. The stepd's
-other children are in `helper_processes`. Standard library only.
+other children are in `helper_processes`.
 """
 
 from __future__ import annotations

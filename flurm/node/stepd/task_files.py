@@ -1,7 +1,7 @@
 """A task's working directory and standard streams, opened by the task itself as the user.
 
 An open can block, for example on a named pipe, a serial line or a file server. As in slurmd, that time counts for the
-job: it is running and can be cancelled, and its script starts when the file opens. Standard library only.
+job: it is running and can be cancelled, and its script starts when the file opens.
 """
 
 from __future__ import annotations

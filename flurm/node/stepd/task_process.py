@@ -1,4 +1,4 @@
-"""The stepd's view of a task: its process, setup messages and exit status. Standard library only."""
+"""The stepd's view of a task: its process, setup messages and exit status."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """TaskProlog and TaskEpilog, which run as the user in the working directory before and after a task.
 
 A TaskProlog prints directives for the task (slurm.conf(5)): `export NAME=value`, `unset NAME`, and `print text` for a
-line in the job's output. A directive must start its line. Other lines and stderr are ignored. Standard library only.
+line in the job's output. A directive must start its line. Other lines and stderr are ignored.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Pseudo-terminals for srun tasks, used for unbuffered output and for --pty. Standard library only."""
+"""Pseudo-terminals for srun tasks, used for unbuffered output and for --pty."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Termination, suspension and memory enforcement for a step's processes. Standard library only."""
+"""Termination, suspension and memory enforcement for a step's processes."""
 
 from __future__ import annotations
 

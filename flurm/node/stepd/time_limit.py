@@ -1,4 +1,4 @@
-"""A stepd's enforcement of its job's time limit. Standard library only.
+"""A stepd's enforcement of its job's time limit.
 
 The controller normally ends a job first. If the step is still running `GRACE_S` later, the limit may have been extended
 without the node's knowledge, so the stepd has flurmd ask the controller. It ends the step only if the controller

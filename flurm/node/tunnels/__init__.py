@@ -16,5 +16,5 @@ socket is in the step's spool directory, where only flurmd's user can connect.
 
 `locked_password` lets sshd admit root whose password is locked.
 
-Standard library only.
+The server uses only the standard library, because it counts toward the job's memory and runs under `python -I`.
 """

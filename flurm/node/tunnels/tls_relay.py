@@ -2,7 +2,7 @@
 
 The tunnel server runs as the user and cannot have the host's key, and flurmd must be free to restart. A child of the
 zygote therefore takes over the gateway's connection after flurmd's reply, with a TLS session of its own. The gateway
-proves itself with the token that it sent to flurmd. Standard library only.
+proves itself with the token that it sent to flurmd.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The step of a task's setup that puts the job's Python environment first on PATH. Standard library only."""
+"""The step of a task's setup that puts the job's Python environment first on PATH."""
 
 from __future__ import annotations
 

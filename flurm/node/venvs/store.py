@@ -1,4 +1,4 @@
-"""Where a user's environments are on a node, and their removal. Standard library only.
+"""Where a user's environments are on a node, and their removal.
 
     flurm-jobs/job-12-5f3a9c/                   a job's directory
     flurm-jobs/.venvs-UID/job-12-5f3a9c/        its own layer, which is not copied to other machines

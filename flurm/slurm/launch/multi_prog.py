@@ -5,8 +5,7 @@
     *                ./worker "two words"
 
 A task uses the first line that lists it, and * matches all tasks. A backslash continues a line. Nothing is substituted
-inside single quotes or after a backslash. The task parses the text itself, because it comes from the user. Standard
-library only.
+inside single quotes or after a backslash. The task parses the text itself, because it comes from the user.
 """
 
 from __future__ import annotations

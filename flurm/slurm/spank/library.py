@@ -1,4 +1,4 @@
-"""Loading of the SPANK interface library (`interface.c`) and of plugins. Standard library only."""
+"""Loading of the SPANK interface library (`interface.c`) and of plugins."""
 
 from __future__ import annotations
 

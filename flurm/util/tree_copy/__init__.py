@@ -1,4 +1,4 @@
-"""Stored copies of a user's directory tree on another host, in generations. Standard library only.
+"""Stored copies of a user's directory tree on another host, in generations.
 
 A *holder* keeps a copy under a name, as immutable *blobs* of at most 4 MiB, and never interprets the tree's paths. A
 blob is a pack of small files, a chunk of a large one, or a page of the sorted listing. A *generation* is a list of such
