@@ -18,6 +18,7 @@ from flurm.config import TlsFiles
 from flurm.tls import CertificateError, is_same_cluster, parse_uri
 from flurm.tls.files import find_issuers, read_certificate
 from flurm.tls.issuing import CertificateInfo
+from flurm.util.file_stamp import file_stamp
 
 log = structlog.get_logger(__name__)
 
@@ -62,7 +63,7 @@ class TlsIdentity:
 
     def _stamp(self) -> tuple[object, ...]:
         """Return a value that changes whenever the CA, certificate or key file changes."""
-        return tuple(_file_stamp(path) for path in (self.files.ca, self.files.certificate, self.files.key))
+        return tuple(file_stamp(path) for path in (self.files.ca, self.files.certificate, self.files.key))
 
     def _load(self) -> TlsContexts:
         """Load the CA, certificate and key, and check that they match. Raises CertificateError."""
@@ -117,12 +118,3 @@ class TlsIdentity:
         if kind != "controller" or not name:
             raise UntrustedPeerError(f"the peer's certificate is not a controller certificate: {', '.join(uris)}")
         return name, int(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
-
-
-def _file_stamp(path: str) -> tuple[int, ...]:
-    """Return a file's inode, mtime and size, or an empty tuple if stat fails."""
-    try:
-        info = Path(path).stat()
-    except OSError:
-        return ()
-    return info.st_ino, info.st_mtime_ns, info.st_size

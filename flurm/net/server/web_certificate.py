@@ -15,6 +15,7 @@ import structlog
 from flurm.config import Config
 from flurm.tls.files import CertificateError, read_authority, read_certificate
 from flurm.tls.issuing import DAY_S, issue_for_web
+from flurm.util.file_stamp import file_stamp
 
 CLUSTER_CERTIFICATE_DAYS = 90
 _RENEWAL_INTERVAL_S = 30 * DAY_S
@@ -37,7 +38,7 @@ class WebCertificate:
         """Load the certificate again if its files have changed or renewal is due. Each new error is logged once."""
         config = self._config
         paths = [config.raft_ca] if config.http_cluster_certificate else [config.http_certificate, config.http_key]
-        version = [_file_version(path) for path in paths if path], time.time() // _RENEWAL_INTERVAL_S
+        version = [file_stamp(path) for path in paths if path], time.time() // _RENEWAL_INTERVAL_S
         if version == self._version:
             return
         try:
@@ -95,11 +96,3 @@ def _host_names(config: Config) -> list[str]:
     names = [config.controller_name, socket.gethostname(), config.slurmctld_host, config.http_host]
     names += [urlsplit(config.http_url).hostname or "", *config.http_allowed_hosts, "localhost", "127.0.0.1", "::1"]
     return [name for name in dict.fromkeys(names) if name not in ("", "*", "0.0.0.0", "::")]  # noqa: S104
-
-
-def _file_version(path: str) -> tuple[int, ...] | None:
-    try:
-        status = Path(path).stat()
-    except OSError:  # Loading reports it.
-        return None
-    return status.st_ino, status.st_size, status.st_ctime_ns
