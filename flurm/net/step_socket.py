@@ -7,11 +7,12 @@ import struct
 from pathlib import Path
 from typing import Any
 
-from flurm.portable.sockets import NO_SIGNAL, connect_unix
+from flurm.portable.sockets import NO_SIGNAL, connect_unix, receive_exactly
 from protocol.step_socket import TASK_STRUCT, UINT32, USAGE_STRUCT, StepSocketRequest, TaskInfo, pack_uint32s
 from protocol.versions import Version
 
 TIMEOUT_S = 5.0
+_CLOSED = "the step daemon closed the connection"
 
 
 def list_step_tasks(path: Path) -> list[TaskInfo]:
@@ -38,15 +39,5 @@ def _query(path: Path, request: StepSocketRequest, item: struct.Struct) -> list[
         connection.settimeout(TIMEOUT_S)
         connect_unix(connection, path.parent, path.name)
         connection.sendall(pack_uint32s(Version.V24_11, request), NO_SIGNAL)
-        _, (count,) = UINT32.iter_unpack(_recv_exactly(connection, 2 * UINT32.size))
-        return list(item.iter_unpack(_recv_exactly(connection, count * item.size)))
-
-
-def _recv_exactly(connection: socket.socket, size: int) -> bytes:
-    """Read `size` bytes from a step daemon. Raises ConnectionResetError if it closes first."""
-    data = bytearray()
-    while len(data) < size:
-        if not (chunk := connection.recv(min(size - len(data), 1 << 16))):
-            raise ConnectionResetError(0, "the step daemon closed the connection")
-        data += chunk
-    return bytes(data)
+        _, (count,) = UINT32.iter_unpack(receive_exactly(connection, 2 * UINT32.size, _CLOSED))
+        return list(item.iter_unpack(receive_exactly(connection, count * item.size, _CLOSED)))

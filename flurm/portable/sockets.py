@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import array
 import contextlib
+import errno
 import fcntl
 import os
 import select
@@ -25,6 +26,7 @@ NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 POLL_HANGUP = select.POLLRDHUP if IS_LINUX else select.POLLHUP
 """The poll event for a peer that has closed its side."""
 
+_MAX_CHUNK_BYTES = 1 << 24
 _UCRED, _XUCRED = struct.Struct("iII"), struct.Struct("IIh16I")
 _SOL_LOCAL, _LOCAL_PEERCRED, _LOCAL_PEERPID = 0, 1, 2
 _SIOCOUTQ, _SIOCOUTQNSD, _SO_NWRITE = 0x5411, 0x894B, 0x1024
@@ -144,7 +146,7 @@ def send_message(sock: socket.socket, data: bytes, fds: Sequence[int] = (), *, w
     if frame[sent:]:
         sock.sendall(frame[sent:], NO_SIGNAL)
     if will_close_fds:
-        _recv_exactly(sock, 1)
+        _poll_and_receive(sock, 1)
 
 
 def receive_message(sock: socket.socket, max_bytes: int, max_fds: int = 0) -> tuple[bytes, list[int]]:
@@ -156,14 +158,25 @@ def receive_message(sock: socket.socket, max_bytes: int, max_fds: int = 0) -> tu
     for fd in fds:
         os.set_inheritable(fd, False)
     if data and not IS_LINUX:
-        length, needs_ack = _HEADER.unpack(data + _recv_exactly(sock, _HEADER.size - len(data)))
-        data = _recv_exactly(sock, length)
+        length, needs_ack = _HEADER.unpack(data + _poll_and_receive(sock, _HEADER.size - len(data)))
+        data = _poll_and_receive(sock, length)
         if needs_ack:
             sock.send(b"\0", NO_SIGNAL)
     return data, fds
 
 
-def _recv_exactly(sock: socket.socket, count: int) -> bytes:
+def receive_exactly(sock: socket.socket, size: int, eof_message: str, flags: int = 0) -> bytes:
+    """Wait for `size` bytes. Raises OSError, or ConnectionResetError with `eof_message` if the peer closes first."""
+    chunks = []
+    while size:
+        if not (chunk := sock.recv(min(size, _MAX_CHUNK_BYTES), flags)):
+            raise ConnectionResetError(errno.ECONNRESET, eof_message)
+        chunks.append(chunk)
+        size -= len(chunk)
+    return b"".join(chunks)
+
+
+def _poll_and_receive(sock: socket.socket, count: int) -> bytes:
     """Wait for and return `count` bytes, even on a non-blocking socket.
 
     Raises ConnectionResetError if the peer closes or sends nothing for 30 seconds.

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.portable.files import is_on_network_file_system, list_mount_points
+from flurm.portable.sockets import receive_exactly
 from flurm.unpacking import submission_files
 from flurm.util.file_copy.operations import Fields, Message, decode, encode
 from flurm.util.tree_copy import pauses
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 MIN_INTERVAL_S = 8.0
 """The time between two generations that differ only in restless files."""
 NICENESS = 10
+_CLOSED = "the process that reads the directory has ended"
 
 
 def send_frame(channel: socket.socket, *parts: bytes) -> None:
@@ -48,19 +50,10 @@ def send_frame(channel: socket.socket, *parts: bytes) -> None:
 
 def receive_frame(channel: socket.socket) -> bytes:
     """Return the next message. Raises OSError, also at the end of the connection."""
-    size = int.from_bytes(_receive_exactly(channel, 4))
+    size = int.from_bytes(receive_exactly(channel, 4, _CLOSED))
     if size > MAX_MESSAGE_BYTES:
         raise OSError(errno.EMSGSIZE, os.strerror(errno.EMSGSIZE))
-    return _receive_exactly(channel, size)
-
-
-def _receive_exactly(channel: socket.socket, size: int) -> bytes:
-    data = b""
-    while len(data) < size:
-        if not (more := channel.recv(size - len(data), socket.MSG_WAITALL)):
-            raise ConnectionResetError(errno.ECONNRESET, "the process that reads the directory has ended")
-        data += more
-    return data
+    return receive_exactly(channel, size, _CLOSED, socket.MSG_WAITALL)
 
 
 def run_watcher(request: dict[str, Any], unused_fd: int, channel: socket.socket) -> None:

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING
 
 from flurm.net.memory_identity import server_context_from_pem
 from flurm.net.ports import listen_on_first_free
+from flurm.portable.sockets import receive_exactly
 from flurm.util.threads import background_thread
 from flurm.util.tls_socket import Session, TlsSocket, pin_of, pinned_session
 
@@ -42,6 +43,7 @@ AUTH_TIMEOUT_S = 5.0
 MAX_UNAUTHENTICATED = 64
 _HEADER = struct.Struct(">32sII")
 _DIGEST_BYTES = 32
+_CLOSED = "the PMIx server on another node closed the connection"
 
 
 def hub_ports(secret: bytes, *, uses_tls: bool = False) -> list[int]:
@@ -109,7 +111,7 @@ class FenceHub:
         if isinstance(node, TlsSocket):
             node.handshake()
         node.sendall(nonce := os.urandom(_DIGEST_BYTES))
-        peer_nonce = _read_exactly(node, _DIGEST_BYTES)
+        peer_nonce = receive_exactly(node, _DIGEST_BYTES, _CLOSED)
         port = node.getsockname()[1]  # Prevents a listener on another candidate port from relaying the proof.
         _verify_peer(node, _hmac(self._secret, b"node %d " % port + nonce))
         node.sendall(_hmac(self._secret, b"hub" + peer_nonce))
@@ -190,7 +192,8 @@ class FenceClient:
                     if isinstance(hub, TlsSocket):
                         hub.handshake()
                     nonce = os.urandom(_DIGEST_BYTES)
-                    hub.sendall(nonce + _hmac(self._secret, b"node %d " % port + _read_exactly(hub, _DIGEST_BYTES)))
+                    hub_nonce = receive_exactly(hub, _DIGEST_BYTES, _CLOSED)
+                    hub.sendall(nonce + _hmac(self._secret, b"node %d " % port + hub_nonce))
                     _verify_peer(hub, _hmac(self._secret, b"hub" + nonce))
                     return hub.dup()
             time.sleep(0.1)
@@ -213,7 +216,7 @@ def _hmac(secret: bytes, message: bytes) -> bytes:
 
 def _verify_peer(peer: socket.socket, proof: bytes) -> None:
     """Read and check the peer's HMAC, then clear the socket's timeout. Raises OSError."""
-    if not hmac.compare_digest(_read_exactly(peer, _DIGEST_BYTES), proof):
+    if not hmac.compare_digest(receive_exactly(peer, _DIGEST_BYTES, _CLOSED), proof):
         raise PermissionError("the PMIx peer does not belong to this step")
     peer.settimeout(None)
     peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -222,18 +225,8 @@ def _verify_peer(peer: socket.socket, proof: bytes) -> None:
 def _read_messages(peer: socket.socket) -> Iterator[tuple[bytes, int, bytes]]:
     """Yield (fence ID, node count, data) for each PMIx fence message. Raises OSError at end of file."""
     while True:
-        fence_id, node_count, length = _HEADER.unpack(_read_exactly(peer, _HEADER.size))
-        yield fence_id, node_count, _read_exactly(peer, length)
-
-
-def _read_exactly(peer: socket.socket, length: int) -> bytes:
-    """Block until `length` bytes arrive from a PMIx peer. Raises ConnectionError if it closes first."""
-    data = bytearray()
-    while len(data) < length:
-        if not (chunk := peer.recv(min(length - len(data), 1 << 20))):
-            raise ConnectionError("the PMIx server on another node closed the connection")
-        data += chunk
-    return bytes(data)
+        fence_id, node_count, length = _HEADER.unpack(receive_exactly(peer, _HEADER.size, _CLOSED))
+        yield fence_id, node_count, receive_exactly(peer, length, _CLOSED)
 
 
 def _start_thread(work: Callable[..., None], *arguments: object) -> None:
