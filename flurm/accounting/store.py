@@ -20,8 +20,9 @@ import structlog
 from flurm.accounting.errors import AccountingUnavailableError, CorruptHistoryError
 from flurm.accounting.outbox import EventBatch, Outbox
 from flurm.storage.errors import StorageError
-from flurm.storage.files import link_or_copy, make_directory, sync_directory, write_atomically
+from flurm.storage.files import link_or_copy, make_directory, write_atomically
 from flurm.storage.install_state import RESTORED_HISTORY
+from flurm.util.disk_sync import sync_directory
 from flurm.util.threads import run_in_thread
 
 if TYPE_CHECKING:

@@ -28,7 +28,8 @@ from flurm.controller.join.client import JoinError
 from flurm.raft import placement
 from flurm.raft.records import Status
 from flurm.storage.errors import StorageError
-from flurm.storage.files import sync_directory, write_atomically
+from flurm.storage.files import write_atomically
+from flurm.util.disk_sync import sync_directory
 from flurm.util.supervised_threads import ServiceThread
 
 FORMER_STATE = "former-controller"

@@ -37,7 +37,6 @@ from flurm.config.local_host import is_node_or_login_host
 from flurm.portable.sockets import MAX_SOCKET_PATH_BYTES
 from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
-from flurm.storage.files import write_atomically
 from flurm.util.os_errors import format_os_error
 from flurm.util.terminal_text import align_columns, sanitize_text
 from protocol.fault_tolerance import parse_duration_s
@@ -359,6 +358,8 @@ def to_local_time(timestamp: str, time_format: str = "%Y-%m-%dT%H:%M:%S") -> str
 
 def write_public_file(path: Path, text: str) -> None:
     """Atomically write a world-readable file. Raises ClickException on failure."""
+    from flurm.storage.files import write_atomically  # Most commands write no file.
+
     try:
         write_atomically(path.resolve(), [text.encode()], 0o666, sync_name=False)
     except StorageError as error:

@@ -19,18 +19,6 @@ O_LOOKUP = os.O_PATH if IS_LINUX else os.O_RDONLY
 _NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "lustre", "ceph", "gpfs", "beegfs", "fuse.glusterfs")
 
 
-def sync(file: int) -> None:
-    """Make a file or directory durable, including past the disk cache on macOS. Raises OSError."""
-    if hasattr(fcntl, "F_FULLFSYNC"):
-        try:
-            fcntl.fcntl(file, fcntl.F_FULLFSYNC)
-            return
-        except OSError as error:
-            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):  # The file system lacks F_FULLFSYNC.
-                raise
-    os.fsync(file)
-
-
 def sync_file_system(path: Path) -> None:
     """Make all files on the file system of a path durable. Raises OSError."""
     if not IS_LINUX:
@@ -48,6 +36,8 @@ def sync_data(file: int) -> None:
     if IS_LINUX:
         os.fdatasync(file)
     else:
+        from flurm.util.disk_sync import sync  # Commands load this module, but sync nothing.
+
         sync(file)
 
 

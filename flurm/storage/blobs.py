@@ -25,16 +25,9 @@ import structlog
 
 from flurm.storage import damaged
 from flurm.storage.errors import CorruptBlobError, StorageError, from_os_error
-from flurm.storage.files import (
-    TEMP_SUFFIX,
-    Device,
-    make_directory,
-    remove_leftovers,
-    sync_directory,
-    write_atomically,
-    write_private,
-)
+from flurm.storage.files import TEMP_SUFFIX, Device, make_directory, remove_leftovers, write_atomically, write_private
 from flurm.storage.packs import PackFiles
+from flurm.util.disk_sync import sync_directory
 from flurm.util.throttle import yielding
 
 PACK_THRESHOLD_BYTES = 128 * 1024

@@ -13,13 +13,14 @@ from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import HardState
 from flurm.storage.errors import StorageError, from_os_error
-from flurm.storage.files import make_directory, sync_directory, write_atomically
+from flurm.storage.files import make_directory, write_atomically
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.install_state import STATE_SUBDIRS
 from flurm.storage.layout import RESTORE_MARKER, Store
 from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import AppliedState, load_latest_state
+from flurm.util.disk_sync import sync_directory
 
 CLEARED = "cleared"
 _STAGING = "clearing.tmp"

@@ -15,7 +15,8 @@ from pathlib import Path
 import structlog
 
 from flurm.storage.errors import from_os_error
-from flurm.storage.files import TEMP_SUFFIX, link_or_copy, make_directory, sync_directory
+from flurm.storage.files import TEMP_SUFFIX, link_or_copy, make_directory
+from flurm.util.disk_sync import sync_directory
 
 DIRECTORY = "damaged"
 MAX_RECENT = 2

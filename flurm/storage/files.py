@@ -1,4 +1,4 @@
-"""Durable file operations: complete writes, directory syncs and atomic replacement."""
+"""Durable file operations: complete writes, new directories and atomic replacement."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from flurm.portable.files import allocate, sync, sync_data
+from flurm.portable.files import allocate, sync_data
 from flurm.storage.errors import from_os_error
+from flurm.util.disk_sync import sync, sync_directory
 from flurm.util.output_errors import write_all
 
 TEMP_SUFFIX = ".tmp"
@@ -24,15 +25,6 @@ def write_private(path: Path, data: bytes) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
         write_all(fd, data)
-    finally:
-        os.close(fd)
-
-
-def sync_directory(path: Path) -> None:
-    """Make the names in directory ``path`` durable. Raises OSError."""
-    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        sync(fd)
     finally:
         os.close(fd)
 

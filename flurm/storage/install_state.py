@@ -18,9 +18,10 @@ from pathlib import Path
 from flurm.portable import trusted_paths
 from flurm.storage import code_store, damaged, rejoin
 from flurm.storage.errors import StorageError
-from flurm.storage.files import make_directory, sync_directory, write_atomically
+from flurm.storage.files import make_directory, write_atomically
 from flurm.storage.layout import RESTORE_MARKER
 from flurm.util.deferred_signals import defer_signals
+from flurm.util.disk_sync import sync_directory
 
 RESTORED_HISTORY = "restored-history"
 """Holds a backup's history pages until accounting has imported them and the history agrees with the state."""

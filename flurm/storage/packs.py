@@ -30,7 +30,8 @@ import google_crc32c
 
 from flurm.portable.files import drop_page_cache
 from flurm.storage.errors import BlobsLostError, CorruptBlobError, StorageError, from_os_error
-from flurm.storage.files import Device, make_directory, remove_leftovers, sync_directory, write_atomically
+from flurm.storage.files import Device, make_directory, remove_leftovers, write_atomically
+from flurm.util.disk_sync import sync_directory
 from flurm.util.throttle import yield_cpu, yielding
 
 PACK_BYTES = 16 * 1024 * 1024

@@ -23,9 +23,10 @@ from flurm.raft.records import Configuration, EntryKind, HardState, StorageIdent
 from flurm.storage import damaged, hard_state, hints, read_only
 from flurm.storage.damaged import Part
 from flurm.storage.errors import CorruptFileError, CorruptLogError, StorageError
-from flurm.storage.files import TEMP_SUFFIX, sync_directory, write_atomically
+from flurm.storage.files import TEMP_SUFFIX, write_atomically
 from flurm.storage.records import HEADER_SIZE, InvalidRecordError, decode_record
 from flurm.storage.recovery import DAMAGE_ADVICE
+from flurm.util.disk_sync import sync_directory
 
 MARKER = "raft/repair"
 _HARD_STATE = "raft/hard_state"

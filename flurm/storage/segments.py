@@ -29,7 +29,7 @@ from typing import NamedTuple
 from flurm.portable.files import drop_page_cache
 from flurm.raft.records import Entry
 from flurm.storage.errors import CorruptLogError, LogPoisonedError, StorageError, from_os_error
-from flurm.storage.files import Device, make_directory, sync_directory
+from flurm.storage.files import Device, make_directory
 from flurm.storage.records import (
     HEADER_SIZE,
     MAX_PAYLOAD_BYTES,
@@ -39,6 +39,7 @@ from flurm.storage.records import (
     encode_record,
 )
 from flurm.storage.recovery import DAMAGE_ADVICE, SegmentScan, TornTail, scan_segment
+from flurm.util.disk_sync import sync_directory
 
 SEGMENT_BYTES = 16 * 1024 * 1024
 _MIN_FREE_SEGMENTS = 16

@@ -20,8 +20,9 @@ import msgspec
 from flurm.raft.effects import StoreChunk
 from flurm.raft.events import ChunkFailed, ChunkStored
 from flurm.storage.errors import CorruptSnapshotError, StorageError, from_os_error
-from flurm.storage.files import Device, sync_directory
+from flurm.storage.files import Device
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
+from flurm.util.disk_sync import sync_directory
 
 MAX_UNSYNCED_BYTES = 1024 * 1024
 _MAX_OPEN_SNAPSHOTS = 4

@@ -26,7 +26,8 @@ import msgspec
 from flurm.portable.files import drop_page_cache
 from flurm.raft.records import Configuration
 from flurm.storage.errors import CorruptSnapshotError, NewerFormatError, StorageError, from_os_error
-from flurm.storage.files import atomic_writer, make_directory, remove_leftovers, sync_directory, write_atomically
+from flurm.storage.files import atomic_writer, make_directory, remove_leftovers, write_atomically
+from flurm.util.disk_sync import sync_directory
 
 RETAINED_SNAPSHOTS = 2
 _START = struct.Struct("<8sI")

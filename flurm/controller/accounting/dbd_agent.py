@@ -37,7 +37,8 @@ from flurm.net.persistent import PersistentConnection, PersistentRpcError, conne
 from flurm.net.rpc import UnreachableError
 from flurm.otp import SystemPort
 from flurm.storage.errors import StorageError
-from flurm.storage.files import make_directory, sync_directory, write_atomically
+from flurm.storage.files import make_directory, write_atomically
+from flurm.util.disk_sync import sync_directory
 from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES, JobStateFlag, MessageType
 from protocol.constants import DbdMessageType as Dbd

@@ -29,6 +29,7 @@ import time
 from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 
+from flurm.util.disk_sync import sync_directory
 from flurm.util.file_copy.operations import Fields, Message, encode
 from flurm.util.tree_copy import blob_files, blobs
 from flurm.util.tree_copy.blob_files import BlobFiles
@@ -147,7 +148,7 @@ class Store:
             opened = _with_epoch(head or Head(str(request["owner"]), dict(request.get("labels", {}))), request)
             if opened != head:
                 self._save(name, opened)
-                _sync(self.root)
+                sync_directory(self.root)
             return opened._asdict(), b""
 
     def _head(self, name: str, request: Fields, data: bytes) -> Message:
@@ -190,7 +191,7 @@ class Store:
             if not new <= sizes.keys():
                 raise CopyError(errno.ENODATA, "the generation is incomplete")
             needed = new if head.remains is None else new | _needed_blobs(files, head.pages)
-            _sync(files.directory)
+            sync_directory(files.directory)
             self._save(name, head := head._replace(size=sum(sizes.get(blob, 0) for blob in needed)))
             _delete_unused(files, head, needed, sizes)
             return head._asdict(), b""
@@ -228,7 +229,7 @@ class Store:
 
     def _save(self, name: str, head: Head) -> None:
         blob_files.write_whole(self._directory(name) / "head", json.dumps(head._asdict()).encode())
-        _sync(self._directory(name))
+        sync_directory(self._directory(name))
 
     def _directory(self, name: str) -> Path:
         if not re.fullmatch(NAME_PATTERN, name):
@@ -270,11 +271,3 @@ def _needed_blobs(files: BlobFiles, pages: Iterable[str]) -> set[str]:
 def _delete_unused(files: BlobFiles, head: Head, needed: Container[str], candidates: Iterable[str]) -> None:
     if all(files.path(page).exists() for page in head.all_pages):  # A lost page may need any of them.
         files.delete(blob for blob in candidates if blob not in needed)
-
-
-def _sync(directory: Path) -> None:
-    fd = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
