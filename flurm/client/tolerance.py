@@ -9,6 +9,7 @@ import msgspec
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.extensions import ask
+from flurm.util.terminal_text import pluralize
 from protocol.extensions import GetFaultTolerance
 
 
@@ -25,7 +26,7 @@ def describe(tolerance: dict[str, Any]) -> str:
     failures, voters, failed = tolerance["failures"], tolerance["voters"], tolerance["failed"]
     if len(voters) == 1:
         return f"no machine may fail: {voters[0]} is the only controller, and it takes three to survive a failure"
-    verdict = f"{failures or 'no'} machine{'s' * (failures > 1)} may fail"
+    verdict = f"{pluralize(failures, 'machine')} may fail" if failures else "no machine may fail"
     text = f"{verdict}: {len(voters) - len(failed)} of {len(voters)} controllers are working"
     if not failed:
         return text

@@ -11,7 +11,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from flurm.core.select.node_names import compress
-from flurm.util.terminal_text import sanitize_text
+from flurm.util.terminal_text import inflect, sanitize_text
 
 MAX_GROUPS, MAX_NAMES, MAX_REASON_CHARS = 10, 16, 300
 
@@ -72,7 +72,7 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     summary = status.get("unavailable_nodes", {})
     for group in summary.get("groups", ()):
         names = _format_names(group["nodes"], group["count"])
-        yield group["state"], sanitize_text(f"node{'s' * (group['count'] > 1)} {names}: {group['reason']}")
+        yield group["state"], sanitize_text(f"{inflect('node', group['count'])} {names}: {group['reason']}")
     if omitted := summary.get("omitted"):
         yield "note", f"other drained or down nodes: {omitted}; `flurm nodes list` shows their reasons"
     if full := status.get("full_disks"):

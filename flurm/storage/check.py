@@ -23,6 +23,7 @@ from flurm.storage.lost_tail import find_lost_tail
 from flurm.storage.recovery import DAMAGE_ADVICE
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
 from flurm.storage.state import AppliedState, job_blob_digests, referenced_blobs, replay
+from flurm.util.terminal_text import inflect
 
 _RESUBMIT_ADVICE = "Cancel and resubmit the jobs that need this script or environment, or restore a backup."
 
@@ -341,4 +342,4 @@ def _format_job_ids(jobs: list[int], limit: int = 10) -> str:
     """Format at most `limit` job IDs for a message, as in `job 7` or `jobs 7, 8 and 3 more`."""
     ids = ", ".join(map(str, jobs[:limit]))
     suffix = f" and {len(jobs) - limit} more" if len(jobs) > limit else ""
-    return f"job{'s' if len(jobs) > 1 else ''} {ids}{suffix}"
+    return f"{inflect('job', len(jobs))} {ids}{suffix}"

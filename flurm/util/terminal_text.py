@@ -1,4 +1,4 @@
-"""Text for a terminal: aligned columns, and the sanitizing of what another user has supplied.
+"""Text for a terminal: plurals, aligned columns, and the sanitizing of what another user has supplied.
 
 Job names, comments and reasons can contain control characters that hide or forge lines or change the window title.
 Slurm's commands print them unchanged. On a terminal, FLURM's commands print a question mark instead, as ls does.
@@ -24,3 +24,13 @@ def align_columns(rows: Sequence[Sequence[str]]) -> str:
     """Format rows of equal length as lines of left-aligned columns."""
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+
+
+def inflect(noun: str, count: int) -> str:
+    """Return the singular or the regular plural of a noun, whichever suits the count."""
+    return noun if count == 1 else f"{noun}s"
+
+
+def pluralize(count: int, noun: str) -> str:
+    """Format a count with its noun, such as `1 node` or `2 nodes`."""
+    return f"{count} {inflect(noun, count)}"

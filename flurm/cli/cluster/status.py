@@ -18,6 +18,7 @@ from flurm.client.login_selection import selected_login
 from flurm.config import Config
 from flurm.config.managed.cache import read_cache
 from flurm.console.unavailable_nodes import format_counts, list_unavailable
+from flurm.util.terminal_text import pluralize
 
 
 @click.command(name="status")
@@ -90,7 +91,7 @@ def _status_lines(
         yield "nodes", format_counts(status)
     yield from unavailable
     for resource, count in status.get("unconfined", {}).items():
-        yield "no cgroups", f"for {resource} on {count} node{'s' * (count > 1)}: {CGROUP_FALLBACKS[resource]}"
+        yield "no cgroups", f"for {resource} on {pluralize(count, 'node')}: {CGROUP_FALLBACKS[resource]}"
     if jobs := status.get("jobs"):
         yield "jobs", f"{jobs['running']} running, {jobs['pending']} pending"
     yield "role", "controller and compute node" if config.embedded_node else "controller"

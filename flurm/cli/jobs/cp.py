@@ -18,6 +18,7 @@ from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
 from flurm.client.cp.local_edits import EditGuard
 from flurm.client.cp.transfer import Copier, Totals
 from flurm.client.errors import CommandError
+from flurm.util.terminal_text import inflect
 from protocol.sizes import format_size
 
 _JOB_PATH = re.compile(r"([0-9]+(?:[_+][^:/]+)?):(.*)", re.DOTALL)
@@ -77,7 +78,7 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
 
 
 def _describe(totals: Totals) -> str:
-    return f"copied {totals.files:,} file{'s' * (totals.files != 1)}, {format_size(totals.size)}"
+    return f"copied {totals.files:,} {inflect('file', totals.files)}, {format_size(totals.size)}"
 
 
 def _show_progress(totals: Totals) -> None:

@@ -22,6 +22,7 @@ from flurm.client.data_sets.listing import format_holders, sort_versions
 from flurm.client.data_sets.source import inspect_source
 from flurm.client.extensions import ask
 from flurm.client.progress import ProgressLine
+from flurm.util.terminal_text import inflect
 from protocol.data_sets import DataListing, RemoveData, VersionInfo
 from protocol.job_inputs import NAME_PATTERN, NAME_RULE, DataRef, choose_version, parse_data_ref
 from protocol.sizes import format_size
@@ -165,7 +166,7 @@ def _choose(known: DataListing, ref: DataRef) -> VersionInfo:
 
 
 def _count_files(version: VersionInfo) -> str:
-    return f"{version.files:,} file{'s' * (version.files != 1)}"
+    return f"{version.files:,} {inflect('file', version.files)}"
 
 
 def _format_row(version: VersionInfo) -> dict[str, object]:

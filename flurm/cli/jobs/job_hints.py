@@ -12,6 +12,7 @@ from flurm.client.errors import RpcError
 from flurm.client.nodes import load_nodes
 from flurm.client.work_directory import is_refusal
 from flurm.slurm.times import format_full_duration
+from flurm.util.terminal_text import inflect
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, PartitionInfoRequest, PartitionInfoResponse
@@ -92,4 +93,4 @@ def _describe_capacity(controller: ControllerClient) -> str:
 
 def _format_count(number: int, noun: str) -> str:
     """Format a count with its noun, such as "no GPUs", "1 GPU" or "2 GPUs"."""
-    return f"{number or 'no'} {noun}{'s' * (number != 1)}"
+    return f"{number or 'no'} {inflect(noun, number)}"

@@ -10,6 +10,7 @@ from flurm.client.errors import CommandError
 from flurm.client.output.copy_source import describe_age
 from flurm.util.file_copy import pages
 from flurm.util.file_copy.operations import Fields, Message
+from flurm.util.terminal_text import inflect
 from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import CopyError
 from flurm.util.tree_copy.listing import ORIGINAL, Entry
@@ -86,6 +87,6 @@ class CopyEnd:
                 originals += 1
         if originals:
             self._log(
-                f"left out {originals:,} unchanged file{'s' * (originals > 1)} of the snapshot, which the copy lacks"
+                f"left out {originals:,} unchanged {inflect('file', originals)} of the snapshot, which the copy lacks"
             )
         yield {"entries": entries, "cursor": None}, b"".join(pieces)

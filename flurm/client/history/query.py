@@ -17,6 +17,7 @@ from flurm.core.records.fault_tolerance import JobRun
 from flurm.slurm.array_tasks import format_id_ranges
 from flurm.slurm.run_records import JobRuns, decode_reply
 from flurm.slurm.sanitize import restore_text
+from flurm.util.terminal_text import inflect
 from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.dbd_constants import JobCondFlag
@@ -78,7 +79,7 @@ def array_history(source: HistorySource, array_id: int, job_ids: Container[int])
     for text in ranked[:MAX_LISTED]:
         ids = sorted({job.task_id or 0 for job, _ in groups[text]})
         listed = _join_first(",", format_id_ranges(ids).split(","))
-        summary.append(f"  {len(groups[text])} {text} (task{'s' * (len(ids) > 1)} {listed})")
+        summary.append(f"  {len(groups[text])} {text} ({inflect('task', len(ids))} {listed})")
     nodes = [f"{count} on {name}" for name, count in advice.failures_by_node(runs).most_common()]
     summary.append(f"  By node: {_join_first(', ', nodes)}")
     examples, texts = [], list(advice.advise_on_nodes(runs))

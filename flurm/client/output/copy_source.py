@@ -12,6 +12,7 @@ import msgspec
 
 from flurm.client.output.parts import Part
 from flurm.util.file_copy.operations import decode, encode
+from flurm.util.terminal_text import pluralize
 from protocol.extensions import CopiedOutput
 from protocol.job_copies import OutputHeader
 
@@ -36,7 +37,7 @@ def describe_age(time_s: float) -> str:
     age_s = max(0, int(time.time() - time_s))
     units = (("day", 86400), ("hour", 3600), ("minute", 60))
     unit, unit_s = next((item for item in units if age_s >= 2 * item[1]), ("second", 1))
-    return f"{age_s // unit_s} {unit}{'s' * (age_s != 1)} ago"
+    return f"{pluralize(age_s // unit_s, unit)} ago"
 
 
 def copy_request(origin: str, job_id: int, stream: str, offset: int | None) -> CopiedOutput:

@@ -22,6 +22,7 @@ from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.step_ids import format_step_id
 from flurm.client.steps.streams import ConnectionLost, OutputWriteFailed, StdioServer
 from flurm.client.steps.terminal import WindowSizeServer
+from flurm.util.terminal_text import inflect
 from protocol.constants import MessageType, Signal
 from protocol.errno import Errno, errno_text
 from protocol.hostlist import expand
@@ -313,4 +314,4 @@ class StepMonitor:
 
 def _format_task_list(tasks: list[int]) -> str:
     """Format task IDs as `task 3` or `tasks 0-2,5`."""
-    return f"task{'s' if len(tasks) > 1 else ''} {format_id_ranges(tasks)}"
+    return f"{inflect('task', len(tasks))} {format_id_ranges(tasks)}"

@@ -16,6 +16,7 @@ from flurm.core.jobs.targets import format_tasks
 from flurm.core.records.enums import JobState
 from flurm.core.select.free_resources import mask_of
 from flurm.slurm.reason_phrases import describe_reason
+from flurm.util.terminal_text import inflect
 from protocol.messages import JobInfo
 
 STATES = ("running", "pending", "suspended", "completed", "failed", "cancelled")
@@ -77,7 +78,7 @@ class ArraySummary(NamedTuple):
         for state in ("failed", "pending"):
             groups = [group for group in self.groups if group.state == state]
             lines += (
-                f"  {group.size:,} {state}: {group.cause} (task{'s' * (group.size > 1)} {group.ranges})"
+                f"  {group.size:,} {state}: {group.cause} ({inflect('task', group.size)} {group.ranges})"
                 for group in groups[:MAX_GROUPS]
             )
             if others := sum(group.size for group in groups[MAX_GROUPS:]):

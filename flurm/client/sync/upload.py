@@ -16,6 +16,7 @@ from flurm.client.progress import ProgressLine
 from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, Tree, describe_largest, scan
 from flurm.net.code_transfer import Progress, send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
+from flurm.util.terminal_text import inflect
 from protocol import code_snapshots as wire
 from protocol.errno import Errno
 from protocol.messages.job_submit import JobDescription
@@ -100,7 +101,7 @@ def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log, left_out: C
         listed = ", ".join(links[:MAX_LISTED]) + ", ..." * (len(links) > MAX_LISTED)
         warn(f"--sync leaves out symbolic links that lead out of {root}: {listed}")
     count, size = len(snapshot.manifest.files), format_size(snapshot.manifest.size)
-    log(f"synced {root}: {count:,} file{'s' * (count != 1)}, {size}; uploaded {format_size(sent)}")
+    log(f"synced {root}: {count:,} {inflect('file', count)}, {size}; uploaded {format_size(sent)}")
     return snapshot
 
 

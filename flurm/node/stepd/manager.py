@@ -457,7 +457,8 @@ class Stepd:
         self.meter.finish([child.pid for child in self.tasks], self.cgroup)
         if kills := self.terminator.oom_kills():
             step = f"StepId={self.plan['job_id']}.{self.plan['step']}"
-            self._log_error(f"Detected {kills} oom_kill event{'s' * (kills > 1)} in {step}.")
+            noun = "events" if kills > 1 else "event"
+            self._log_error(f"Detected {kills} oom_kill {noun} in {step}.")
         if self.cgroup:
             self.cgroup.remove()
 

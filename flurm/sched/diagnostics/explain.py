@@ -17,12 +17,12 @@ from flurm.core.select.placement import FreeResources, resource_request_of, sele
 from flurm.sched.backfill import backfill_depth
 from flurm.sched.block_use import BlockUse
 from flurm.sched.diagnostics.pending_reason import explain_pending, has_meaningful_start
-from flurm.sched.diagnostics.why_resources import pluralize
 from flurm.sched.job_shapes import build_shape
 from flurm.sched.partition_access import GroupLookup, admit_queue
 from flurm.sched.plan import Plan, plan
 from flurm.sched.queue import partitions_to_try, queue_order
 from flurm.sched.timeline import YEAR_S
+from flurm.util.terminal_text import pluralize
 
 
 class Explanation(msgspec.Struct, frozen=True):

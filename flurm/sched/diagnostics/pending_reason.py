@@ -43,11 +43,12 @@ from flurm.sched.diagnostics.why_cleanup import (
 )
 from flurm.sched.diagnostics.why_directory import explain_directory
 from flurm.sched.diagnostics.why_quota import describe_quota
-from flurm.sched.diagnostics.why_resources import describe_resource_shortage, pluralize
+from flurm.sched.diagnostics.why_resources import describe_resource_shortage
 from flurm.sched.job_shapes import NO_ACCOUNT_TEXT, max_duration_s
 from flurm.sched.node_storage import explain_unfit_nodes
 from flurm.sched.results import PendingReason
 from flurm.sched.timeline import YEAR_S, has_unlimited_time
+from flurm.util.terminal_text import pluralize
 
 MAX_JOBS_COUNTED = 1000
 """Bounds the queue scan, because a web page asks about hundreds of jobs at once."""

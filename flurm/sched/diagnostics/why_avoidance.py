@@ -8,7 +8,7 @@ from flurm.core.records.copies import JobDirectory
 from flurm.core.records.jobs import Job
 from flurm.core.select.node_names import compress, existing_node_mask
 from flurm.sched.avoidance import avoided_nodes, directory_nodes, nodes_without_restore, surviving_first_node
-from flurm.sched.diagnostics.why_resources import pluralize
+from flurm.util.terminal_text import pluralize
 
 
 def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) -> str | None:

@@ -15,7 +15,8 @@ from flurm.core.select.demand import demand_of
 from flurm.core.select.gres_request import InvalidGresError
 from flurm.core.select.node_names import NodeListError, compress
 from flurm.core.select.request import resource_request_of
-from flurm.sched.diagnostics.why_resources import matching_nodes, pluralize
+from flurm.sched.diagnostics.why_resources import matching_nodes
+from flurm.util.terminal_text import pluralize
 
 SLOW_CLEANUP_S = 60
 """A cleanup that takes this long probably hangs."""

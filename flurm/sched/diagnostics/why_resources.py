@@ -22,6 +22,7 @@ from flurm.core.select.request import resource_request_of, takes_whole_nodes
 from flurm.core.select.topologies import as_switches, topology_of
 from flurm.core.select.topology_tree import resolve_switches
 from flurm.sched.reservations import ReservationCalendar
+from flurm.util.terminal_text import pluralize
 
 
 def describe_resource_shortage(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> str:
@@ -58,11 +59,6 @@ def describe_resource_shortage(cluster: Cluster, job: Job, partition: Partition,
     needs += ", in blocks without other jobs" if demand.exclusive_in else ""
     needs += ", and for resources for its other components at the same time" if job.het_components else ""
     return f"is next to start in {where} {idle}, and is waiting for {needs}"
-
-
-def pluralize(number: int, noun: str) -> str:
-    """Format a count with its noun, such as `1 node` or `2 nodes`."""
-    return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def _idle_cpus(node: Node) -> int:

@@ -7,6 +7,7 @@ import time
 from flurm.client.formatting import format_duration
 from flurm.core.records.gres import round_gpus
 from flurm.core.records.record import UNLIMITED
+from flurm.util.terminal_text import inflect
 from protocol.sizes import format_size
 
 __all__ = [
@@ -43,7 +44,7 @@ def format_hours(hours: float) -> str:
 
 def format_count(count: int, noun: str) -> str:
     """Format a count with its noun, as in `1 node` or `2,031 nodes`."""
-    return f"{count:,} {noun}{'s' * (count != 1)}"
+    return f"{count:,} {inflect(noun, count)}"
 
 
 def format_memory(mib: float) -> str:

@@ -45,6 +45,7 @@ from flurm.config.show_cgroup import cgroup_conf_errors
 from flurm.config.slurmdbd import read_dbd_hosts
 from flurm.slurm.name_service import uid_of
 from flurm.util.os_errors import format_os_error
+from flurm.util.terminal_text import pluralize
 from protocol.hostlist import HostlistError, expand
 
 AREAS: dict[str, Callable[[DoctorContext], Iterator[Finding]]] = {
@@ -128,7 +129,7 @@ def command(
     if as_json:
         click.echo(json.dumps({"ok": not failures, "findings": rows}, indent=2))
     elif failures or warnings:
-        click.echo(f"\n{failures} failure{'s' * (failures != 1)}, {warnings} warning{'s' * (warnings != 1)}.")
+        click.echo(f"\n{pluralize(failures, 'failure')}, {pluralize(warnings, 'warning')}.")
     else:
         click.echo("\nNo problems found.")
     return 1 if failures else 0

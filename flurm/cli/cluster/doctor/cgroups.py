@@ -9,6 +9,7 @@ from flurm.cli.cluster.doctor.check_context import DoctorContext
 from flurm.cli.cluster.doctor.findings import Finding, note, ok
 from flurm.node import cgroups
 from flurm.portable import IS_LINUX
+from flurm.util.terminal_text import pluralize
 
 _FALLBACK = "memory limits are enforced by polling, and GPU access is restricted only by environment variables"
 
@@ -26,7 +27,7 @@ def check(context: DoctorContext) -> Iterator[Finding]:
         unconfined = context.status.get("unconfined", {})
         for resource, count in unconfined.items():
             yield note(
-                f"no cgroup controls {resource} on {count} node{'s' * (count > 1)}: {CGROUP_FALLBACKS[resource]}",
+                f"no cgroup controls {resource} on {pluralize(count, 'node')}: {CGROUP_FALLBACKS[resource]}",
                 service_advice,
             )
         if not unconfined:

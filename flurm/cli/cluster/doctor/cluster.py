@@ -17,7 +17,7 @@ from flurm.config.discovery import controller_start_command, is_started
 from flurm.config.load import SYSTEM_STATE_DIR
 from flurm.config.local_host import Setup
 from flurm.config.records import bracket_ipv6
-from flurm.util.terminal_text import sanitize_text
+from flurm.util.terminal_text import pluralize, sanitize_text
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.errno import Errno
 
@@ -168,7 +168,7 @@ def _check_nodes(controller: ControllerClient, timeout_s: float) -> Finding:
         return warning(
             f"{len(unavailable)} of {len(nodes)} nodes cannot run new jobs: {abbreviate_names(unavailable)}", advice
         )
-    return ok(f"{len(nodes)} node{'s' * (len(nodes) != 1)} in service")
+    return ok(f"{pluralize(len(nodes), 'node')} in service")
 
 
 def _is_unavailable(state: int) -> bool:
