@@ -372,26 +372,36 @@ class _Sender:
             return None
         try:
             entry = listing.describe(path, os.fstat(fd))
-            is_open, is_log = self._moment.is_after_kill or is_open_for_writing(fd), self._is_log(fd, entry, previous)
-            if is_open and not is_log:
+            may_be_unfinished = self._moment.is_after_kill or is_open_for_writing(fd)
+            is_log = self._is_log(fd, entry, previous)
+            if not may_be_unfinished:
+                return self._send_content(fd, entry._replace(kind=FILE), previous, may_grow=is_log)
+            if not is_log:
                 return None
-            if is_open and previous and previous.version == entry.version:
+            if previous and previous.version == entry.version:
                 return previous
-            names, crc, is_changed = [], 0, False
-            stored = set(previous.blobs) if previous and previous.ctime_ns != _LOST else set()
-            for offset in range(0, entry.size, BLOB_BYTES):
-                chunk = os.pread(fd, length := min(BLOB_BYTES, entry.size - offset), offset)
-                status = os.fstat(fd)
-                is_changed = (status.st_mtime_ns, status.st_size) != (entry.mtime_ns, entry.size)
-                if len(chunk) < length or (is_changed and not (is_log and status.st_size > entry.size)):
-                    return None
-                names.append(name := blobs.digest_of(chunk))
-                crc = zlib.crc32(chunk, crc)
-                if name not in stored:
-                    self._put(name, chunk)
-            return entry._replace(kind=LOG if is_open or is_changed else FILE, blobs=names, crc=crc)
+            return self._send_content(fd, entry._replace(kind=LOG), previous, may_grow=True)
         finally:
             os.close(fd)
+
+    def _send_content(self, fd: int, entry: Entry, previous: Entry | None, *, may_grow: bool) -> Entry | None:
+        """Send the first `entry.size` bytes of a restless file, and return its entry unless they changed meanwhile."""
+        stored = set(previous.blobs) if previous and previous.ctime_ns != _LOST else set()
+        names, crc, has_grown = [], 0, False
+        for offset in range(0, entry.size, BLOB_BYTES):
+            length = min(BLOB_BYTES, entry.size - offset)
+            chunk = os.pread(fd, length, offset)
+            status = os.fstat(fd)
+            is_unchanged = (status.st_mtime_ns, status.st_size) == (entry.mtime_ns, entry.size)
+            has_grown = may_grow and status.st_size > entry.size
+            if len(chunk) < length or not (is_unchanged or has_grown):
+                return None
+            name = blobs.digest_of(chunk)
+            names.append(name)
+            crc = zlib.crc32(chunk, crc)
+            if name not in stored:
+                self._put(name, chunk)
+        return entry._replace(kind=LOG if has_grown else entry.kind, blobs=names, crc=crc)
 
     def _is_log(self, fd: int, entry: Entry, previous: Entry | None) -> bool:
         # A checkpoint under a new name only grows too, so other binary files do not count.
