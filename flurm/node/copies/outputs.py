@@ -25,9 +25,23 @@ from protocol.job_copies import Holder, OutputHeader
 INTERVAL_S, TIMEOUT_S, MAX_JOBS = 1.5, 10.0, 200
 
 
+class _Change(msgspec.Struct, frozen=True):
+    """What `output_changes.read_changes` has read of one file. The new data lies between `offset` and `position`."""
+
+    offset: int
+    position: Position
+    mtime_ns: int
+    has_more: bool
+
+
+_START_AGAIN = _Change(offset=0, position=Position(), mtime_ns=0, has_more=True)
+"""Replaces a change that the holder has refused, so that the next round sends the whole file."""
+
+
 class _File(NamedTuple):
     copy: OutputCopy
     stream: str
+    position: Position
     request: dict[str, Any]
 
 
@@ -63,11 +77,12 @@ def _run_round(system: NodeSystem, copies: Sequence[OutputCopy], holder: Holder)
     if error_number:
         raise OSError(error_number, os.strerror(error_number))
     fields, data = decode(reply)
-    changes = [(file, change) for file, change in zip(files, fields["files"], strict=True) if change]
+    results = msgspec.convert(fields["files"], list[_Change | None])
+    changes = [(file, change) for file, change in zip(files, results, strict=True) if change is not None]
     refused = _append(system, holder, changes, data)
-    by_job: dict[int, dict[str, dict[str, Any]]] = {file.copy.job_id: {} for file in files}
+    by_job: dict[int, dict[str, _Change]] = {file.copy.job_id: {} for file in files}
     for index, (file, change) in enumerate(changes):
-        by_job[file.copy.job_id][file.stream] = {"position": (), "has_more": True} if index in refused else change
+        by_job[file.copy.job_id][file.stream] = _START_AGAIN if index in refused else change
     return rounds + [_result(copy, by_job[copy.job_id], holder) for copy in copies if copy.job_id in by_job]
 
 
@@ -79,39 +94,37 @@ def _list_files(spool_dir: Path, copy: OutputCopy, paths: dict[str, Any], holder
     positions, files = copy.positions if holder.name == copy.holder else {}, []
     for stream in ("stdout", "stderr")[: 1 if paths["stderr"] == paths["stdout"] else 2]:
         request = output_records.build_read_request(spool_dir, paths, stream)
-        files.append(
-            _File(copy, stream, request | {"position": msgspec.to_builtins(positions.get(stream, Position()))})
-        )
+        position = positions.get(stream, Position())
+        files.append(_File(copy, stream, position, request | {"position": msgspec.to_builtins(position)}))
     return files
 
 
-def _append(system: NodeSystem, holder: Holder, changes: list[tuple[_File, dict[str, Any]]], data: bytes) -> set[int]:
+def _append(system: NodeSystem, holder: Holder, changes: list[tuple[_File, _Change]], data: bytes) -> set[int]:
     """Send the changes, and return the indexes of those for which the holder lacks the earlier output."""
     node, entries = system.env.settings.node_name, {}
-    for index, ((copy, stream, request), change) in enumerate(changes):
-        if copy.ending or change["position"] != list(request["position"]):
-            is_final = copy.ending is not None and not change["has_more"]
+    for index, ((copy, stream, position, request), change) in enumerate(changes):
+        if copy.ending or change.position != position:
+            is_final = copy.ending is not None and not change.has_more
             header = OutputHeader(
-                copy.job_id, node, stream, request["user"], copy.name, copy.run, request["path"], change["mtime_ns"],
-                change["position"][2], is_final,
+                copy.job_id, node, stream, request["user"], copy.name, copy.run, request["path"], change.mtime_ns,
+                change.position.offset, is_final,
             )  # fmt: skip
-            entries[index] = msgspec.to_builtins(header), change["offset"]
+            entries[index] = msgspec.to_builtins(header), change.offset
     if not entries:
         return set()
     append = CopiedOutput(node, encode({"do": "append", "files": list(entries.values())}, data))
-    reply = decode_reply(peers.ask_holder((holder.host, holder.port), system.env.authority.signer, append, TIMEOUT_S))[
-        0
-    ]
+    answer = peers.ask_holder((holder.host, holder.port), system.env.authority.signer, append, TIMEOUT_S)
+    reply, _ = decode_reply(answer)
     return {index for index, is_stored in zip(entries, reply["stored"], strict=True) if not is_stored}
 
 
-def _result(copy: OutputCopy, changes: dict[str, dict[str, Any]], holder: Holder) -> Round:
+def _result(copy: OutputCopy, changes: dict[str, _Change], holder: Holder) -> Round:
     if not changes:  # The output is a device, was deleted, or is not open yet.
         if copy.ending:
             return Round(copy, replace(copy, is_done=True, problem="") if copy.holder == holder.name else None)
         return Round(copy, replace(copy, holder=holder.name, problem="", positions={}), INTERVAL_S)
-    positions = {stream: Position(*change["position"]) for stream, change in changes.items()}
-    has_more = any(change["has_more"] for change in changes.values())
+    positions = {stream: change.position for stream, change in changes.items()}
+    has_more = any(change.has_more for change in changes.values())
     is_done = copy.ending is not None and not has_more
     after = replace(copy, holder=holder.name, positions=positions, problem="", is_done=is_done)
     return Round(copy, after, 0 if has_more else INTERVAL_S)
