@@ -38,7 +38,7 @@ def check(program: str) -> handover.CheckResult:
         for child in pkgutil.walk_packages(getattr(module, "__path__", []), f"{module.__name__}."):
             importlib.import_module(child.name)
     is_missing = native.core is None and os.environ.get("FLURM_NATIVE") != "0"
-    warnings = (f"C extension: {native.native_status()}",) * is_missing
+    warnings = (f"C extension: {native.native_status()}",) if is_missing else ()
     return handover.CheckResult((OLDEST_LIVE_VERSION, NEWEST_VERSION), warnings)
 
 

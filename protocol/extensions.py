@@ -189,7 +189,9 @@ class Argument(NamedTuple):
     def format(self, request: object) -> str:
         """Return this part of a request's address."""
         value = getattr(request, self.field)
-        return f"/{self.pattern}" * bool(value) if self.kind is bool else f"/{value}"
+        if self.kind is bool:
+            return f"/{self.pattern}" if value else ""
+        return f"/{value}"
 
 
 class Extension(NamedTuple):
@@ -209,7 +211,7 @@ class Extension(NamedTuple):
     @property
     def address(self) -> str:
         """The address up to its arguments, including their slash."""
-        return PREFIX + self.name + "/" * bool(self.arguments)
+        return f"{PREFIX}{self.name}/" if self.arguments else PREFIX + self.name
 
 
 def _by_address(*rows: Extension) -> dict[str, Extension]:

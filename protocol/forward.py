@@ -88,7 +88,8 @@ def _legacy_branch_sizes(node_count: int, width: int) -> list[int]:
     base_size = width + 1
     if node_count <= width * base_size:
         full_branches, remainder = divmod(node_count, base_size)
-        return [base_size] * full_branches + [remainder] * (remainder > 0)
+        sizes = [base_size] * full_branches
+        return [*sizes, remainder] if remainder > 0 else sizes
     rounds, extra = divmod(node_count - width * base_size, width * width)
     return [base_size + rounds * width + min(max(extra - index * width, 0), width) for index in range(width)]
 

@@ -24,7 +24,8 @@ class DataRef(NamedTuple):
 
     def __str__(self) -> str:
         """Return the text that `parse_data_ref` reads."""
-        return f"{self.owner}/" * bool(self.owner) + self.name + f"@{self.number}" * bool(self.number)
+        name = f"{self.owner}/{self.name}" if self.owner else self.name
+        return f"{name}@{self.number}" if self.number else name
 
 
 class JobPath(NamedTuple):

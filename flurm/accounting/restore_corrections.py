@@ -116,7 +116,8 @@ def _job_corrections(
         if is_another_run and not keeps_each_run and key not in ends:
             continue
         if start is None or is_another_run:
-            yield from [_suspend_event(record, JobState.RUNNING, now_s)] * was_suspended
+            if was_suspended:
+                yield _suspend_event(record, JobState.RUNNING, now_s)
             yield Dbd.DBD_JOB_COMPLETE, _cancellation_record(record, now_s)
             continue
         if was_suspended != (start.job_state == JobState.SUSPENDED):

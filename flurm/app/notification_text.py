@@ -125,7 +125,8 @@ def _refer_to_why(job_id: int) -> str:
 
 
 def _shorten(text: str, limit: int) -> str:
-    return sanitize_text(text[:limit]) + "..." * (len(text) > limit)
+    shown = sanitize_text(text[:limit])
+    return f"{shown}..." if len(text) > limit else shown
 
 
 def _read_output(env: BaseEnvironment, job: Job, run: JobRun) -> tuple[tuple[str, ...], str]:

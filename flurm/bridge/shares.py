@@ -196,9 +196,8 @@ def share_info(request: wire.SharesRequest, context: Context) -> RpcResponse:
     view, warm = _ShareView(context), _warm_records(context)
     rows = view.visible_associations(request, PrivateData.USAGE)
     records = _share_records(view, rows) if warm is None else [warm[row.id] for row in rows]
-    return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse(
-        [*view.tres.values()] * bool(view.accounts.rows), records or None
-    )
+    tres_names: list[str | None] = [*view.tres.values()] if view.accounts.rows else []
+    return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse(tres_names, records or None)
 
 
 def _share_records(view: _ShareView, rows: list[Association]) -> list[wire.AssocSharesObject]:

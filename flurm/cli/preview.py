@@ -86,13 +86,14 @@ def _preview(config_path: Path | None, config: Config, period_s: int, change: Ca
         click.echo(f"No job has run since {since}, so there is nothing to compare. Nothing was changed.")
         return
     before, after = _replay("Current ", current, trace, current), _replay("Proposed", proposed, trace, current)
-    excluded = f", excluding {unstarted} that never started" * bool(unstarted)
+    excluded = f", excluding {unstarted} that never started" if unstarted else ""
     click.echo(f"Replayed {len(trace)} jobs since {since}{excluded}.\n")
     click.echo(format_table([*_summary_rows(before, after)]), nl=False)
     click.echo(f"\n\n{format_table([*_user_rows(trace, before, after)])}")
-    untracked = "GPUs (AccountingStorageTRES lacks gres/gpu), " * ("gres/gpu" not in tracked_tres(config))
+    lacks_gpus = before.gpus and "gres/gpu" not in tracked_tres(config)
+    untracked = "GPUs (AccountingStorageTRES lacks gres/gpu), " if lacks_gpus else ""
     echo_note(
-        f"\nNot modelled: {untracked * bool(before.gpus)}{NOT_MODELLED}. Jobs become eligible when they did, and run "
+        f"\nNot modelled: {untracked}{NOT_MODELLED}. Jobs become eligible when they did, and run "
         "for as long as they did."
     )
     click.echo("Nothing was changed.")

@@ -71,7 +71,8 @@ def show_each_cluster(
     status = 0
     for index, client in enumerate(clients):
         if header:
-            print("\n" * bool(index) + f"CLUSTER: {client.cluster}", flush=True)
+            gap = "\n" if index else ""
+            print(f"{gap}CLUSTER: {client.cluster}", flush=True)
         try:
             show(client)
         except CommandError as error:
@@ -134,7 +135,8 @@ def earliest_start_sibling(chosen: ControllerClient, job: JobDescription) -> Con
 def format_working_cluster(controller: ControllerClient) -> str:
     """Return the SLURM_WORKING_CLUSTER value that directs srun in an allocation to this cluster."""
     (host, port), version = controller.addresses[0], getattr(controller, "version", None) or OLDEST
-    return f"{controller.cluster}:{host}:{port}:{version:d}" + f":{SELECT_CONS_TRES}" * (version < Version.V23_11)
+    address = f"{controller.cluster}:{host}:{port}:{version:d}"
+    return f"{address}:{SELECT_CONS_TRES}" if version < Version.V23_11 else address
 
 
 def allocation_cluster(options: Options, local: ControllerFactory) -> ControllerClient:

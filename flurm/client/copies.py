@@ -73,7 +73,8 @@ def list_places(holders: Holders, node: str) -> list[str]:
     """Return the nodes that are up and may have a copy of one of a node's directories."""
     # A job that has moved to the holder of its copy has that one until it has made another.
     has_own = bool(holders.nodes and holders.is_origin_up)
-    return [holder.name for holder in holders.nodes if holder.is_up] + [node] * has_own
+    names = [holder.name for holder in holders.nodes if holder.is_up]
+    return [*names, node] if has_own else names
 
 
 def search_holders(holders: Holders, node: str, connect: Callable[[str], Exchange]) -> list[FoundCopy]:

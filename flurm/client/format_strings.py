@@ -73,7 +73,8 @@ class Column(NamedTuple):
 
     def _pattern(self, *, is_cut: bool) -> str:
         """Return the pattern that pads a value, and with `is_cut` truncates it, and appends the suffix."""
-        width = f"{'' if self.right else '-'}{self.width}{f'.{self.width}' * is_cut}" if self.width else ""
+        precision = f".{self.width}" if is_cut else ""
+        width = f"{'' if self.right else '-'}{self.width}{precision}" if self.width else ""
         return f"%{width}s{self.suffix.replace('%', '%%')}"
 
     def _cut(self, text: str) -> str:

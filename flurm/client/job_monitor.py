@@ -207,7 +207,8 @@ def show_output(
             if reason != last_reason and (has_reason or not follow):
                 is_stuck = follow and jobs.reason_name(job.state_reason) in _STUCK_REASONS
                 status_text = "will not start without intervention" if is_stuck else "is pending"
-                log(f"job {name} {status_text}" + f": {(last_reason := reason)}" * has_reason)
+                last_reason = reason
+                log(f"job {name} {status_text}: {reason}" if has_reason else f"job {name} {status_text}")
         try:
             for stream, chunk in reader.read_new(job, is_last=is_last):
                 sink: BinaryIO = getattr(sys, stream).buffer
@@ -283,7 +284,8 @@ def show_outputs(
     for job in silent:
         if jobs.is_pending(job):
             reason = _describe_reason(job)
-            log(f"job {jobs.format_job_id(job)} is pending" + f": {reason}" * (reason != "None"))
+            text = f"job {jobs.format_job_id(job)} is pending"
+            log(text if reason == "None" else f"{text}: {reason}")
         else:
             log(
                 f"job {jobs.format_job_id(job)} {_ENDED_WHILE_PENDING.get(jobs.base_state(job), 'ended')} while pending"

@@ -58,7 +58,8 @@ def _stream_json(name: str, shape: RecordCodec, records: Iterable[Any], context:
     objects = ("\n    {" + "".join(write_lines(record).values())[1:] + "\n    }" for record in records)
     yield _format_json(_HEAD, 0).removesuffix("\n}") + f',\n  "{name}": ['
     for index, batch in enumerate(batched(objects, _BATCH_SIZE)):
-        yield "," * bool(index) + ",".join(batch)
+        comma = "," if index else ""
+        yield comma + ",".join(batch)
     yield "\n  ]\n}"
 
 

@@ -24,5 +24,5 @@ def explain_unresumed(names: str, nodes: Iterable[NodeInfo | None]) -> str | Non
         return None
     reasons = "; ".join(dict.fromkeys(node.reason for node in left if node.reason))
     text = f"{hostlist.fold_sorted(node.name or '' for node in left)} cannot return to service yet"
-    others = ". The other nodes are in service" * (len(left) < len(selected))
+    others = ". The other nodes are in service" if len(left) < len(selected) else ""
     return f"{text}{f': {reasons[:500]}' if reasons else ''}{others}."

@@ -122,7 +122,8 @@ class _LoadedSpankHooks(SpankHooks):
             if dest in self._by_dest and not self._set_option(self._by_dest[dest], argument):
                 raise self._error(f"Invalid --{self._by_dest[dest].name} argument: {argument or NO_ARGUMENT}", 255)
         if not self._stack.call("init_post_opt"):
-            raise self._error("Plugin stack post-option processing failed" + "." * (self._command == "srun"))
+            period = "." if self._command == "srun" else ""
+            raise self._error("Plugin stack post-option processing failed" + period)
         sync_environ()
 
     def add_to_job(self, job: wire.JobDescription) -> None:

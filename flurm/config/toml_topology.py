@@ -37,7 +37,8 @@ def _ignored_sources(config: Config) -> list[str]:
     """Return the setting and the files that would define a topology under a slurm.conf."""
     paths = [Path(config.source).with_name(name) for name in (YAML_FILE, FILE)] if config.source else []
     has_plugin = (config.topology_plugin or "").endswith(("tree", "block"))
-    return ["TopologyPlugin"] * has_plugin + [str(path) for path in paths if os.access(path, os.F_OK)]
+    files = [str(path) for path in paths if os.access(path, os.F_OK)]
+    return ["TopologyPlugin", *files] if has_plugin else files
 
 
 def _find_invalid_references(file: TomlSource, config: Config, topologies: tuple[Topology, ...]) -> list[ConfigError]:

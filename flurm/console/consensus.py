@@ -128,12 +128,11 @@ class Consensus(ConsoleObject):
         """Report that `member` is the leader, and whether a key mismatch will make it step down."""
         voters = self._system.env.published.members.voters
         majority = majority_with_other_key(member, ConfigSync(self._system.env).key_fingerprints(voters), voters)
-        return f"{member} is the leader" + (
-            (
-                ", but will transfer leadership again because its authentication key differs from that of "
-                f"{', '.join(majority)}"
-            )
-            * bool(majority)
+        if not majority:
+            return f"{member} is the leader"
+        return (
+            f"{member} is the leader, but will transfer leadership again because its authentication key differs from "
+            f"that of {', '.join(majority)}"
         )
 
     def _run_change(self, change: Callable[[], str]) -> str:

@@ -86,7 +86,9 @@ def describe_plan(
 
 def list_unknown(is_start_unknown: bool, is_end_unknown: bool) -> tuple[str, ...]:
     """Return the value of `PlanRow.unknown`."""
-    return ("start", "end") if is_start_unknown else ("end",) * is_end_unknown
+    if is_start_unknown:
+        return "start", "end"
+    return ("end",) if is_end_unknown else ()
 
 
 def _format_timestamp(time_s: int) -> str:

@@ -83,7 +83,8 @@ def enforced_constraints(root: Path | None) -> tuple[str, ...]:
     if root is None:
         return ()
     has_memory = "memory" in (root / "cgroup.subtree_control").read_text().split()
-    return ("devices",) * device_filter.is_supported() + ("memory",) * has_memory
+    devices = ("devices",) if device_filter.is_supported() else ()
+    return (*devices, "memory") if has_memory else devices
 
 
 def job_cgroup(root: str, job_id: int) -> Cgroup:

@@ -18,7 +18,8 @@ from flurm.node.gres.conf import gres_conf_errors
 def node_config_grammars(config: Config) -> tuple[Grammar, ...]:
     """Return the grammars of the auxiliary files that nodes read under this configuration."""
     has_private_dirs = (config.namespace_type or config.job_container_type or "").endswith("tmpfs")
-    return GRES_CONF, CGROUP_CONF, OCI_CONF, *[JOB_CONTAINER_CONF] * has_private_dirs
+    files = GRES_CONF, CGROUP_CONF, OCI_CONF
+    return (*files, JOB_CONTAINER_CONF) if has_private_dirs else files
 
 
 def check_node_config_files(config: Config, flurmd_nodes: Collection[str]) -> None:

@@ -51,7 +51,8 @@ def bind_memory(request: MemBindSection, node: str, task_id: int, local_id: int)
     if binds and not (_set_policy(mask, request["prefers"]) if numa_by_cpu else mask == 1):
         raise ValueError(f"{node} has no memory at NUMA mask {mask:#x}, which --mem-bind selects")
     mode = f"{' PREFER ' if request['prefers'] else '='}{request['kind']}"
-    return f"mem-bind{mode} - {node}, task {task_id:2} {local_id:2} [{os.getpid()}]: mask {mask:#x}{' set' * binds}"
+    suffix = " set" if binds else ""
+    return f"mem-bind{mode} - {node}, task {task_id:2} {local_id:2} [{os.getpid()}]: mask {mask:#x}{suffix}"
 
 
 def _set_policy(mask: int, prefers: bool) -> bool:

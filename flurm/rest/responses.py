@@ -133,7 +133,7 @@ def stream_json(document: Iterable[Entry]) -> Iterator[bytes]:
         yield (b"," if index else b"{") + _encode_json(key) + b":"
         if isinstance(value, Iterator):
             yield b"["
-            yield from (b"," * bool(position) + _encode_json(chunk)[1:-1] for position, chunk in enumerate(value))
+            yield from ((b"," if position else b"") + _encode_json(chunk)[1:-1] for position, chunk in enumerate(value))
             yield b"]"
         else:
             yield _encode_json(value)

@@ -57,5 +57,6 @@ def _describe_shortages(cluster: Cluster, job: Job) -> str | None:
         + (f"{format_size(disk.free_bytes)} free)" if disk.free_bytes < disk.needed_bytes else "perhaps over a quota)")
         for node, disk in sorted(disks.items())[:MAX_DESCRIBED]
     ]
-    parts += [f"so do {len(disks) - MAX_DESCRIBED} more nodes"] * (len(disks) > MAX_DESCRIBED)
+    if len(disks) > MAX_DESCRIBED:
+        parts.append(f"so do {len(disks) - MAX_DESCRIBED} more nodes")
     return f"{', and '.join(parts)}; `flurm clean` lists what you can delete"

@@ -75,7 +75,7 @@ class PlacementWorld(RaftWorld):
         def is_offered(name: str) -> bool:
             return self._offers.get((leader.name, leader.incarnation, name), 0) > self.now
 
-        hosts = {name: placement.Host(name * is_offered(name), name in self.leaving) for name in self.members}
+        hosts = {name: placement.Host(name if is_offered(name) else "", name in self.leaving) for name in self.members}
         if (change := placement.next_change(server.status(), hosts, TIMEOUTS)) is not None:
             for name in (*change.voters, *change.learners):
                 self._offers.pop((leader.name, leader.incarnation, name), None)

@@ -73,4 +73,5 @@ def describe_reason(reason: str) -> str:
     if (nodes := reason.removeprefix(DISK_FULL_TEXT)) != reason:
         return f"waits for disk space on {nodes}"
     code, _, nodes = reason.partition(", UnavailableNodes:")
-    return _PHRASES.get(code, code) + f": {nodes}" * bool(nodes)
+    phrase = _PHRASES.get(code, code)
+    return f"{phrase}: {nodes}" if nodes else phrase

@@ -331,7 +331,8 @@ class ReleaseManager(ABC):
     def _complete(self, method: str, is_rollback: bool, timeout_s: float) -> str:
         details = self._finish_change(is_rollback, timeout_s)
         self.is_unconfirmed = False
-        return f"release {self.version} is running{' again' * is_rollback} ({method}){details}"
+        again = " again" if is_rollback else ""
+        return f"release {self.version} is running{again} ({method}){details}"
 
     def _await_health(self, timeout_s: float) -> str:
         """Return "" once the daemon has stayed healthy, or the first problem that it has after `timeout_s`."""

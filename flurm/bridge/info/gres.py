@@ -23,7 +23,8 @@ def format_node_gres(node: Node) -> str | None:
         power = min(5, ((count & -count).bit_length() - 1) // 10) if count else 0
         amount = f"{count >> 10 * power}{' KMGTP'[power]}".strip()
         affinity = f"(S:{format_tasks(sockets)})" if sockets else ""
-        entries.append(f"{label}{':no_consume' * (not group[0].is_consumed)}:{amount}{affinity}")
+        no_consume = "" if group[0].is_consumed else ":no_consume"
+        entries.append(f"{label}{no_consume}:{amount}{affinity}")
     return ",".join(entries) or node.gres
 
 

@@ -98,7 +98,7 @@ def credentials(config_path: Path | None, as_json: bool, user: str | None, every
         {
             "id": item.id,
             "user": item.user,
-            "computer": "(unused code)" if item.is_code else item.label + " (this one)" * (item.id == own_id),
+            "computer": "(unused code)" if item.is_code else item.label + (" (this one)" if item.id == own_id else ""),
             "created": time.strftime("%Y-%m-%d %H:%M", time.localtime(item.created_s)),
             "expires": time.strftime("%Y-%m-%d %H:%M", time.localtime(item.expires_s)),
         }

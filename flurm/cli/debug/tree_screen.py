@@ -33,15 +33,17 @@ def render_screen(roots: list[Row], width: int, height: int) -> list[str]:
         collapsed.add(id(row))
     name_width = max(min(width - len(_HEADING) - 1, _MAX_NAME_WIDTH), 8)
     has_room = width - name_width - len(_HEADING) > _MIN_DESCRIPTION_WIDTH
-    lines = [f"{'PROCESS':{name_width}} {_HEADING}" + "  DESCRIPTION" * has_room]
+    heading = f"{_HEADING}  DESCRIPTION" if has_room else _HEADING
+    lines = [f"{'PROCESS':{name_width}} {heading}"]
     for prefix, row in _visible_rows(roots, collapsed):
         members = list(_walk(row)) if id(row) in collapsed else [row]
-        suffix = (f" +{len(members) - 1}" if members[1:] else "") + (f" {row['status']}" * (row["status"] != "running"))
+        suffix = f" +{len(members) - 1}" if members[1:] else ""
+        if row["status"] != "running":
+            suffix += f" {row['status']}"
         name, max_length = prefix + (row["name"] or row["id"]), max(name_width - len(suffix), 1)
-        lines.append(
-            f"{(name if len(name) <= max_length else name[: max_length - 1] + '…') + suffix:{name_width}} "
-            f"{_format_totals(members)}" + f"  {row.get('description', '')}".rstrip() * has_room
-        )
+        shortened = name if len(name) <= max_length else name[: max_length - 1] + "…"
+        description = f"  {row.get('description', '')}".rstrip() if has_room else ""
+        lines.append(f"{shortened + suffix:{name_width}} {_format_totals(members)}{description}")
     return [line[:width] for line in lines[:height]]
 
 

@@ -46,7 +46,8 @@ def run_replay(path: Path, config_path: Path | None, shares_text: str) -> None:
         raise click.ClickException(str(error)) from error
     shares, policies = _parse_shares(shares_text, trace), load_policies(config)
     site = _find_site(config, config_path)
-    click.echo(f"workload     {len(trace)} jobs" + f", excluding {skipped} with no run time" * bool(skipped))
+    excluded = f", excluding {skipped} with no run time" if skipped else ""
+    click.echo(f"workload     {len(trace)} jobs{excluded}")
     with progress_bar("Replaying", len(trace)) as on_progress:
         result = replay_workload(site, trace, policies, shares=shares, on_progress=on_progress)
     for line in metrics.format_report(result):

@@ -161,11 +161,13 @@ def _without_inputs(found: list[Found], dependents: dict[str, str], fail: Callab
 
 def _format_row(item: Found) -> dict[str, object]:
     directory, end_s = item.directory, item.directory.ended_s
+    at_least = "at least " if directory.is_partial else ""
+    copy_mark = " (copy)" if directory.is_copy else ""
     return {
         "job": item.job,
-        "size": "at least " * directory.is_partial + format_size(directory.size),
+        "size": at_least + format_size(directory.size),
         "ended": "not yet" if end_s is None else time.strftime("%Y-%m-%d", time.localtime(end_s)),
-        "nodes": hostlist.fold_sorted(item.nodes) + " (copy)" * directory.is_copy,
+        "nodes": hostlist.fold_sorted(item.nodes) + copy_mark,
         "directory": directory.name,
     }
 

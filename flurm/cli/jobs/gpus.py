@@ -81,7 +81,8 @@ def _print_gpus(gpus: list[GpuInfo], *, as_json: bool, watch: bool) -> None:
         return
     if watch:
         click.clear()
-    click.echo(format_gpus(gpus, int(time.time())) + "\n" * (watch and not sys.stdout.isatty()))
+    separator = "\n" if watch and not sys.stdout.isatty() else ""
+    click.echo(format_gpus(gpus, int(time.time())) + separator)
 
 
 def format_gpus(gpus: list[GpuInfo], now_s: int) -> str:

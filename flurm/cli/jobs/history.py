@@ -88,7 +88,9 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
     elif entries:
         click.echo(format_table([_format_row(entry) for entry in entries[omitted:]]))
     else:
-        click.echo(f"No {'failed ' * failed}jobs in the last {f'{days} days' if days > 1 else 'day'}.")
+        kind = "failed jobs" if failed else "jobs"
+        period = f"{days} days" if days > 1 else "day"
+        click.echo(f"No {kind} in the last {period}.")
 
 
 def fetch_entries(session: AccountingClient, uid: int, since_s: int, selection: Selection, now_s: int) -> list[Entry]:

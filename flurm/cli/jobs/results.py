@@ -51,4 +51,5 @@ def command(config_path: Path | None, as_json: bool, as_csv: bool, sort: str, re
 def _format_table(table: ResultTable) -> str:
     rows: list[list[Value]] = [[name.upper() for name in table.columns], *map(table.cells, table.tasks)]
     has_notes = any(row.note for row in table.tasks)
-    return align_columns([[*map(format_value, row[:-1]), *[sanitize_text(str(row[-1]))] * has_notes] for row in rows])
+    cells = [[*map(format_value, row[:-1]), sanitize_text(str(row[-1]))] for row in rows]
+    return align_columns(cells if has_notes else [row[:-1] for row in cells])

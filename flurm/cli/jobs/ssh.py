@@ -53,4 +53,5 @@ def command(config_path: Path | None, tty: bool, stdio: bool, job: str, words: t
     host = f"{record.job_id}.{openssh.DOMAIN}"
     arguments = [f"-o{name}={value}" for name, value in (options | {"HostName": host}).items()]
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    os.execv(ssh, [ssh, *arguments, *(["-t"] * tty), "--", host, *words[words[:1] == ("--",) :]])  # noqa: S606
+    tty_options = ["-t"] if tty else []
+    os.execv(ssh, [ssh, *arguments, *tty_options, "--", host, *words[words[:1] == ("--",) :]])  # noqa: S606

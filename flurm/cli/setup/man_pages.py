@@ -95,7 +95,9 @@ def _render_paragraphs(text: str) -> Iterator[str]:
     """Yield help text as roff, keeping line breaks in paragraphs with click's no-wrap marker."""
     for number, paragraph in enumerate(re.split(r"\n\s*\n", text)):
         lines = [_escape_roff(line) for line in paragraph.splitlines() if line.strip("\b ")]
-        yield from [".PP"] * bool(number) + ([".nf", *lines, ".fi"] if paragraph.startswith("\b") else lines)
+        if number:
+            yield ".PP"
+        yield from [".nf", *lines, ".fi"] if paragraph.startswith("\b") else lines
 
 
 def _escape_roff(text: str) -> str:

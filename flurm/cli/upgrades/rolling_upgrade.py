@@ -149,7 +149,7 @@ class RollingUpgrade:
         except MemberError as error:
             raise RollingUpgradeError(self._abort(action, str(error))) from error
         except KeyboardInterrupt:
-            rollback_hint = ", or roll back with `flurm upgrade --cluster --rollback`" * (action in UNDO_ACTIONS)
+            rollback_hint = ", or roll back with `flurm upgrade --cluster --rollback`" if action in UNDO_ACTIONS else ""
             self._report(
                 "interrupted: the controllers may run different releases now; see `flurm cluster status`. Repeat the "
                 f"command{rollback_hint}"

@@ -98,7 +98,8 @@ def print_table(columns: Sequence[Column], rows: Iterable[Any], options: Mapping
         """Print one table line. A cell that is cut to its column's width ends in `overflow_mark`."""
         texts = [item if isinstance(item, _FloatText) else "" if item is None else escape(str(item)) for item in cells]
         if is_parsable:
-            print(delimiter.join(texts) + delimiter * ("parsable2" not in options))
+            ending = "" if "parsable2" in options else delimiter
+            print(delimiter.join(texts) + ending)
         else:
             print(
                 "".join(_fit_cell(text, item.width, overflow_mark) for text, item in zip(texts, columns, strict=True))

@@ -108,7 +108,9 @@ def _list_requests(item: _Download) -> Iterator[tuple[str, NodeRequest]]:
 
 
 def _wanted_of(ahead: ReadAhead, item: _Download) -> Wanted | None:
-    directory, sources = item.directory, [item.source, *[Source("", MARKER_NAME)] * item.is_repeated]
+    directory, sources = item.directory, [item.source]
+    if item.is_repeated:
+        sources.append(Source("", MARKER_NAME))
     node = directory.ends[0].node
     return Wanted(node, directory.root, sources) if directory.has_snapshot and ahead.is_off(node) else None
 

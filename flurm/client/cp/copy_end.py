@@ -37,7 +37,7 @@ class CopyEnd:
     def describe(self) -> str:
         """Say where the copy is and how old."""
         head = self._copy.head
-        of = f" of run {head.labels['run'] + 1} on {head.labels['node']}" * (head.labels["node"] != self.node)
+        of = f" of run {head.labels['run'] + 1} on {head.labels['node']}" if head.labels["node"] != self.node else ""
         state = "when the job had stopped" if head.labels.get("is_final") else "while the job was running"
         return f"the copy{of} on {self._copy.holder}, made {describe_age(head.updated_s)} {state}"
 

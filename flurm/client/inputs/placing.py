@@ -126,7 +126,8 @@ class Inputs:
         return destination
 
     def _notify(self, text: str) -> None:
-        self.notices += [text] * (len(self.notices) < MAX_NOTICES)
+        if len(self.notices) < MAX_NOTICES:
+            self.notices.append(text)
 
 
 def _remove(path: Path) -> None:

@@ -65,7 +65,9 @@ def _check_gpu_part(options: Options) -> None:
     """Raise CommandError if a part of a GPU is combined with an option that counts whole ones."""
     counts = [name for name in _EXPORTED_OPTIONS if options.get(name)]
     parts = [name for name in counts if any("milligpu" in with_gpu_part(e) for e in (options[name] or "").split(","))]
-    if not (parts := parts + ["gpu_mem"] * bool(options.get("gpu_mem"))):
+    if options.get("gpu_mem"):
+        parts = [*parts, "gpu_mem"]
+    if not parts:
         return
     if parts[0] not in ("gpus", "gpu_mem"):
         raise CommandError("sbatch: error: only --gpus takes a part of a GPU, which the job gets on each of its nodes")

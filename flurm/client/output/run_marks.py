@@ -22,7 +22,7 @@ def describe_run_start(part: Part) -> str:
     text = f"run {part.run + 1} on {part.host}"
     if (previous := next((run for run in part.job.runs if run.number == part.run - 1), None)) is None:
         return text
-    verb = "was " * (previous.cause in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED))
+    verb = "was " if previous.cause in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED) else ""
     return (
         f"{text} (run {part.run} {verb}{describe_cause(previous.cause, previous.exit_status, previous.failed_nodes)})"
     )
@@ -53,7 +53,8 @@ def insert_marks(data: bytes, offset: int, latest: Part) -> bytes:
     marked = b""
     for piece in split_at_marks(data, offset, marks):
         if isinstance(piece, Mark):
-            piece = b"\n" * (marked[-1:] not in b"\n") + f"--- {piece.text} ---\n".encode()
+            line_end = b"\n" if marked[-1:] not in b"\n" else b""
+            piece = line_end + f"--- {piece.text} ---\n".encode()
         marked += piece
     return marked
 

@@ -123,4 +123,5 @@ def _read_last_bytes(file: OutputFile, start: int, end: int | None) -> bytes:
 
 
 def _format_line(line: str) -> str:
-    return sanitize_text(line[:MAX_LINE_CHARS], multiline="\n" not in line) + "..." * (len(line) > MAX_LINE_CHARS)
+    shown = sanitize_text(line[:MAX_LINE_CHARS], multiline="\n" not in line)
+    return f"{shown}..." if len(line) > MAX_LINE_CHARS else shown

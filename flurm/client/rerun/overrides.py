@@ -88,7 +88,7 @@ def _earlier_counts(job: JobDescription, options: Mapping[str, str | None]) -> d
     """Return the options that stand for a job's counts of nodes, tasks and CPUs, from which the rest are derived."""
     counts: dict[str, str | None] = {}
     if job.min_nodes not in (1, NO_VAL) or job.max_nodes != NO_VAL:
-        counts["nodes"] = str(job.min_nodes) + f"-{job.max_nodes}" * (job.max_nodes != NO_VAL)
+        counts["nodes"] = str(job.min_nodes) if job.max_nodes == NO_VAL else f"{job.min_nodes}-{job.max_nodes}"
     if job.ntasks_per_node != NO_VAL16:
         counts["ntasks_per_node"] = str(job.ntasks_per_node)
     elif job.bitflags & JobFlag.NTASKS_SET and "ntasks_per_node" not in options:

@@ -106,7 +106,11 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
     if options.keys() & {"batch_script", "env_vars"} and not options.get("jobs"):
         raise CommandError("sacct: fatal: --batch-script and --env-vars require a job list (-j)")
     with open_accounting("sacct", controller()) as client:
-        formats = [options.get("format"), _BRIEF_FORMAT * ("brief" in options), LONG_FORMAT * ("long" in options)]
+        formats = [options.get("format")]
+        if "brief" in options:
+            formats.append(_BRIEF_FORMAT)
+        if "long" in options:
+            formats.append(LONG_FORMAT)
         format_spec = ",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _DEFAULT_FORMAT)
         columns = table.select_columns(format_spec, COLUMNS, NEWER_COLUMNS)
         unit = parse_display_unit(options.get("units"), converts="noconvert" not in options)
@@ -124,7 +128,11 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         if options.keys() & {"batch_script", "env_vars"}:
             _print_job_texts(jobs, is_script="batch_script" in options, no_header="noheader" in options)
         else:
-            rows = (SacctRow(job, step, client, unit) for job in jobs for step in [None] * job.show_full + job.steps)
+            rows = (
+                SacctRow(job, step, client, unit)
+                for job in jobs
+                for step in ([None, *job.steps] if job.show_full else job.steps)
+            )
             table.print_table(columns, rows, options)
     return 0
 
@@ -200,10 +208,11 @@ def _build_job_filter(options: dict[str, str | None], client: AccountingClient) 
         if "whole_hetjob" in options
         else 0
     )
+    no_constraints = ("",) if "constraints" in options else ()
     return wire.DbJobCond(
         acct_list=split_commas(options.get("accounts")),
         cluster_list=None if "allclusters" in options or {"all", "-1"} & {*cluster_names} else cluster_names,
-        constraint_list=split_commas(options.get("constraints")) or [""] * ("constraints" in options),
+        constraint_list=[*(split_commas(options.get("constraints")) or no_constraints)],
         flags=sum(bit for name, bit in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC | hetjob_flag,
         db_flags=sum({_parse_job_flag(item) for item in split_commas(options.get("flags"))}) or DbJobFlag.NOTSET,
         jobname_list=split_commas(options.get("name")),

@@ -208,7 +208,8 @@ def _modify(command: ParsedCommand) -> str:
         )
         subject = "cluster defaults for" if command.kind == "cluster" else command.kind
         output += _format_response(f"Modified {subject} associations", changed)
-    return _format_cluster_limits(command) * (command.kind == "cluster") + _require_change(output, "modified")
+    limits = _format_cluster_limits(command) if command.kind == "cluster" else ""
+    return limits + _require_change(output, "modified")
 
 
 def _check_defaults(users: list[Any], command: ParsedCommand) -> None:

@@ -181,9 +181,16 @@ MEMBERS = FieldType(
 FED_STATE = FieldType(
     lambda text, _: match_keyword(text, STATES, "federation state"), lambda state, _: format_federation_state(state)
 )
+
+
+def _format_class(number: int) -> str:
+    name = ClusterClass(number % _CLASSIFIED).name.title()
+    return f"*{name}" if number >= _CLASSIFIED else name
+
+
 CLASS = FieldType(
     lambda text, _: match_keyword(text.strip("*"), _CLASSES, "classification") | _CLASSIFIED * ("*" in text),
-    lambda number, _: "*" * (number >= _CLASSIFIED) + ClusterClass(number % _CLASSIFIED).name.title() if number else "",
+    lambda number, _: _format_class(number) if number else "",
 )
 QOS_FLAGS = FieldType(_parse_qos_flags, _format_qos_flags)
 PREEMPT_LIST = FieldType(_parse_qos_list, _format_preempt_list)

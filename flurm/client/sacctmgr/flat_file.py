@@ -170,7 +170,8 @@ def parse_entry(line: DumpLine, client: AccountingClient) -> DumpEntry:
         case "User":
             assoc.acct, assoc.user = line.parent, line.name
     entity_fields = FIELDS_BY_TITLE[line.title]
-    assoc_fields = (*LIMIT_FIELDS, *v.SINGLE_TRES_FIELDS, *[_PARTITION] * (line.title == "User")) if assoc.acct else ()
+    partition_fields = [_PARTITION] if line.title == "User" else []
+    assoc_fields = (*LIMIT_FIELDS, *v.SINGLE_TRES_FIELDS, *partition_fields) if assoc.acct else ()
     by_keyword = {keyword: candidate for candidate in (*entity_fields, *assoc_fields) for keyword in candidate.keywords}
     with errors_at_line(line.number):
         for key, sign, text in line.pairs:

@@ -103,7 +103,8 @@ class ParsedCommand:
         self.has_where = "where" in map(str.lower, args[1:])
         list_filters = f"format {self.entity.filters} {_LIST_FILTERS.get(self.kind, '')}"
         self._filter_names = (list_filters if verb == "list" else self.entity.filters).split()
-        self._filter_names += ["wckeys"] * ((verb, self.kind) == ("add", "user"))
+        if (verb, self.kind) == ("add", "user"):
+            self._filter_names.append("wckeys")
         self._is_modify = verb == "modify"
         in_set_clause = False
         for arg in args[1:]:
@@ -127,7 +128,9 @@ class ParsedCommand:
 
     def _match_switch(self, arg: str) -> str | None:
         """Return the full name of the list switch that `arg` abbreviates, or None."""
-        switches = _LIST_SWITCHES + " tree" * (self.kind in ("account", "association", "federation"))
+        switches = _LIST_SWITCHES
+        if self.kind in ("account", "association", "federation"):
+            switches += " tree"
         return next((switch.full for switch in parse_keywords(switches) if switch.matches(arg)), None)
 
     def _parse_pair(self, key: str, raw: str, *, allow_filters: bool, allow_values: bool) -> None:
@@ -157,7 +160,8 @@ class ParsedCommand:
         entity, keywords = self.entity, dict[str, Any]()
         if allow_filters:
             keywords = {"names": entity.name_filter} | {item: item for item in self._filter_names}
-        for item in (*entity.fields, *v.ASSOCIATION_FIELDS * entity.has_associations) if allow_values else ():
+        fields = (*entity.fields, *v.ASSOCIATION_FIELDS) if entity.has_associations else entity.fields
+        for item in fields if allow_values else ():
             keywords = {
                 keyword: meaning
                 for keyword, meaning in keywords.items()

@@ -58,9 +58,8 @@ def show(args: list[str], client: AccountingClient, options: Mapping[str, str | 
     cond, _ = _parse_args("list", rest, client)
     cond.with_clusters = int(any(map(_WITH_CLUSTERS.matches, args)) or bool(cond.cluster_list))
     cond.with_deleted = int(any(map(_WITH_DELETED.matches, args)))
-    format_spec = (
-        ",".join(filter(None, cond.format_list or ())) or _DEFAULT_FORMAT + ",cluster,allowed" * cond.with_clusters
-    )
+    cluster_columns = ",cluster,allowed" if cond.with_clusters else ""
+    format_spec = ",".join(filter(None, cond.format_list or ())) or _DEFAULT_FORMAT + cluster_columns
     columns = table.select_columns(
         format_spec, _COLUMNS, allocated="%Allocated", allowed="%Allowed", description="Descr"
     )

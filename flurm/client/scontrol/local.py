@@ -166,7 +166,8 @@ def show_daemons(controller: ControllerClient) -> int:
     """Print the daemons that are configured to run on this host and return the exit status."""
     is_controller = any(name.partition(".")[0] in (_short_hostname(), "localhost") for name in controller.names)
     is_node = bool(find_local_nodes(controller.config.nodes, _short_hostname()))
-    print(*["slurmctld"] * is_controller, *["slurmd"] * is_node)
+    daemons = {"slurmctld": is_controller, "slurmd": is_node}
+    print(*(name for name, runs_here in daemons.items() if runs_here))
     return 0
 
 

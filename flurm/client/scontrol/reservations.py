@@ -222,7 +222,9 @@ def print_reservation_table(controller: ControllerClient, *, header: bool) -> No
     ]
     heading = ("RESV_NAME", "STATE", "START_TIME", "END_TIME", "DURATION", "NODELIST")
     width = max(len(row[0]) for row in (heading, *rows))
-    for name, state, start, end, duration, nodes in [heading] * bool(header and rows) + rows:
+    if header and rows:
+        rows = [heading, *rows]
+    for name, state, start, end, duration, nodes in rows:
         print(f"{name:{width}}  {state:>8}  {start:>19}  {end:>19}  {duration:>11}  {nodes}")
     if not rows:
         print(_NO_RESERVATIONS_MESSAGE)

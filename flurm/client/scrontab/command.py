@@ -89,7 +89,7 @@ def _fetch_crontab(user: pwd.struct_passwd, controller: ControllerClient) -> str
     ]
     lines = enumerate((response.crontab or "").removesuffix("\n").split("\n"), 1)
     return "".join(
-        f"{'#DISABLED: ' * any(line_range[0] <= n <= line_range[-1] for line_range in disabled)}{line}\n"
+        f"#DISABLED: {line}\n" if any(span[0] <= n <= span[-1] for span in disabled) else f"{line}\n"
         for n, line in lines
     )
 

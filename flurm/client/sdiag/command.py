@@ -112,7 +112,8 @@ def _backfill_lines(stats: StatsResponse) -> Iterator[str]:
         """Return a line with the mean per backfill cycle, or no line if no cycle has run."""
         return [f"\t{title}: {total // stats.bf_cycle_counter}"] if stats.bf_cycle_counter else []
 
-    yield "Backfilling stats" + " (WARNING: data obtained in the middle of backfilling execution.)" * stats.bf_active
+    warning = " (WARNING: data obtained in the middle of backfilling execution.)" if stats.bf_active else ""
+    yield "Backfilling stats" + warning
     yield f"\tTotal backfilled jobs (since last slurm start): {stats.bf_backfilled_jobs}"
     yield f"\tTotal backfilled jobs (since last stats cycle start): {stats.bf_last_backfilled_jobs}"
     yield f"\tTotal backfilled heterogeneous job components: {stats.bf_backfilled_het_jobs}"

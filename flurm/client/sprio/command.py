@@ -161,9 +161,8 @@ def _choose_format(options: Mapping[str, str | None], weights: dict[str, Any]) -
     factor_columns = "".join(
         f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight
     )
-    default = (
-        _LONG_FORMAT if "long" in options else f"%.15i %9r{' %.8u' * ('user' in options)} %.10Y %.10S{factor_columns}"
-    )
+    user_column = " %.8u" if "user" in options else ""
+    default = _LONG_FORMAT if "long" in options else f"%.15i %9r{user_column} %.10Y %.10S{factor_columns}"
     if "norm" in options:  # The site factor and nice have no normalized value.
         default = re.sub(r" %\.\d+[SN]", "", default).translate(str.maketrans("YABFJPQT", "yabfjpqt"))
         default = re.sub(r"%\.(\d+[yabfjpqt])", r"%\1", default)

@@ -90,7 +90,7 @@ def _job_report_builder(
         """Fetch the jobs and build the table, with the name columns followed by one per job size range."""
         report = job_sizes.JobSizeReport(query, by_account=by_account, by_wckey=by_wckey)
         names = [table.Column(*spec, itemgetter(spec[0])) for spec in (("Cluster", 9), (title, width))]
-        notes = [f"TRES type is {query.client.tres[query.tres_ids[0]]}"] * query.has_explicit_tres
+        notes = [f"TRES type is {query.client.tres[query.tres_ids[0]]}"] if query.has_explicit_tres else []
         counts_jobs = "printjobcount" in query.params
         notes += ["Units are in number of jobs ran" if counts_jobs else f"Time reported in {query.unit.title('')}"]
         return ReportTable(
@@ -175,7 +175,7 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         title, report = spec.title.format(query.get_count("topcount", 10)), spec.build(query)
     if "noheader" not in options:
         span = f"{formatting.format_time(query.start_s)} - {formatting.format_time(query.end_s - 1)}"
-        length = f" ({query.end_s - query.start_s} secs)" * spec.shows_duration
+        length = f" ({query.end_s - query.start_s} secs)" if spec.shows_duration else ""
         print(_RULE, f"{title} {span}{length}", *report.notes, _RULE, sep="\n")
     table.print_table(report.columns, report.rows, options)
     return 0

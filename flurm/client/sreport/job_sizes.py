@@ -45,7 +45,10 @@ class JobSizeReport:
         for job in jobs:
             bucket = bisect_right(self._lower_bounds, _allocated_amount(job, CPU)) - 1
             for account in accounts_of(job):
-                name = ":".join([account] * by_account + [job.wckey or ""] * by_wckey)
+                parts = [account] if by_account else []
+                if by_wckey:
+                    parts.append(job.wckey or "")
+                name = ":".join(parts)
                 seconds = job.elapsed * _allocated_amount(job, query.tres_ids[0])
                 self._sums[job.cluster or "", name][bucket] += 1 if self._counts_jobs else seconds
 
@@ -120,7 +123,8 @@ class JobSizeReport:
             """Return the accounts above the job's association under which the report counts the job."""
             accounts, assoc = [], assocs.get((job.cluster, job.associd))
             while assoc is not None:
-                accounts += [assoc.acct] * (not assoc.user and getattr(assoc, match_field) in selected_accounts)
+                if not assoc.user and getattr(assoc, match_field) in selected_accounts:
+                    accounts.append(assoc.acct)
                 assoc = assocs.get((job.cluster, assoc.parent_id))
             return accounts
 

@@ -32,16 +32,20 @@ class DisplayUnit(NamedTuple):
 
     def title(self, resource: str) -> str:
         """Return the unit's heading, such as `CPU Hours/Percentage of Total`."""
-        return "/".join(
-            [f"{resource} {self.name}".lstrip()] * bool(self.name) + ["Percentage of Total"] * self.shows_percent
-        )
+        parts = [f"{resource} {self.name}".lstrip()] if self.name else []
+        if self.shows_percent:
+            parts.append("Percentage of Total")
+        return "/".join(parts)
 
     def format(self, amount: UsageAmount) -> str:
         """Format an amount in this unit, such as `431(25.66%)`."""
         if amount.is_count:
             return str(amount.seconds)
         percent = f"{100 * amount.seconds / (sum(amount.totals.values()) or 1):.2f}%"
-        return self._format_number(amount) + f"({percent})" * self.shows_percent if self.name else percent
+        if not self.name:
+            return percent
+        number = self._format_number(amount)
+        return f"{number}({percent})" if self.shows_percent else number
 
     def column_width(self, amounts: Iterable[UsageAmount], min_width: int) -> int:
         """Return the column width needed for these amounts."""

@@ -63,7 +63,7 @@ class UsageReports:
             query.get_list("accounts") or [], user_list=query.get_list("users"), flags=flags,
             with_sub_accts=int(with_subaccounts), **query.usage_filter,
         )  # fmt: skip
-        indent = " " * ("tree" in query.params)
+        indent = " " if "tree" in query.params else ""
         rows = [
             {"Account": f"{indent * depth}{record.acct}", **self._usage_cells(record, tres_id)}
             for depth, record in walk_tree(self._client.fetch_items(Dbd.DBD_GET_ASSOCS, cond))

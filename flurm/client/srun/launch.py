@@ -170,7 +170,8 @@ def tres_bind(job: wire.JobDescription, options: Options, version: int) -> str |
     letters = options.get("accel_bind") or ""
     for letter, name in (("g", "gpu"), ("n", "nic")):
         if letter in letters and not any(item.startswith(f"{name}:") for item in items):
-            items.append(f"{name}:{'verbose,' * ('v' in letters)}closest")
+            verbose = "verbose," if "v" in letters else ""
+            items.append(f"{name}:{verbose}closest")
     return "+".join(f"gres/{item}" if version >= Version.V23_11 else item for item in items) or None
 
 

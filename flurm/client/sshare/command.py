@@ -115,7 +115,8 @@ def _show(options: dict[str, str | None], controller: ControllerClient) -> int:
         query = {"users": users, "accounts": options.get("accounts")}
         return StructuredPrinter("sshare", options, controller).print_resource("shares", query)
     share_fields = _LONG_FORMAT if "long" in options else _DEFAULT_FORMAT
-    default_format = f"account,user,{'partition,' * ('partition' in options)}{share_fields}"
+    partition_field = "partition," if "partition" in options else ""
+    default_format = f"account,user,{partition_field}{share_fields}"
     try:
         request = SharesRequest(split_commas(options.get("accounts")) or None, users)
         response = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request)

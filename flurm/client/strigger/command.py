@@ -82,7 +82,8 @@ def run(argv: list[str], controller: Callable[[], ControllerClient]) -> int:
         handler(request, options, cluster_selection.single_cluster("strigger", options, controller))
     except RpcError as error:
         if "quiet" not in options or error.is_transient or mode != "clear":
-            raise CommandError(f"slurm_{mode}_trigger{'s' * (mode == 'get')}: {error}") from error
+            function = "slurm_get_triggers" if mode == "get" else f"slurm_{mode}_trigger"
+            raise CommandError(f"{function}: {error}") from error
     return 0
 
 

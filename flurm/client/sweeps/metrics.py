@@ -142,7 +142,7 @@ class _NodeReader:
             return Metrics({}, f"{off}; {error}")
         metrics = _explain(file.error) if file.error else parse_metrics(file.data)
         is_final = copies[0].head.labels.get("is_final")
-        note = f"{off}, so this is {end.describe()}" * (not is_final)
+        note = "" if is_final else f"{off}, so this is {end.describe()}"
         return metrics._replace(note="; ".join(filter(None, (metrics.note, note))))
 
     def _read_from_node(self) -> None:

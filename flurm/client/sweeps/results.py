@@ -99,10 +99,9 @@ def build_table(records: Iterable[wire.JobInfo], sweep: Sweep | None, metrics: M
         state = state_names.format_job_state(jobs.base_state(job))
         rows.append(TaskResult(name, state, parameters, *metrics.get(job.job_id, Metrics({}))))
     names = list(dict.fromkeys(name for row in rows for name in row.metrics))
-    notes = [f"only the first {MAX_VALUES} metrics are shown"] * (len(names) > MAX_VALUES)
-    notes += ["the job's script is no longer stored or cannot be reached, so its parameters are unknown"] * (
-        sweep is None
-    )
+    notes = [f"only the first {MAX_VALUES} metrics are shown"] if len(names) > MAX_VALUES else []
+    if sweep is None:
+        notes.append("the job's script is no longer stored or cannot be reached, so its parameters are unknown")
     return ResultTable(sweep.names if sweep else [], names[:MAX_VALUES], rows, notes)
 
 

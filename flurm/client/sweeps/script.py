@@ -111,7 +111,9 @@ def _refer_to_variables(line: str) -> str:
         if token[1]:
             # Unlike "$NAME", this form is also one word inside double quotes.
             expansion = f'${{FLURM_SWEEP_{token[1]}+"$FLURM_SWEEP_{token[1]}"}}'
-            return f"'{expansion}'" if quote == "'" else "\\" * (token.start() == escaped_at) + expansion
+            if quote == "'":
+                return f"'{expansion}'"
+            return f"\\{expansion}" if token.start() == escaped_at else expansion
         if token.start() == escaped_at:
             return token[0]
         if token[0] == "\\":
@@ -157,7 +159,8 @@ def with_sweep_options(
     for option, value in options:
         if used := {*names_in([value or ""], sweep.names)} & {*sweep.names}:
             raise CommandError(f"{{{min(used)}}} is replaced only in the command, not in --{option.replace('_', '-')}")
-    added: ParsedOptions = [("array", f"1-{sweep.size}" + f"%{max_running}" * bool(max_running))]
+    throttle = f"%{max_running}" if max_running else ""
+    added: ParsedOptions = [("array", f"1-{sweep.size}{throttle}")]
     if controller.session is None and has_lab_defaults(controller.config) and not {"sync", "no_sync"} & given.keys():
         added += [("sync", None)] if batch_submit.can_sync_by_default(given.get("chdir"), warn) else []
     return [*options, *added]

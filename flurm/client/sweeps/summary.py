@@ -49,7 +49,8 @@ class TaskGroup(NamedTuple):
     def ranges(self) -> str:
         """The first task IDs, as in `1-3,7,...`."""
         ranges = format_tasks(self.tasks).split(",", MAX_RANGES)
-        return ",".join(ranges[:MAX_RANGES] + ["..."] * (len(ranges) > MAX_RANGES))
+        shown = ",".join(ranges[:MAX_RANGES])
+        return f"{shown},..." if len(ranges) > MAX_RANGES else shown
 
 
 class ArraySummary(NamedTuple):

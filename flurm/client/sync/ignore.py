@@ -36,9 +36,9 @@ class IgnoreFile:
     def ignores(self, path: str, is_directory: bool) -> bool | None:
         """Return whether an absolute path is ignored, or None if no pattern matches it."""
         path = path[self._prefix_length :]
-        if self._any.search(path + "/" * is_directory):
+        if self._any.search(f"{path}/" if is_directory else path):
             for regex, is_for_directories, is_ignored in reversed(self._patterns):
-                subject = path + "/" * (is_directory and is_for_directories)
+                subject = f"{path}/" if is_directory and is_for_directories else path
                 # pathspec also matches all that is below a directory, so `!src/` would bring back src/.env.
                 if any(not match.lastgroup or match.end() == len(subject) for match in regex.finditer(subject)):
                     return is_ignored

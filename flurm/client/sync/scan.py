@@ -147,7 +147,8 @@ def _add_entry(tree: Tree, path: str, entry: os.DirEntry[str]) -> None:
 
 
 def _check_limits(tree: Tree, limits: Limits, *, is_partial: bool) -> None:
-    at_least, size = "at least " * is_partial, sum(tree.sizes.values())
+    at_least = "at least " if is_partial else ""
+    size = sum(tree.sizes.values())
     if len(tree) > limits.max_files:
         counts = Counter(_top_directory(path) for path in (*tree.directories, *tree.sizes, *tree.links))
         problem = f"{at_least}{len(tree):,} files, and the limit is {limits.max_files:,} (sync_max_files)"

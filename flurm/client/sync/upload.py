@@ -98,7 +98,9 @@ def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log, left_out: C
         finally:
             progress.close()
     if links := sorted(snapshot.tree.outside_links):
-        listed = ", ".join(links[:MAX_LISTED]) + ", ..." * (len(links) > MAX_LISTED)
+        listed = ", ".join(links[:MAX_LISTED])
+        if len(links) > MAX_LISTED:
+            listed += ", ..."
         warn(f"--sync leaves out symbolic links that lead out of {root}: {listed}")
     count, size = len(snapshot.manifest.files), format_size(snapshot.manifest.size)
     log(f"synced {root}: {count:,} {inflect('file', count)}, {size}; uploaded {format_size(sent)}")

@@ -48,7 +48,9 @@ class _RefusedError(Exception):
 
 def listening_ports(config: Config, role: str) -> dict[str, int]:
     """Return the ports on which a host of this role must be reachable, by the name of their setting."""
-    keys = ("slurmctld_port", "raft_port", "join_port") * (role in WITH_CA_KEY) + ("slurmd_port",) * (role in WITH_NODE)
+    keys = ["slurmctld_port", "raft_port", "join_port"] if role in WITH_CA_KEY else []
+    if role in WITH_NODE:
+        keys.append("slurmd_port")
     return {key: getattr(config, key) for key in keys}
 
 

@@ -109,7 +109,8 @@ class CopyCleaner(NamedTuple):
                 return _NO_CONTROLLER
             for part in () if phase is JobPhase.ACTIVE else parts:
                 part.remove()
-            outcomes.append(Directory(name, 0, error="the job has not finished" * (phase is JobPhase.ACTIVE)))
+            refusal = "the job has not finished" if phase is JobPhase.ACTIVE else ""
+            outcomes.append(Directory(name, 0, error=refusal))
             if time.monotonic() > deadline_s:
                 break
         return Reply(outcomes)

@@ -259,11 +259,9 @@ def describe_controller_error(code: int | None) -> str:
         hint = "the node was deleted, is not configured, or would exceed MaxNodeCount"
         return f"the controller returned error {code}: no such node; {hint}"
     message = f"the controller returned error {code}: {errno_text(code or 0)}"
-    return (
-        message
-        + "; check that the node and the controller have synchronized clocks and the same authentication key"
-        * (code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
-    )
+    if code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+        message += "; check that the node and the controller have synchronized clocks and the same authentication key"
+    return message
 
 
 def return_code(response: rpc.RpcResponse) -> int | None:

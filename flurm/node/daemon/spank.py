@@ -26,8 +26,8 @@ def load_plugins(settings: FlurmdSettings, config: Config, slurmd_plugins: Slurm
     programs = msgspec.structs.replace(
         programs,
         spank=stack,
-        prolog=(SPANK_MARKER,) * ("job_prolog" in slurmd_plugins.hooks) + programs.prolog,
-        epilog=(SPANK_MARKER,) * ("job_epilog" in slurmd_plugins.hooks) + programs.epilog,
+        prolog=(SPANK_MARKER, *programs.prolog) if "job_prolog" in slurmd_plugins.hooks else programs.prolog,
+        epilog=(SPANK_MARKER, *programs.epilog) if "job_epilog" in slurmd_plugins.hooks else programs.epilog,
     )
     return msgspec.structs.replace(settings, programs=programs)
 

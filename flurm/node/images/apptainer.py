@@ -36,8 +36,9 @@ class Apptainer(Driver):
             _create_mount_points(root, mounts)
         else:
             (self.directory / "overlay").mkdir()
-        gpus = ["--nv"] * bool(self.section["nvidia_gpus"])
-        gpus += ["--rocm"] * (os.access("/dev/kfd", os.F_OK) and bool(self.section["device_files"]))
+        gpus = ["--nv"] if self.section["nvidia_gpus"] else []
+        if os.access("/dev/kfd", os.F_OK) and self.section["device_files"]:
+            gpus.append("--rocm")
         command = [
             self.section["program"], "--quiet", "exec", "--userns", "--cleanenv", "--no-mount=home,cwd,tmp", "--pwd=/",
             "--writable" if is_named else f"--overlay={self.directory / 'overlay'}", *gpus, *map(_mount_option, mounts),
@@ -71,5 +72,7 @@ def _create_mount_points(root: Path, mounts: list[Mount]) -> None:
 
 def _mount_option(mount: Mount) -> str:
     """Return the option for a mount, whose fields are quoted as in CSV."""
-    fields = ["type=bind", f"src={mount.source}", f"dst={mount.target}", *["ro"] * mount.is_read_only]
+    fields = ["type=bind", f"src={mount.source}", f"dst={mount.target}"]
+    if mount.is_read_only:
+        fields.append("ro")
     return "--mount=" + ",".join('"{}"'.format(field.replace('"', '""')) for field in fields)

@@ -196,5 +196,7 @@ class Podman(Driver):
 def _mount_option(mount: Mount) -> str:
     """Return the option for a mount. Paths cannot contain colons in one form, nor commas in the other."""
     if ":" in mount.source + mount.target:
-        return f"--mount=type=bind,src={mount.source},dst={mount.target}{',ro' * mount.is_read_only}"
-    return f"--volume={mount.source}:{mount.target}{':ro' * mount.is_read_only}"
+        mount_option = ",ro" if mount.is_read_only else ""
+        return f"--mount=type=bind,src={mount.source},dst={mount.target}{mount_option}"
+    volume_option = ":ro" if mount.is_read_only else ""
+    return f"--volume={mount.source}:{mount.target}{volume_option}"

@@ -201,14 +201,18 @@ def resolve_qos_id(data: Any, context: RequestContext) -> int:
     return qos_id
 
 
+def _sign_of(item: str) -> str:
+    return item[0] if item[0] in "+-" else ""
+
+
 def _read_qos_list(data: Any, context: RequestContext) -> list[str]:
     """Convert QOS names to ID strings, keeping any leading + or -."""
-    return [name[0] * (name[0] in "+-") + str(resolve_qos_id(name.lstrip("+-"), context)) for name in read_csv(data)]
+    return [_sign_of(name) + str(resolve_qos_id(name.lstrip("+-"), context)) for name in read_csv(data)]
 
 
 def _write_qos_list(ids: list[str] | None, context: RequestContext) -> list[str]:
     """Convert QOS ID strings to names, keeping any leading + or - and skipping unknown IDs."""
-    pairs = ((item[0] * (item[0] in "+-"), context.qos.get(abs(int(item)))) for item in ids or () if item)
+    pairs = ((_sign_of(item), context.qos.get(abs(int(item)))) for item in ids or () if item)
     return [sign + name for sign, name in pairs if name]
 
 

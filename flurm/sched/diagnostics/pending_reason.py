@@ -266,7 +266,7 @@ def _describe_dependencies(job: Job) -> str:
     """Describe a job's unsatisfied dependencies."""
     conditions = dependencies.format_dependencies(job.dependencies) or ""
     if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
-        rule = "; jobs with the same user and job name run one at a time" * (SINGLETON in conditions)
+        rule = "; jobs with the same user and job name run one at a time" if SINGLETON in conditions else ""
         return f"is waiting for its dependencies: {conditions}{rule}"
     return (
         f"has a dependency that can never be satisfied: {conditions}; cancel the job, or clear the dependency with "
@@ -415,7 +415,8 @@ def _describe_limit(cluster: Cluster, violation: LimitViolation, fits_smaller_no
     bound, name = violation.bound, tres_name_of(cluster.registry, violation.bound.tres)
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
-    limit = f"{bound.owner} has the limit {bound.limit.title}={name}{'=' * bool(name)}{bound.amount}{unit}"
+    amount = f"{name}={bound.amount}" if name else bound.amount
+    limit = f"{bound.owner} has the limit {bound.limit.title}={amount}{unit}"
     needed = f"{violation.requested:.0f}{unit}" + (f" ({name})" if name else "")
     if fits_smaller_nodes:
         return f"is waiting for smaller nodes: on the nodes available now it would use {needed}, but {limit}"
@@ -496,7 +497,9 @@ def _describe_queue_position(cluster: Cluster, job: Job, reasons: Mapping[int, P
             and other.id not in job.het_components
         ):
             ahead.setdefault(other.het_components or other.id, other.priority)
-    count = "at least " * (len(before) == MAX_JOBS_COUNTED) + pluralize(len(ahead), "job")
+    count = pluralize(len(ahead), "job")
+    if len(before) == MAX_JOBS_COUNTED:
+        count = f"at least {count}"
     first = f"; the first job in the queue has priority {next(iter(ahead.values()))}" if ahead else ""
     return f"has priority {job.priority} and is queued behind {count} in partition {job.partition}{first}"
 
@@ -519,9 +522,9 @@ def _describe_licenses(cluster: Cluster, components: list[Job]) -> str:
     are_reserved = any(choice.fits(free) for choice in choices) and any(
         item.licenses for item in cluster.reservations.values()
     )
-    text = (
-        f"is waiting for the licenses {requested} (unused: {unused}){'; too many of them are reserved' * are_reserved}"
-    )
+    text = f"is waiting for the licenses {requested} (unused: {unused})"
+    if are_reserved:
+        text += "; too many of them are reserved"
     external = [
         f"{n} of {name}" for name, n in sorted(cluster.license_deficits.items()) if any(w.count(name) for w in choices)
     ]

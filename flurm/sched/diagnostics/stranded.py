@@ -62,7 +62,8 @@ def _obstacles_in(cluster: Cluster, spec: JobSpec, name: str, groups_of: GroupLo
         yield f"no access to partition {name}"
     if bound := access_checks.first_violated_limit(cluster, spec, name):
         tres = tres_name_of(cluster.registry, bound.tres)
-        yield f"it exceeds {bound.limit.title}={tres}{'=' * bool(tres)}{bound.amount} of {bound.owner}"
+        amount = f"{tres}={bound.amount}" if tres else bound.amount
+        yield f"it exceeds {bound.limit.title}={amount} of {bound.owner}"
     relaxed = effective_limits_of(cluster, spec, name).relax_partition(partition)
     request = placement.resource_request_of(spec)
     if problem := placement.find_infeasibility(cluster, request, relaxed, cached_layout(cluster)):

@@ -68,11 +68,15 @@ def _is_being_copied(cluster: Cluster, directory: JobDirectory) -> bool:
 
 def _describe_unmovable(cluster: Cluster, directory: JobDirectory) -> str:
     if is_up(cluster, directory.node) and is_up(cluster, directory.holder):
-        state = "its copy is behind" + f" ({directory.problem})" * bool(directory.problem)
+        state = "its copy is behind"
+        if directory.problem:
+            state += f" ({directory.problem})"
     elif directory.holder:
         state = f"its copy is on {directory.holder}, which cannot be reached"
     else:
-        state = "it has no copy" + f" ({directory.problem})" * bool(directory.problem)
+        state = "it has no copy"
+        if directory.problem:
+            state += f" ({directory.problem})"
     return f"it waits for {directory.node}, where its directory is, because {state}"
 
 

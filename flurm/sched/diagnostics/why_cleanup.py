@@ -90,7 +90,8 @@ def _describe_cleanup(nodes: list[Node], predecessor: str, elapsed_s: int) -> st
     if not any(node.is_up for node in nodes):
         return f"{text} (not responding)"
     advice = "; an administrator can kill a hung Epilog on the node, and limit its time with EpilogTimeout"
-    return f"{text} ({_CAUSES}){advice * (elapsed_s >= SLOW_CLEANUP_S)}"
+    text += f" ({_CAUSES})"
+    return text + advice if elapsed_s >= SLOW_CLEANUP_S else text
 
 
 def _run_end_s(job: Job) -> int:

@@ -126,11 +126,9 @@ def _describe_idle_gres(request: GresRequest, per_node: int, nodes: list[Node]) 
         if cpus
     ]
     text = f"{sum(counts)} idle"
-    text += (
-        f", {sum(usable)} of them on nodes with {'enough ' * (request.cpus_per_gres > 1)}idle CPUs"
-        if sum(usable) < sum(counts)
-        else ""
-    )
+    if sum(usable) < sum(counts):
+        idle_cpus = "enough idle CPUs" if request.cpus_per_gres > 1 else "idle CPUs"
+        text += f", {sum(usable)} of them on nodes with {idle_cpus}"
     largest = max(usable, default=0)
     text += f", at most {largest} on one node" if largest < per_node <= sum(usable) else ""
     occupied = unallocated - sum(counts)

@@ -142,7 +142,7 @@ def _make_sacct_parser(lines: list[tuple[int, str]]) -> tuple[Callable[[str], Tr
             raise ValueError(f"expected {len(columns)} columns, found {len(row)}")
         return (
             None
-            if line in (header, underline * bool(spans))
+            if line in (header, underline if spans else "")
             else _parse_sacct_row(dict(zip(columns, row, strict=True)))
         )
 

@@ -186,7 +186,8 @@ def read_entries(call: Call, pages: Iterable[str]) -> Iterator[Entry]:
                     del parents[parents.index(parent) + 1 :]
                     if name in ("", ".", "..") or "\0" in name or entry.path[0] == "/":
                         raise ValueError(f"unexpected path {entry.path[:200]!r}")
-                    parents += [entry.path] * (entry.kind == DIRECTORY)
+                    if entry.kind == DIRECTORY:
+                        parents.append(entry.path)
                 if last_key is not None and sort_key(entry) <= last_key:
                     raise ValueError("its paths are out of order")
                 last_key = sort_key(entry)

@@ -38,7 +38,7 @@ def claimed_user_name(claims: Mapping[str, object], config: Config) -> str:
         _check_entra_tenant(claims, claim, tenant=issuer.path.strip("/").partition("/")[0].lower())
     verified = claims.get("email_verified")
     if claim == "email" and verified is not True and verified != "true":
-        hint = "; with Entra ID, set oidc_user_claim to preferred_username or oid" * is_entra
+        hint = "; with Entra ID, set oidc_user_claim to preferred_username or oid" if is_entra else ""
         raise LoginRefusedError(f"the identity provider has not verified the address {value}{hint}")
     if is_google and claim != "sub":
         _check_google_domain(claims, value, config)

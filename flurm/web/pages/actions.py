@@ -82,7 +82,7 @@ def _explain(action: str, code: int, text: str | None) -> str:
     """Return the text of an error. A refusal says who may take the action."""
     if code not in (Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_ACCESS_DENIED):
         return text or errno_text(code)
-    exception = "; its owner cannot release a hold that an operator has placed" * (action == "release")
+    exception = "; its owner cannot release a hold that an operator has placed" if action == "release" else ""
     return f"only its owner, a coordinator of its account or an operator may {action} it{exception}"
 
 

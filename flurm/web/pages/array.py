@@ -62,6 +62,9 @@ def view(page: PageRequest) -> dict[str, Any]:
         table = _sort(table, page.query.get("sort", "task"))
         table = table._replace(tasks=table.tasks[selection.offset : selection.offset + PAGE_SIZE])
     has_notes = any(row.note for row in table.tasks)
+    task_rows = [[*map(format_value, table.cells(row)[:-1]), row.note] for row in table.tasks]
+    is_owner = _is_owner(page, array)
+    loading_notes = ["Loading the results …"] if is_owner else []
     return {
         "array": array,
         "job": job,
@@ -74,10 +77,10 @@ def view(page: PageRequest) -> dict[str, Any]:
             for state in ("failed", "pending")
         },
         "may_cancel": page.user is not None and page.context.may_modify(job),
-        "is_owner": _is_owner(page, array),
-        "notes": results.notes if results else ["Loading the results …"] * _is_owner(page, array),
+        "is_owner": is_owner,
+        "notes": results.notes if results else loading_notes,
         "columns": table.columns if has_notes else table.columns[:-1],
-        "rows": [[*map(format_value, table.cells(row)[:-1]), *[row.note] * has_notes] for row in table.tasks],
+        "rows": task_rows if has_notes else [cells[:-1] for cells in task_rows],
         "selection": selection,
         "per_page": PAGE_SIZE,
     }

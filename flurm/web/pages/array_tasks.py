@@ -58,7 +58,8 @@ async def load_array(page: PageRequest) -> ArrayTasks:
         purged = await _fetch_purged(page, live.id)
         array = await page.compute(lambda: _summarize(live.id, [*live.records, *purged]))
     if not array.records:
-        raise PageError(404, "Job array not found", *["Log in to see private and finished jobs."] * (page.user is None))
+        hints = ["Log in to see private and finished jobs."] if page.user is None else []
+        raise PageError(404, "Job array not found", *hints)
     return array
 
 

@@ -175,7 +175,8 @@ async def _find_job(page: PageRequest) -> Job:
     if (job := next(filter_visible_jobs(context, records), None)) is None:
         age_s = context.cluster.settings.min_job_age_s
         hint = f"Log in to see private jobs and jobs that ended more than {age_s} s ago."
-        raise PageError(404, "Job not found", *[hint] * (user is None))
+        hints = [hint] if user is None else []
+        raise PageError(404, "Job not found", *hints)
     gathered["job"] = job
     return job
 

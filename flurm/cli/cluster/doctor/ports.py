@@ -61,8 +61,10 @@ def _required_ports(context: DoctorContext) -> list[tuple[str, str, int]]:
     required = [
         ("slurmctld_port", host, config.slurmctld_port + offset) for offset in range(config.slurmctld_port_count)
     ]
-    required += [node] * config.embedded_node
-    required += [("raft_port", host, config.raft_port)] * (len(config.controllers) > 1)
+    if config.embedded_node:
+        required.append(node)
+    if len(config.controllers) > 1:
+        required.append(("raft_port", host, config.raft_port))
     required += [("join_port", host, config.join_port), ("http_port", config.http_host or _LOOPBACK, config.http_port)]
     return [entry for entry in required if entry[2]]
 
