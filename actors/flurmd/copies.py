@@ -195,9 +195,12 @@ class Copier(GenServer[NodeEnvironment]):
                 self._submit(state, copies, partial(kind.run_round, self.system, copies, holder), group)
 
     def _submit(
-        self, state: State, copies: list[DirectoryCopy] | list[OutputCopy], work: Callable[[], list[Round]],
+        self,
+        state: State,
+        copies: list[DirectoryCopy] | list[OutputCopy],
+        work: Callable[[], list[Round]],
         group: Group | None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         def run() -> None:
             rounds = [
                 Round(copy, msgspec.structs.replace(copy, problem="see the node's log"), IDLE_CONTACT_S)

@@ -78,10 +78,16 @@ class _FlurmdCommand(click.Command):
     "--replace", is_flag=True, help="Stop the flurmd that uses the same spool directory and take over its jobs."
 )
 def main(
-    config_path: str | None, foreground: bool, bind: str, log_file: str | None, replace: bool,
-    dynamic: bool, conf: str, token: str | None,
+    config_path: str | None,
+    foreground: bool,
+    bind: str,
+    log_file: str | None,
+    replace: bool,
+    dynamic: bool,
+    conf: str,
+    token: str | None,
     **options: Any,
-) -> None:  # fmt: skip
+) -> None:
     """Run this host as a compute node of a FLURM or Slurm cluster.
 
     SIGTERM stops the daemon and leaves its jobs running; the next flurmd that uses the same spool directory takes them

@@ -132,9 +132,12 @@ def print_notice(text: str) -> None:
 
 
 def submit_command(
-    args: Sequence[str], controller: ControllerClient, *, allow_array: bool,
+    args: Sequence[str],
+    controller: ControllerClient,
+    *,
+    allow_array: bool,
     prepare: Callable[[JobDescription], None] = lambda job: None,
-) -> tuple[int, JobDescription]:  # fmt: skip
+) -> tuple[int, JobDescription]:
     """Submit job options followed by a command, with a snapshot if the job needs one. Return its ID and description."""
 
     def build(added: ParsedOptions) -> JobDescription:

@@ -129,9 +129,13 @@ def dedent_script(text: str) -> str:
 
 
 def build_submission(
-    script: Script, given: ParsedOptions, submit_line: str, controller: ControllerClient,
-    log: Callable[[str], object] = len, warn: Callable[[str], object] = len,
-) -> JobDescription:  # fmt: skip
+    script: Script,
+    given: ParsedOptions,
+    submit_line: str,
+    controller: ControllerClient,
+    log: Callable[[str], object] = len,
+    warn: Callable[[str], object] = len,
+) -> JobDescription:
     """Build the job description to submit, and upload its code snapshot. Raises CommandError, RpcError or UsageError.
 
     Explicit options override SBATCH_* variables, which override the script's directives. Python's output is unbuffered
@@ -169,9 +173,14 @@ def build_submission(
 
 
 def attach_project(
-    job: JobDescription, directory: str, options: Mapping[str, str | None], given: ParsedOptions,
-    controller: ControllerClient, log: Callable[[str], object], warn: Callable[[str], object],
-) -> None:  # fmt: skip
+    job: JobDescription,
+    directory: str,
+    options: Mapping[str, str | None],
+    given: ParsedOptions,
+    controller: ControllerClient,
+    log: Callable[[str], object],
+    warn: Callable[[str], object],
+) -> None:
     """Give a job a snapshot of a directory, with its commit and Python environment. Raises CommandError or RpcError."""
     from flurm.client.sync import origin, roots, upload, venv
 
@@ -200,9 +209,12 @@ def _input_paths(job: JobDescription) -> list[str]:
 
 
 def _sync_directory(
-    given: ParsedOptions, chdir: str | None, controller: ControllerClient, warn: Callable[[str], object],
+    given: ParsedOptions,
+    chdir: str | None,
+    controller: ControllerClient,
+    warn: Callable[[str], object],
     inputs: Sequence[str] = (),
-) -> str | None:  # fmt: skip
+) -> str | None:
     """Return the directory to snapshot, or None.
 
     A remote login and a job with inputs send the current directory by default, unless --chdir names no directory inside

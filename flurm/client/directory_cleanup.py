@@ -50,9 +50,14 @@ class Nodes:
     """A user's directories on some nodes. What fails is passed to `fail`, and the rest goes on."""
 
     def __init__(
-        self, controller: ControllerClient, names: Iterable[str], uid: int, fail: Callable[[str], None],
-        *, for_copies: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        controller: ControllerClient,
+        names: Iterable[str],
+        uid: int,
+        fail: Callable[[str], None],
+        *,
+        for_copies: bool = False,
+    ) -> None:
         """Prepare to ask the nodes with these names, about their own directories or the copies that they hold."""
         self._for_copies = for_copies
         self.answering: list[str] = []

@@ -224,10 +224,15 @@ def show_output(
 
 
 def open_output(
-    controller: ControllerClient, log: Callable[[str], None], streams: Sequence[str] = STREAMS, *,
-    tail: int | None = None, follows: bool = False, announce: Callable[[str], None] | None = None,
+    controller: ControllerClient,
+    log: Callable[[str], None],
+    streams: Sequence[str] = STREAMS,
+    *,
+    tail: int | None = None,
+    follows: bool = False,
+    announce: Callable[[str], None] | None = None,
     ahead: ReadAhead | None = None,
-) -> OutputReader:  # fmt: skip
+) -> OutputReader:
     """Return a reader for the output of one job. Runs are introduced through `log` unless `announce` is given."""
     from flurm.client.output.reader import OutputReader  # Many commands that monitor jobs read no output.
 

@@ -41,9 +41,15 @@ class ConfigCalls(ConsoleObject):
         ]
 
     def change(
-        self, text: str, base: int, summary: str = "edit", user_id: int = 0, author: str = "root",
-        dry_run: bool = False, force: bool = False,
-    ) -> dict[str, Any]:  # fmt: skip
+        self,
+        text: str,
+        base: int,
+        summary: str = "edit",
+        user_id: int = 0,
+        author: str = "root",
+        dry_run: bool = False,
+        force: bool = False,
+    ) -> dict[str, Any]:
         """Replace the cluster configuration with `text`, provided that `base` is still the latest revision."""
         self._check_managed()
         revision = ConfigRevision(int(base) + 1, text, int(user_id), _label(author), self._now_s(), _label(summary))

@@ -19,9 +19,14 @@ from protocol.versions import OLDEST
 
 
 def query_node(
-    env: BaseEnvironment, name: str, msg_type: int, request: Record | None, job: Job | None, timeout_s: float,
+    env: BaseEnvironment,
+    name: str,
+    msg_type: int,
+    request: Record | None,
+    job: Job | None,
+    timeout_s: float,
     max_reply_bytes: int = 2 * CHUNK_BYTES,
-) -> Record | int:  # fmt: skip
+) -> Record | int:
     """Send a request as the owner of `job`, or else as the controller, and return the reply or an error number."""
     node, signer = env.published.cluster.nodes.get(name), env.authority.signer
     if node is None or node.facts is None:

@@ -48,9 +48,13 @@ class SlurmctldClient:
     """A client for the slurmctld to import from. Every method may raise MigrationError."""
 
     def __init__(
-        self, address: tuple[str, int], signer: FrameSigner, *, timeout_s: float = 60.0,
+        self,
+        address: tuple[str, int],
+        signer: FrameSigner,
+        *,
+        timeout_s: float = 60.0,
         now_s: Callable[[], float] = time.time,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Contact the slurmctld at `address` and negotiate the newest common protocol version.
 
         `signer` authenticates the requests, `timeout_s` applies to each RPC, and `now_s` is the clock that dates a

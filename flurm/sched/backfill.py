@@ -247,9 +247,14 @@ class BackfillState:
         return self.reserve(job, shape, reason or BLOCKED_BY_PRIORITY, min_priority, closed_at, ignored)
 
     def reserve(
-        self, job: Job, shape: JobShape, reason: PendingReason, min_priority: int, closed_at: ClosedAt | None,
+        self,
+        job: Job,
+        shape: JobShape,
+        reason: PendingReason,
+        min_priority: int,
+        closed_at: ClosedAt | None,
         ignored: Container[int] = (),
-    ) -> PendingReason:  # fmt: skip
+    ) -> PendingReason:
         """Reserve a job's earliest start if it qualifies, and return `reason` with the planned time and nodes.
 
         The other arguments are as for `block_job`.

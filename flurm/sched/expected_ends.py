@@ -54,9 +54,13 @@ def running_releases(
 
 
 def suspended_releases(
-    cluster: Cluster, active_jobs: ActiveJobIndex, now_s: int, soon_s: int, limited: Container[str],
+    cluster: Cluster,
+    active_jobs: ActiveJobIndex,
+    now_s: int,
+    soon_s: int,
+    limited: Container[str],
     ignored: Container[int],
-) -> dict[int, list[Release]]:  # fmt: skip
+) -> dict[int, list[Release]]:
     """Return the releases of all suspended jobs by node index. Unlike those of running jobs, they move with `now_s`.
 
     A job whose ID is in `ignored` does not take over the cores that other jobs vacate.

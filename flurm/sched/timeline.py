@@ -47,9 +47,13 @@ class Timeline:
     """A scheduling cycle's view of current and future free resources; it allocates from `free`."""
 
     def __init__(
-        self, cluster: Cluster, now_s: int, free: FreeResources, active_jobs: ActiveJobIndex | None = None,
+        self,
+        cluster: Cluster,
+        now_s: int,
+        free: FreeResources,
+        active_jobs: ActiveJobIndex | None = None,
         soon_s: int | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Start from the resources in `free`, which is modified in place, with no backfill reservations.
 
         The cores of suspended jobs that will resume automatically are blocked. `active_jobs` is built if not given.
@@ -205,10 +209,17 @@ class Timeline:
         return self._immediate.free_for(duration_s, nodes)
 
     def earliest_start(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None,
-        constraints: ReservationConstraints = UNCONSTRAINED, ignored: Container[int] = (),
-        not_before_s: int = 0, not_after_s: int | None = None, prefer_busy: bool = False,
-    ) -> Start | None:  # fmt: skip
+        self,
+        demand: Demand,
+        candidates: int,
+        duration_s: int,
+        closed_at: ClosedAt | None = None,
+        constraints: ReservationConstraints = UNCONSTRAINED,
+        ignored: Container[int] = (),
+        not_before_s: int = 0,
+        not_after_s: int | None = None,
+        prefer_busy: bool = False,
+    ) -> Start | None:
         """Return (start time, allocation, resources free on its nodes) for the earliest fit in the bounds, or None.
 
         `closed_at` gives the nodes that are unavailable at a time. `ignored` contains the IDs of suspended jobs that
@@ -220,9 +231,14 @@ class Timeline:
         return search.find(max(self.now_s, not_before_s), NEVER_S if not_after_s is None else not_after_s + 1)
 
     def _search(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt,
-        constraints: ReservationConstraints, prefer_busy: bool = False,
-    ) -> StartSearch:  # fmt: skip
+        self,
+        demand: Demand,
+        candidates: int,
+        duration_s: int,
+        closed_at: ClosedAt,
+        constraints: ReservationConstraints,
+        prefer_busy: bool = False,
+    ) -> StartSearch:
         """Set up the search for a start, with the restrictions of exclusive blocks if there are any."""
         if not self.blocks.restricts(demand.exclusive_in):
             return StartSearch(self._profiles, demand, candidates, duration_s, closed_at, constraints, prefer_busy)
@@ -238,10 +254,16 @@ class Timeline:
         )
 
     def candidate_starts(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _no_closed_nodes,
-        constraints: ReservationConstraints = UNCONSTRAINED, ignored: Container[int] = (),
-        not_before_s: int = 0, other_nodes: int = -1,
-    ) -> Iterator[tuple[int, FreeResources]]:  # fmt: skip
+        self,
+        demand: Demand,
+        candidates: int,
+        duration_s: int,
+        closed_at: ClosedAt = _no_closed_nodes,
+        constraints: ReservationConstraints = UNCONSTRAINED,
+        ignored: Container[int] = (),
+        not_before_s: int = 0,
+        other_nodes: int = -1,
+    ) -> Iterator[tuple[int, FreeResources]]:
         """Yield start times to try for a heterogeneous job, from the earliest start of one of its components.
 
         Each item is (time, free resources). The resources are those free for the whole run on `candidates` and on

@@ -12,9 +12,11 @@ StepUsage = tuple[str | None, int, str | None]
 
 
 def measure_run(
-    tres_alloc: str | None, elapsed_s: int, steps: Iterable[StepUsage],
+    tres_alloc: str | None,
+    elapsed_s: int,
+    steps: Iterable[StepUsage],
     tres_ids: Mapping[str, int],
-) -> tuple[int, int] | None:  # fmt: skip
+) -> tuple[int, int] | None:
     """Return a run's mean utilization per GPU and its peak GPU memory in MiB, or None if they are incomplete."""
     gpu, memory, utilization = (tres_ids.get(name, 0) for name in GPU_TRES_NAMES)
     usages = [(step_s, parse_amounts(used)) for name, step_s, used in steps if name != "extern"]

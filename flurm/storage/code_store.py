@@ -126,9 +126,16 @@ class CodeStore:
             execute("REPLACE INTO owner VALUES (0, ?)", (user_name,))
 
     def add_manifest(
-        self, digest: str, packed: bytes, manifest: Manifest, now_s: int,
-        quota_bytes: int = 0, needed: Callable[[], Collection[str]] = frozenset, *, is_strict: bool = True,
-    ) -> list[bytes]:  # fmt: skip
+        self,
+        digest: str,
+        packed: bytes,
+        manifest: Manifest,
+        now_s: int,
+        quota_bytes: int = 0,
+        needed: Callable[[], Collection[str]] = frozenset,
+        *,
+        is_strict: bool = True,
+    ) -> list[bytes]:
         """Store a manifest, and return the digests of the chunks that are still to be uploaded.
 
         To stay within `quota_bytes`, unless it is 0, the oldest snapshots that are not `needed` are evicted.

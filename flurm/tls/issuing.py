@@ -169,9 +169,13 @@ def _subject(common_name: str, cluster: str) -> x509.Name:
 
 
 def _certificate_builder(
-    subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePublicKey, now_s: float, days: int,
+    subject: x509.Name,
+    issuer: x509.Name,
+    key: ec.EllipticCurvePublicKey,
+    now_s: float,
+    days: int,
     not_after: datetime | None = None,
-) -> x509.CertificateBuilder:  # fmt: skip
+) -> x509.CertificateBuilder:
     """Start an X.509 certificate with a random serial number, valid for `days` but not past `not_after`.
 
     Its start is backdated to allow for clock skew.

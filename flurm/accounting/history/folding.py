@@ -58,9 +58,12 @@ class Folded(NamedTuple):
 
 
 def fold_rows(
-    conditions: Sequence[Any], cond: DbJobCond, selection: Selection, txn: RegistryTransaction,
+    conditions: Sequence[Any],
+    cond: DbJobCond,
+    selection: Selection,
+    txn: RegistryTransaction,
     connection: sa.Connection,
-) -> Folded:  # fmt: skip
+) -> Folded:
     """Fold the job rows that satisfy the SQL `conditions` of the filter `cond`. One statement decides about each."""
     if selection.fold is Fold.USAGE:
         return _fold_usage(conditions, _elapsed(job.start, job.end, cond, txn), connection)
@@ -77,9 +80,13 @@ def _to_task(row: Any) -> Task:
 
 
 def _group_rows(
-    conditions: Sequence[Any], is_simple: Any, shared: Sequence[Any], further: Sequence[Any],
-    day_starts_s: Sequence[int], connection: sa.Connection,
-) -> tuple[list[list[Any]], list[Any]]:  # fmt: skip
+    conditions: Sequence[Any],
+    is_simple: Any,
+    shared: Sequence[Any],
+    further: Sequence[Any],
+    day_starts_s: Sequence[int],
+    connection: sa.Connection,
+) -> tuple[list[list[Any]], list[Any]]:
     """Return the simple rows in groups with the same day, state and `shared` columns, and `Folded.others`."""
     columns = job.jobid, job.submit, job.cluster, job.end_state, job.start, job.end, sa.case((is_simple, 1), else_=0)
     groups, others, alike = defaultdict(list), [], slice(_FIRST_SHARED, _FIRST_SHARED + len(shared))
@@ -109,9 +116,12 @@ def _fold_usage(conditions: Sequence[Any], elapsed: Any, connection: sa.Connecti
 
 
 def _fold_days(
-    conditions: Sequence[Any], cond: DbJobCond, day_starts_s: Sequence[int], txn: RegistryTransaction,
+    conditions: Sequence[Any],
+    cond: DbJobCond,
+    day_starts_s: Sequence[int],
+    txn: RegistryTransaction,
     connection: sa.Connection,
-) -> Folded:  # fmt: skip
+) -> Folded:
     cpu = sa.select(sa.func.sum(step.user_us + step.system_us)).where(_is_step_in_window(cond)).scalar_subquery()
     further = job.eligible, _elapsed(job.start, job.end, cond, txn), cpu
     groups, others = _group_rows(
@@ -139,9 +149,12 @@ class _StepStats(msgspec.Struct):
 
 
 def _load_gpu_steps(
-    conditions: Sequence[Any], cond: DbJobCond, tres_ids: dict[str, int], txn: RegistryTransaction,
+    conditions: Sequence[Any],
+    cond: DbJobCond,
+    tres_ids: dict[str, int],
+    txn: RegistryTransaction,
     connection: sa.Connection,
-) -> dict[JobKey, list[StepUsage]]:  # fmt: skip
+) -> dict[JobKey, list[StepUsage]]:
     steps: dict[JobKey, list[StepUsage]] = defaultdict(list)
     if {"gres/gpu", "gres/gpuutil"} <= tres_ids.keys():
         has_gpus = job.tres_alloc_str.like(f"%{tres_ids['gres/gpu']}=%")

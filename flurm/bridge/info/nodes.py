@@ -107,9 +107,14 @@ class NodeInfoCache:
 
 
 def nodes_response(
-    cluster: Cluster, version: int, show_flags: int, now_s: int, loads: LoadLookup, hidden: int = 0,
+    cluster: Cluster,
+    version: int,
+    show_flags: int,
+    now_s: int,
+    loads: LoadLookup,
+    hidden: int = 0,
     cache: NodeInfoCache | None = None,
-) -> NodeInfoResponse:  # fmt: skip
+) -> NodeInfoResponse:
     """List all nodes in index order, with placeholders for those in the `hidden` mask."""
     records = (cache or NodeInfoCache()).list_nodes(cluster, version, show_flags, loads)
     infos, placeholder = list[NodeInfo | None](records), None if version >= Version.V24_11 else _EMPTY

@@ -188,9 +188,15 @@ class ResponseCache:
         return [job for page in pages for job in page.by_position if user_id is None or job.spec.user_id == user_id]
 
     def encode_all_jobs(
-        self, cluster: Cluster, version: int, show_flags: int, now_s: int, backfill_s: int, user_name: UserNameLookup,
+        self,
+        cluster: Cluster,
+        version: int,
+        show_flags: int,
+        now_s: int,
+        backfill_s: int,
+        user_name: UserNameLookup,
         view: ListingFilter = _ALL_JOBS,
-    ) -> Body:  # fmt: skip
+    ) -> Body:
         """Return the RESPONSE_JOB_INFO body for all jobs that the filter and the show flags select."""
 
         def build(cluster: Cluster) -> Body:
@@ -222,9 +228,14 @@ class ResponseCache:
             self._update_listing(cluster, variant, show_flags, user_name, _ALL_JOBS, (0, 0))
 
     def _update_listing(
-        self, cluster: Cluster, variant: JobRecords, show_flags: int, user_name: UserNameLookup, view: ListingFilter,
+        self,
+        cluster: Cluster,
+        variant: JobRecords,
+        show_flags: int,
+        user_name: UserNameLookup,
+        view: ListingFilter,
         times_s: tuple[int, int],
-    ) -> _CachedListing:  # fmt: skip
+    ) -> _CachedListing:
         """Return the cached listing of this state. If any job has changed, it gets the header times `times_s`."""
 
         def encode(jobs: list[Job]) -> Chunk:
@@ -251,9 +262,15 @@ class ResponseCache:
         return entry
 
     def encode_jobs(
-        self, cluster: Cluster, jobs: list[Job], version: int, show_flags: int, now_s: int, backfill_s: int,
+        self,
+        cluster: Cluster,
+        jobs: list[Job],
+        version: int,
+        show_flags: int,
+        now_s: int,
+        backfill_s: int,
         user_name: UserNameLookup,
-    ) -> bytes:  # fmt: skip
+    ) -> bytes:
         """Return the RESPONSE_JOB_INFO body for the given jobs, in order."""
         encoder, body = self._get_variant(cluster, version, show_flags).encoder, BytesIO()
         body.write(encode_header(len(jobs), now_s, backfill_s))

@@ -54,9 +54,13 @@ _HOSTS_OF_ROLE = {
 @foreground_option
 @preparation.no_changes_option
 def command(
-    config_path: Path | None, advertise: str | None, cluster_name: str | None, with_node: bool, foreground: bool,
+    config_path: Path | None,
+    advertise: str | None,
+    cluster_name: str | None,
+    with_node: bool,
+    foreground: bool,
     no_host_changes: bool,
-) -> None:  # fmt: skip
+) -> None:
     """Start a cluster that other hosts can join, with this host as its first controller.
 
     If this host has a single-machine cluster, it is converted with its jobs, history and settings. The command prints
@@ -131,9 +135,14 @@ def _default_address(current: Config) -> str:
 
 
 def _create_cluster(
-    path: Path, current: Config, address: str, cluster_name: str | None, with_node: bool, foreground: bool,
+    path: Path,
+    current: Config,
+    address: str,
+    cluster_name: str | None,
+    with_node: bool,
+    foreground: bool,
     changes_host: bool,
-) -> Service:  # fmt: skip
+) -> Service:
     """Write the host's files and start the controller. On failure, return to the previous files and controller."""
     network.check_advertised(address)
     planned = Service(replace(current, host_role=CONTROLLER), foreground)

@@ -31,9 +31,14 @@ from protocol.constants import DbdMessageType, MessageType, PrivateData
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV that is safe to open in a spreadsheet.")
 def command(
-    config_path: Path | None, by: str, period: str | None, since: str | None, until: str | None, as_json: bool,
+    config_path: Path | None,
+    by: str,
+    period: str | None,
+    since: str | None,
+    until: str | None,
+    as_json: bool,
     as_csv: bool,
-) -> None:  # fmt: skip
+) -> None:
     """List the GPU hours and CPU hours of each user or account.
 
     These are the hours for which jobs held GPUs and CPUs, without decay. They include running jobs, every run of a

@@ -47,9 +47,16 @@ from protocol import admin_requests as admin
 @node_options
 @click.argument("release", required=False)
 def command(
-    config_path: Path | None, whole_cluster: bool, rollback: bool, dry_run: bool, release: str | None,
-    node: bool, spool_dir: Path | None, restart: bool, timeout_s: float,
-) -> None:  # fmt: skip
+    config_path: Path | None,
+    whole_cluster: bool,
+    rollback: bool,
+    dry_run: bool,
+    release: str | None,
+    node: bool,
+    spool_dir: Path | None,
+    restart: bool,
+    timeout_s: float,
+) -> None:
     """Upgrade the cluster, its local controller or its local node daemon without interrupting jobs.
 
     With --cluster, RELEASE is a wheel or source distribution. Every host installs it, switches its daemons to it, and

@@ -135,9 +135,12 @@ class JobDirectory:
             raise CommandError(self._describe(error)) from None
 
     def _replace_with_copies(
-        self, ends: list[NodeEnd | CopyEnd], found: dict[NodeEnd | CopyEnd, Reply | CommandError], source: Source,
+        self,
+        ends: list[NodeEnd | CopyEnd],
+        found: dict[NodeEnd | CopyEnd, Reply | CommandError],
+        source: Source,
         copier: Copier,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Look for the source in the copies of the nodes that are off."""
         for index, end in enumerate(ends):
             if not (self.has_snapshot and isinstance(found.get(end), NodeOffError)):

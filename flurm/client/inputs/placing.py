@@ -41,9 +41,13 @@ class Inputs:
     """The inputs of one run. Methods raise CommandError, NoRoomError, OSError or RpcError."""
 
     def __init__(
-        self, inputs: Sequence[InputSection], node: str, work_dir: str, controller: ControllerClient,
+        self,
+        inputs: Sequence[InputSection],
+        node: str,
+        work_dir: str,
+        controller: ControllerClient,
         write_snapshot: WriteSnapshot,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Prepare to put these inputs below a working directory on this node."""
         self._data = [item for item in inputs if item["data_id"]]
         self._files = [JobPath(item["source"], item["path"]) for item in inputs if not item["data_id"]]

@@ -53,11 +53,18 @@ class OutputReader:
     """An incremental reader of the output of all of a job's runs."""
 
     def __init__(
-        self, controller: ControllerClient, streams: Sequence[str], *, tail: int | None, follows: bool,
-        log: Callable[[str], None], announce: Callable[[str], None],
-        fetch_latest: Callable[[JobInfo], JobInfo], fetch_runs: Callable[[JobInfo], JobRuns | None],
+        self,
+        controller: ControllerClient,
+        streams: Sequence[str],
+        *,
+        tail: int | None,
+        follows: bool,
+        log: Callable[[str], None],
+        announce: Callable[[str], None],
+        fetch_latest: Callable[[JobInfo], JobInfo],
+        fetch_runs: Callable[[JobInfo], JobRuns | None],
         ahead: ReadAhead | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Prepare to read `streams`, of whose existing output only the last `tail` lines if that is given.
 
         `log` reports missing output, and `announce` introduces the runs of a job that has several. `fetch_latest`

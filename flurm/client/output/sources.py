@@ -120,9 +120,14 @@ class Sources:
     """The sources of job output that one user can reach from this process."""
 
     def __init__(
-        self, call_node: CallNode, local: Source | None = None, *, for_third_party: bool = False, retries: bool = False,
+        self,
+        call_node: CallNode,
+        local: Source | None = None,
+        *,
+        for_third_party: bool = False,
+        retries: bool = False,
         find_holders: Callable[[str], Holders] = lambda node: Holders(),
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Prepare to read from nodes, and from the `local` file system if there is one.
 
         `for_third_party` means that the output is for someone other than the job's owner and root. Unless `retries` is

@@ -149,9 +149,12 @@ def _unquote(word: str) -> str:
 
 
 def with_sweep_options(
-    options: ParsedOptions, sweep: Sweep, max_running: int | None, controller: ControllerClient,
+    options: ParsedOptions,
+    sweep: Sweep,
+    max_running: int | None,
+    controller: ControllerClient,
     warn: Callable[[str], object],
-) -> ParsedOptions:  # fmt: skip
+) -> ParsedOptions:
     """Add the array to a sweep's options, and a snapshot to give each task a directory. Raises CommandError."""
     given = dict(options)
     if "array" in given:

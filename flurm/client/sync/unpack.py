@@ -119,9 +119,13 @@ def _open_chunks(digests: list[bytes], reply: bytes) -> list[bytes]:
 
 
 def unpack(
-    source: Source, digest: str, directory: Path, run: int, open_restorer: Callable[[], Restorer] | None = None,
+    source: Source,
+    digest: str,
+    directory: Path,
+    run: int,
+    open_restorer: Callable[[], Restorer] | None = None,
     inputs: Inputs | None = None,
-) -> str:  # fmt: skip
+) -> str:
     """Fill a job's directory for one run, unless another task has done so. Raises CommandError or OSError.
 
     `open_restorer` is given if the directory has copies. The result is a notice for the job's output, or "".

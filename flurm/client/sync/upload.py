@@ -36,9 +36,14 @@ class SnapshotGoneError(CommandError):
 
 
 def attach_snapshot(
-    job: JobDescription, directory: str, options: Mapping[str, str | None], controller: ControllerClient,
-    log: Log, warn: Log, inputs: Iterable[str] = (),
-) -> Tree:  # fmt: skip
+    job: JobDescription,
+    directory: str,
+    options: Mapping[str, str | None],
+    controller: ControllerClient,
+    log: Log,
+    warn: Log,
+    inputs: Iterable[str] = (),
+) -> Tree:
     """Upload a snapshot of a directory, make the job run in it, and return it. Raises CommandError or RpcError.
 
     The job starts in the counterpart of --chdir or of the current directory. If the current directory lies outside, it
@@ -108,9 +113,13 @@ def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log, left_out: C
 
 
 def store_snapshot(
-    gateway: GatewayClient, digest: str, packed_manifest: bytes, chunk_sizes: Mapping[bytes, int],
-    read_chunks: Callable[[list[bytes]], Iterable[bytes]], progress: Progress | None = None,
-) -> int:  # fmt: skip
+    gateway: GatewayClient,
+    digest: str,
+    packed_manifest: bytes,
+    chunk_sizes: Mapping[bytes, int],
+    read_chunks: Callable[[list[bytes]], Iterable[bytes]],
+    progress: Progress | None = None,
+) -> int:
     """Try once to store a snapshot on a majority of the controllers. Return the bytes sent. Raises GatewayError."""
     sent = send_snapshot(gateway, digest, packed_manifest, chunk_sizes, read_chunks, progress=progress)
     _commit_upload(gateway, digest)

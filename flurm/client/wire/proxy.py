@@ -128,9 +128,12 @@ class Proxy:
             self._connections.discard(task)
 
     async def _relay(
-        self, conn_id: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter,
+        self,
+        conn_id: int,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
         on_data: Callable[[Direction, bytes], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Connect to the target and copy bytes both ways until both sides have finished.
 
         `on_data` gets each chunk with its direction. A failure to connect is logged and closes the client's connection.

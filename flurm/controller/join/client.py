@@ -48,10 +48,14 @@ class Answer(NamedTuple):
 
 
 def fetch_key(
-    claims: JoinClaims, token: str, node: str, *, timeout_s: float = TIMEOUT_S,
+    claims: JoinClaims,
+    token: str,
+    node: str,
+    *,
+    timeout_s: float = TIMEOUT_S,
     on_wait: Callable[[str], None] | None = None,
     is_wanted: Callable[[], bool] = lambda: True,
-) -> bytes:  # fmt: skip
+) -> bytes:
     """Fetch the cluster's MUNGE key from a controller, retrying for up to `timeout_s`.
 
     `on_wait` is called once with the reason for a delay. `is_wanted` is checked before each attempt. Raises JoinError,
@@ -62,10 +66,15 @@ def fetch_key(
 
 
 def call(
-    claims: JoinClaims, request: JoinRequest, *, timeout_s: float, reply_timeout_s: float = CALL_TIMEOUT_S,
+    claims: JoinClaims,
+    request: JoinRequest,
+    *,
+    timeout_s: float,
+    reply_timeout_s: float = CALL_TIMEOUT_S,
     on_wait: Callable[[str], None] | None = None,
-    is_wanted: Callable[[], bool] = lambda: True, server_name: str | None = None,
-) -> Answer:  # fmt: skip
+    is_wanted: Callable[[], bool] = lambda: True,
+    server_name: str | None = None,
+) -> Answer:
     """Send a request to the controllers in turn until one grants it. The options and errors are as in `fetch_key`."""
     deadline_s = time.monotonic() + timeout_s
     addresses = list(claims.join_addresses)

@@ -221,9 +221,14 @@ def queue_with_run_time(
 
 
 def _queue_mail(
-    cluster: Cluster, job: Job, kind: MailType, text: str, variables: Variables, now_s: int,
+    cluster: Cluster,
+    job: Job,
+    kind: MailType,
+    text: str,
+    variables: Variables,
+    now_s: int,
     state: JobState | None = None,
-) -> Cluster:  # fmt: skip
+) -> Cluster:
     """Queue a MailProg run if the job requested this mail type. `text` is appended to the subject."""
     if not job.spec.mail_type & kind or not cluster.settings.mail_program or job.is_het_follower:
         return cluster

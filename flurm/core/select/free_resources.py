@@ -51,9 +51,14 @@ class FreeResources:
     )  # fmt: skip
 
     def __init__(
-        self, layout: NodeLayout, cores: list[int], memory: list[int], usable: int, shared: SharedCores | None = None,
+        self,
+        layout: NodeLayout,
+        cores: list[int],
+        memory: list[int],
+        usable: int,
+        shared: SharedCores | None = None,
         quota_cores: SharedCores | None = None,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Take over each node's free core mask and free MiB, by node index, with all GRES free.
 
         `usable` is the mask of nodes that may start jobs. `shared` tracks the used cores that may be oversubscribed,

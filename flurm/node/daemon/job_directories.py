@@ -57,9 +57,13 @@ def start_sweep(system: NodeSystem, active_ids: Container[int]) -> None:
 
 
 def sweep(
-    spool_dir: Path, keep_s: int, now_s: float, active_ids: Container[int],
-    query_phase: Callable[[int], JobPhase | None], remove: Callable[[dict[str, Any]], int],
-) -> None:  # fmt: skip
+    spool_dir: Path,
+    keep_s: int,
+    now_s: float,
+    active_ids: Container[int],
+    query_phase: Callable[[int], JobPhase | None],
+    remove: Callable[[dict[str, Any]], int],
+) -> None:
     """Note which jobs have ended, and remove the directories of those that ended `keep_s` ago, unless that is 0.
 
     `query_phase` returns None if no controller answers. `remove` returns an errno, or 0.

@@ -62,9 +62,11 @@ def serve_many(request: ReadJobFiles, exchange: RpcExchange, system: NodeSystem)
 
 
 def read_many(
-    request: ReadJobFiles, spool_dir: Path, caller: Identity | None,
+    request: ReadJobFiles,
+    spool_dir: Path,
+    caller: Identity | None,
     run_as_user: Callable[[dict[str, object], bytes], tuple[int, bytes]],
-) -> list[JobFile]:  # fmt: skip
+) -> list[JobFile]:
     """Return the file of the first directories. Raises OSError.
 
     Those of another user count as missing. For a trusted caller, given as None, the first one determines the user.

@@ -66,10 +66,19 @@ def effective_hardware(settings: FlurmdSettings, detected: Hardware) -> Hardware
 
 
 def build_registration(
-    settings: FlurmdSettings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int, now_s: int,
-    first: bool, joins: bool = False, status: int = 0, due_to_silence: bool = False,
+    settings: FlurmdSettings,
+    hardware: Hardware,
+    steps: Iterable[StepKey],
+    version: int,
+    *,
+    started_s: int,
+    now_s: int,
+    first: bool,
+    joins: bool = False,
+    status: int = 0,
+    due_to_silence: bool = False,
     active_features: tuple[str, ...] = (),
-) -> NodeRegistration:  # fmt: skip
+) -> NodeRegistration:
     """Build MESSAGE_NODE_REGISTRATION_STATUS.
 
     `steps` are those that are running or have unacknowledged results. A `status` of ESLURMD_PROLOG_FAILED makes the
@@ -184,10 +193,15 @@ def build_ping_response(settings: FlurmdSettings) -> PingResponse:
 
 
 def build_slurmd_status(
-    settings: FlurmdSettings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int,
+    settings: FlurmdSettings,
+    hardware: Hardware,
+    steps: Iterable[StepKey],
+    version: int,
+    *,
+    started_s: int,
     last_contact_s: int,
     pid: int,
-) -> SlurmdStatus:  # fmt: skip
+) -> SlurmdStatus:
     """Build RESPONSE_SLURMD_STATUS for `scontrol show slurmd`."""
     names = ",".join(str(key.job_id) for key in steps)
     return SlurmdStatus(

@@ -112,9 +112,15 @@ def launch_spec(
 
 
 def job_info_from_credential(
-    credential: CredentialBody, *, work_dir: str | None = None, devices: tuple[GresDevice, ...] = (), node: str = "",
-    control: Sequence[str | None] = (), het_job_id: int = 0, version: int = Version.V24_11,
-) -> PrologJobInfo:  # fmt: skip
+    credential: CredentialBody,
+    *,
+    work_dir: str | None = None,
+    devices: tuple[GresDevice, ...] = (),
+    node: str = "",
+    control: Sequence[str | None] = (),
+    het_job_id: int = 0,
+    version: int = Version.V24_11,
+) -> PrologJobInfo:
     """Build the job information for a prolog or epilog from a job credential.
 
     `devices` are the GRES devices of `node`, and `control` is the SPANK job control environment. `version` is the

@@ -121,9 +121,12 @@ def _output_paths(spec: LaunchSpec, host: str) -> tuple[str, str | None]:
 
 
 def common_plan(
-    spec: LaunchSpec | SrunSpec, submitted: environment.SubmittedEnvironment, node_name: str, cgroup_root: str,
+    spec: LaunchSpec | SrunSpec,
+    submitted: environment.SubmittedEnvironment,
+    node_name: str,
+    cgroup_root: str,
     programs: StepdSettings,
-) -> CommonPlan:  # fmt: skip
+) -> CommonPlan:
     """Return the plan entries common to all kinds of step: owner, resources and site settings."""
     plan: CommonPlan = {
         "name": spec.key.name,

@@ -61,9 +61,13 @@ class PluginHost:
     """
 
     def __init__(
-        self, plan: StepPlan, tasks: list[TaskPlan], cgroup: Cgroup | None, channel: socket.socket,
+        self,
+        plan: StepPlan,
+        tasks: list[TaskPlan],
+        cgroup: Cgroup | None,
+        channel: socket.socket,
         output_fd: int,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Prepare a forked child of the stepd to run a step's SPANK plugins, without loading them yet.
 
         `channel` is the socket to the stepd, and `output_fd` is the pipe for messages to the user. Other inherited

@@ -98,9 +98,12 @@ def task_plans(plan: StepPlan, script: Path) -> list[TaskPlan]:
 
 
 def spawn(
-    plan: StepPlan, task_plan: TaskPlan, cgroup: Cgroup | None, streams: StdioFds = NO_STREAMS,
+    plan: StepPlan,
+    task_plan: TaskPlan,
+    cgroup: Cgroup | None,
+    streams: StdioFds = NO_STREAMS,
     plugins: TaskHooks | None = None,
-) -> tuple[int, socket.socket]:  # fmt: skip
+) -> tuple[int, socket.socket]:
     """Fork a task in a new process group and return (pid, setup socket).
 
     The descriptors in `streams` and the task's PMI socket are closed in the parent.

@@ -52,9 +52,16 @@ class StartSearch:
     """One search for the start of a job on the nodes in the mask `candidates`."""
 
     def __init__(
-        self, profiles: Profiles, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt,
-        constraints: ReservationConstraints, prefer_busy: bool = False, openings_s: Sequence[int] = (),
-    ) -> None:  # fmt: skip
+        self,
+        profiles: Profiles,
+        demand: Demand,
+        candidates: int,
+        duration_s: int,
+        closed_at: ClosedAt,
+        constraints: ReservationConstraints,
+        prefer_busy: bool = False,
+        openings_s: Sequence[int] = (),
+    ) -> None:
         """Set up the search. `profiles` must be prepared, and must not change while the search is in use.
 
         `openings_s` lists the times at which closed nodes may open although their own resources do not change.

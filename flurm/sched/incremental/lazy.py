@@ -41,10 +41,17 @@ class _CountingTimeline(Timeline):
         """Whether jobs and reservations may hold the same cores, so that their counts do not add up."""
 
     def earliest_start(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None,
-        constraints: ReservationConstraints = UNCONSTRAINED, ignored: Container[int] = (),
-        not_before_s: int = 0, not_after_s: int | None = None, prefer_busy: bool = False,
-    ) -> Start | None:  # fmt: skip
+        self,
+        demand: Demand,
+        candidates: int,
+        duration_s: int,
+        closed_at: ClosedAt | None = None,
+        constraints: ReservationConstraints = UNCONSTRAINED,
+        ignored: Container[int] = (),
+        not_before_s: int = 0,
+        not_after_s: int | None = None,
+        prefer_busy: bool = False,
+    ) -> Start | None:
         """Return the same as `Timeline.earliest_start`."""
         is_wide = demand.cpus > self.free.layout.max_cores * self.free.layout.max_threads
         if is_wide and not (self._may_overlap or self.taken or demand.shared_in or ignored):

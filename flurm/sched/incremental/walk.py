@@ -38,9 +38,14 @@ class QueueWalk:
     """One cycle's walk over the entries that need an evaluation."""
 
     def __init__(
-        self, cycle: SchedulingCycle, work: dict[tuple[str, ...], PartitionWork], sweep: Sweep | None,
-        waiting: WaitingGroups, effort: Effort, user_time: UserTime,
-    ) -> None:  # fmt: skip
+        self,
+        cycle: SchedulingCycle,
+        work: dict[tuple[str, ...], PartitionWork],
+        sweep: Sweep | None,
+        waiting: WaitingGroups,
+        effort: Effort,
+        user_time: UserTime,
+    ) -> None:
         """Prepare to do `work` with the given `effort`, and a slice of `sweep`. Finished work is removed."""
         self._cycle, self._work, self._sweep, self._waiting, self._effort = cycle, work, sweep, waiting, effort
         self._heap: list[tuple[Any, tuple[str, ...], QueueEntry]] = []
@@ -62,9 +67,15 @@ class QueueWalk:
             heappush(self._heap, (entry.key, partitions, entry))
 
     def run(
-        self, clock: Clock, cpu_clock: Clock, budget_s: float, *, may_end_early: bool, ends_when_full: bool,
+        self,
+        clock: Clock,
+        cpu_clock: Clock,
+        budget_s: float,
+        *,
+        may_end_early: bool,
+        ends_when_full: bool,
         is_outdated: Callable[[], bool],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Evaluate entries until the sweep and each set of partitions has finished or used `budget_s`.
 
         With `may_end_early`, decided starts wait only for the quick pass of their own partitions, and only while that

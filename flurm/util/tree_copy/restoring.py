@@ -77,9 +77,13 @@ def read_pieces(call: Call, entries: Iterable[Entry]) -> Iterator[Piece]:
 
 
 def restore_tree(
-    call: Call, pages: Sequence[str], root: str, *, left_out: Container[str] = (),
+    call: Call,
+    pages: Sequence[str],
+    root: str,
+    *,
+    left_out: Container[str] = (),
     progress: Callable[[int], None] = lambda size: None,
-) -> None:  # fmt: skip
+) -> None:
     """Make an existing directory equal to a generation, which deletes what that lacks. Raises CopyError or OSError.
 
     The paths in `left_out` and those of the generation's originals stay as they are.

@@ -93,10 +93,16 @@ def open_file(root: str, path: str) -> int:
 
 
 def send_tree(
-    root: str, call: Call, moment: Moment = Moment(), *, left_out: Container[str] = (),  # noqa: B008
-    originals: Mapping[str, Sequence[int]] | None = None, commit: Fields | None = None,
-    progress: Callable[[int], None] = lambda size: None, attached: Mapping[str, str] | None = None,
-) -> Result:  # fmt: skip
+    root: str,
+    call: Call,
+    moment: Moment = Moment(),  # noqa: B008
+    *,
+    left_out: Container[str] = (),
+    originals: Mapping[str, Sequence[int]] | None = None,
+    commit: Fields | None = None,
+    progress: Callable[[int], None] = lambda size: None,
+    attached: Mapping[str, str] | None = None,
+) -> Result:
     """Make a generation of an opened copy. Raises ChangedError, CopyError or OSError.
 
     `originals` has the `Entry.version` of files that need no content while they have that version. `commit` has further
@@ -172,9 +178,14 @@ class _LargeFile(NamedTuple):
 
 class _Sender:
     def __init__(
-        self, root: str, call: Call, moment: Moment, originals: Mapping[str, Sequence[int]],
-        progress: Callable[[int], None], attached: Mapping[str, str],
-    ) -> None:  # fmt: skip
+        self,
+        root: str,
+        call: Call,
+        moment: Moment,
+        originals: Mapping[str, Sequence[int]],
+        progress: Callable[[int], None],
+        attached: Mapping[str, str],
+    ) -> None:
         self._attached = attached
         self._root, self._call, self._moment, self._originals, self._progress = root, call, moment, originals, progress
         self._large_files: list[_LargeFile] = []

@@ -137,9 +137,17 @@ class NodeClient:
 
 
 def launch_request(
-    job_id: int, script: str, work_dir: str, uid: int, gid: int, restarts: int = 0, cores: int = 1, start_s: int = 0,
-    memory_mib: int = 0, **changes: Any,
-) -> BatchLaunch:  # fmt: skip
+    job_id: int,
+    script: str,
+    work_dir: str,
+    uid: int,
+    gid: int,
+    restarts: int = 0,
+    cores: int = 1,
+    start_s: int = 0,
+    memory_mib: int = 0,
+    **changes: Any,
+) -> BatchLaunch:
     """Build a controller's batch launch request for one core of node n1, which has `cores` cores."""
     identity = UserIdentity(uid=uid, gid=gid, pw_name=None, pw_dir="/", pw_shell="/bin/sh", gids=[gid])
     body = make_credential_body(
