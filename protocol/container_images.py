@@ -1,6 +1,6 @@
 """The values of `--container-image` and its companions, which are spelled as in NVIDIA's pyxis.
 
-`protocol.fault_tolerance` declares the options.
+`protocol.job_options` declares the options.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ from flurm.client.sweeps.parameters import Axis, Sweep, build_sweep
 from flurm.client.text_files import to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.config.errors import closest_match
-from protocol import fault_tolerance
+from protocol import job_options
 from protocol.messages import JobDescription
 
 __all__ = ["Command", "OptionValue", "build_job_description", "check_env", "parse_sweep", "to_sbatch_options"]
@@ -51,7 +51,7 @@ _FOREIGN_KEYWORDS = {
 _MAX_COMMAND_CHARS = 4096
 _TIME_OPTIONS = ("begin", "deadline")
 _DURATION_OPTIONS = ("time", "time_min", "delay_boot")
-_EXACT_DURATION_OPTIONS = tuple(option.key for option in fault_tolerance.OPTIONS if option.metavar == "TIME")
+_EXACT_DURATION_OPTIONS = tuple(option.key for option in job_options.OPTIONS if option.metavar == "TIME")
 
 
 def build_job_description(
@@ -145,7 +145,7 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
         if value is False and f"no_{keyword}" in _BY_KEYWORD:
             parsed[f"no_{keyword}"] = None
         if value is False and keyword == "notify":
-            parsed[keyword] = fault_tolerance.NO_DESTINATIONS
+            parsed[keyword] = job_options.NO_DESTINATIONS
         if value is False and option.argument is not Argument.REQUIRED:
             continue
         if option.dest in parsed:

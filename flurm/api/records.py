@@ -15,8 +15,8 @@ from flurm.core.records.wait_status import describe_signal
 from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
-from protocol.fault_tolerance import reported_options
 from protocol.hostlist import expand
+from protocol.job_options import reported_options
 
 __all__ = ["JobInfo", "NodeInfo", "job_infos", "node_info"]
 

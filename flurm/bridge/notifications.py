@@ -17,7 +17,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.notifications import Destination, NotifyOptions, Secret
 from protocol.extensions import encode_reply
-from protocol.fault_tolerance import ALL_DESTINATIONS, DESTINATION_NAME, NO_DESTINATIONS, NOTIFY_EVENTS
+from protocol.job_options import ALL_DESTINATIONS, DESTINATION_NAME, NO_DESTINATIONS, NOTIFY_EVENTS
 from protocol.notifications import AddRequest, DestinationInfo, Listing, ListRequest, NotifyRequest, ProbeRequest
 
 

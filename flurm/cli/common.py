@@ -39,7 +39,7 @@ from flurm.raft.records import Configuration
 from flurm.storage.errors import StorageError
 from flurm.util.os_errors import format_os_error
 from flurm.util.terminal_text import align_columns, sanitize_text
-from protocol.fault_tolerance import parse_duration_s
+from protocol.job_options import parse_duration_s
 
 CONTROLLER_LOG = "flurm.log"
 """The file in log_dir to which `flurm start` redirects the controller's output."""

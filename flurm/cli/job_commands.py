@@ -26,7 +26,7 @@ from flurm.client.text_files import require_utf8, to_unix_text
 from flurm.client.value_formats import add_format_hint, to_slurm_value
 from flurm.client.version_negotiation import NegotiatingClient
 from flurm.config.discovery import has_lab_defaults
-from protocol import fault_tolerance
+from protocol import job_options
 from protocol.job_variables import ExplicitNames
 from protocol.messages import JobDescription, JobInfo
 
@@ -63,11 +63,11 @@ JOB_OPTIONS = (
     ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
-        for option in (*fault_tolerance.INPUT_OPTIONS, *fault_tolerance.IMAGE_OPTIONS, *fault_tolerance.OPTIONS)
+        for option in (*job_options.INPUT_OPTIONS, *job_options.IMAGE_OPTIONS, *job_options.OPTIONS)
     ),
     *(
         (f"--{option.name}[={option.metavar}]" if option.implied else f"--{option.name} {option.metavar}", option.help)
-        for option in fault_tolerance.NOTIFY_OPTIONS
+        for option in job_options.NOTIFY_OPTIONS
     ),
 )
 """Help for the most common job options. They are parsed with sbatch's other options, not by click."""
@@ -300,7 +300,7 @@ def _refuse_destination_as_command(word: str, controller: ControllerClient) -> N
     if re.fullmatch(r"\w+://\S*|[^\s/@]+@[^\s/@]+\.\w+", word) and not os.path.exists(word):  # noqa: PTH110
         raise click.UsageError("--notify takes no URL or address; store it with `flurm notify add`")
     names = {item.name for item in ask(controller.request, ListRequest()).destinations}
-    if word.split(",", maxsplit=1)[0] in names | {fault_tolerance.ALL_DESTINATIONS, fault_tolerance.NO_DESTINATIONS}:
+    if word.split(",", maxsplit=1)[0] in names | {job_options.ALL_DESTINATIONS, job_options.NO_DESTINATIONS}:
         raise click.UsageError(f"write --notify={word} with an equals sign, or --notify=all if {word} is the command")
 
 

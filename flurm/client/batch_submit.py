@@ -32,8 +32,8 @@ from flurm.client.sbatch.options import (
 from flurm.client.sbatch.request import Script, build_job_description
 from flurm.slurm.provenance import abbreviate_array_command
 from protocol.constants import MessageType
-from protocol.fault_tolerance import requested_options
 from protocol.job_inputs import input_paths
+from protocol.job_options import requested_options
 from protocol.messages.job_submit import JobDescription, SubmitResponse
 
 OPTIONS = (

@@ -13,7 +13,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.container_images import KEEP_VARIABLE, NO_IMAGE
 from protocol.errno import Errno
-from protocol.fault_tolerance import (
+from protocol.job_options import (
     BY_ARGUMENT,
     DIRECTIVE,
     IMAGE_OPTIONS,

@@ -2,7 +2,7 @@
 
 import re
 
-from protocol.fault_tolerance import parse_duration_s
+from protocol.job_options import parse_duration_s
 
 _DURATION_OPTIONS, _SIZE_OPTIONS = ("time", "time_min"), ("mem", "mem_per_cpu", "mem_per_gpu", "gpu_mem", "tmp")
 

@@ -8,7 +8,7 @@ from collections.abc import Container
 
 from flurm.config.settings import Key
 from flurm.config.toml_source import TomlSource, display_value
-from protocol.fault_tolerance import OPTIONS, format_arguments
+from protocol.job_options import OPTIONS, format_arguments
 
 TABLE = "partition_defaults"
 

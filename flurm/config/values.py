@@ -141,7 +141,7 @@ def time_span(value: object) -> str:
 
 def time_span_s(value: str) -> int:
     """Convert a duration such as 90s, 30m or 1:30:00 to seconds. A bare number is minutes, and unlimited is 0."""
-    from protocol.fault_tolerance import parse_minutes_s  # Most commands never need this module.
+    from protocol.job_options import parse_minutes_s  # Most commands never need this module.
 
     return 0 if is_unlimited(value) or value == "off" else parse_minutes_s(value)
 

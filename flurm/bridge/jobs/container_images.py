@@ -9,7 +9,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from protocol.container_images import NO_IMAGE
-from protocol.fault_tolerance import MAX_TEXT_CHARS, OptionValues, format_arguments
+from protocol.job_options import MAX_TEXT_CHARS, OptionValues, format_arguments
 from protocol.messages import JobDescription
 
 _OPTION = "--container-image"

@@ -46,8 +46,8 @@ from protocol.constants import (
     KillFlag,
     SuspendOp,
 )
-from protocol.fault_tolerance import STOP_WAITING_FLAG
 from protocol.hostlist import HostlistError, expand_untrusted
+from protocol.job_options import STOP_WAITING_FLAG
 from protocol.versions import Version
 
 _HOLD_KINDS = {ALLOC_SID_ADMIN_HOLD: "admin", ALLOC_SID_USER_HOLD: "user"}

@@ -18,8 +18,8 @@ from flurm.slurm.sanitize import restore_text
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.fault_tolerance import directive_lines, line_number
 from protocol.field_constants import CronFlag
+from protocol.job_options import directive_lines, line_number
 
 MAX_ENTRIES, MAX_CHARACTERS = 500, 256 * 1024
 

@@ -21,7 +21,7 @@ from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultToleranc
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.state_cache import StateCache
 from protocol.constants import NO_VAL16
-from protocol.fault_tolerance import (
+from protocol.job_options import (
     OptionValues,
     parse_arguments,
     requested_options,

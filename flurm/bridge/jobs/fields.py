@@ -21,7 +21,7 @@ from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.container_images import IMAGE_COMMENT
-from protocol.fault_tolerance import DIRECTIVE, INPUTS_COMMENT, format_arguments
+from protocol.job_options import DIRECTIVE, INPUTS_COMMENT, format_arguments
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
 Changes = dict[str, object]

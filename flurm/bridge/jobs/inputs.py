@@ -17,7 +17,6 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency, JobSpec
 from flurm.core.records.storage import JobInput
 from flurm.core.storage import data_sets
-from protocol.fault_tolerance import OptionValues
 from protocol.job_inputs import (
     IDS_PREFIX,
     VERSIONS_PREFIX,
@@ -28,6 +27,7 @@ from protocol.job_inputs import (
     input_paths,
     pinned_versions,
 )
+from protocol.job_options import OptionValues
 from protocol.messages import JobDescription
 
 

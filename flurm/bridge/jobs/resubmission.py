@@ -19,7 +19,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
-from protocol.fault_tolerance import DIRECTIVE
+from protocol.job_options import DIRECTIVE
 from protocol.work_directories import with_note
 
 

@@ -21,7 +21,7 @@ from flurm.client.errors import CommandError
 from flurm.client.inputs.sources import find_dependents
 from flurm.client.nodes import fetch_node, load_nodes
 from protocol import hostlist
-from protocol.fault_tolerance import parse_duration_s
+from protocol.job_options import parse_duration_s
 from protocol.sizes import format_size
 
 

@@ -24,7 +24,7 @@ from flurm.client.tunnels import openssh, targets, websocket
 from flurm.config.discovery import has_lab_defaults
 from flurm.util.output_errors import INTERRUPTED
 from flurm.util.terminal_text import sanitize_text
-from protocol import fault_tolerance, tunnels, venvs
+from protocol import job_options, tunnels, venvs
 from protocol.constants import NO_VAL, MessageType
 from protocol.container_images import PULL_NOTICE, READY_NOTICE
 from protocol.messages import JobDescription, JobInfo, TopJob
@@ -111,7 +111,7 @@ def _check_arguments(options: dict[str, str | None], operands: list[str]) -> Non
 
 def _parse_idle(text: str | None) -> int:
     try:
-        return fault_tolerance.parse_minutes_s(text)
+        return job_options.parse_minutes_s(text)
     except ValueError as error:
         raise click.UsageError(f"invalid value {text!r} for --idle: {error}") from None
 

@@ -25,8 +25,8 @@ from flurm.client.sync.upload import SnapshotGoneError, confirm_snapshot
 from protocol import code_snapshots, venvs
 from protocol.data_sets import ListData
 from protocol.errno import Errno
-from protocol.fault_tolerance import requested_options
 from protocol.job_inputs import DataRef, describe_lost_version, pinned_versions
+from protocol.job_options import requested_options
 from protocol.job_variables import replace_spank_entry
 from protocol.messages import JobDescription, JobInfo
 

@@ -22,8 +22,8 @@ from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.container_images import IMAGE_COMMENT
 from protocol.errno import Errno
 from protocol.extensions import encode_request
-from protocol.fault_tolerance import reported_inputs
 from protocol.hostlist import expand, fold_sorted
+from protocol.job_options import reported_inputs
 from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData, JobDescription, JobInfo, WillRunResponse
 

@@ -22,8 +22,8 @@ from flurm.slurm.tres import parse_amounts
 from flurm.util.safe_csv import format_csv
 from protocol.constants import DbdMessageType
 from protocol.dbd_constants import JobCondFlag
-from protocol.fault_tolerance import parse_duration_s
 from protocol.job_history import Fold, Selection, find_totals
+from protocol.job_options import parse_duration_s
 from protocol.messages import DbJob, DbJobCond
 
 PERIODS = {"day": "Today", "week": "This week", "month": "This month"}

@@ -10,9 +10,9 @@ from flurm.client.errors import CommandError
 from flurm.client.extensions import ask
 from flurm.util.terminal_text import sanitize_text
 from protocol.data_sets import CacheData, ListData
-from protocol.fault_tolerance import reported_inputs
 from protocol.hostlist import expand
 from protocol.job_inputs import DataRef
+from protocol.job_options import reported_inputs
 from protocol.messages import JobInfo
 from protocol.sizes import format_size
 

@@ -30,7 +30,6 @@ from flurm.util.file_copy.pages import TEMP_PREFIX, is_inner_link
 from flurm.util.tree_copy import listing
 from flurm.util.tree_copy.calls import CopyError
 from flurm.util.tree_copy.restoring import restore_tree
-from protocol.fault_tolerance import reported_inputs
 from protocol.hostlist import expand
 from protocol.job_directory import (
     MARKER_NAME,
@@ -41,6 +40,7 @@ from protocol.job_directory import (
     run_in_marker,
 )
 from protocol.job_inputs import JobPath
+from protocol.job_options import reported_inputs
 from protocol.messages import JobInfo
 
 WriteSnapshot = Callable[[str, Path, set[str]], None]

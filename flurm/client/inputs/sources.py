@@ -10,8 +10,8 @@ from flurm.client.sync.expiry import directory_of
 from flurm.slurm.state_names import format_job_state
 from protocol.constants import JobState
 from protocol.errno import Errno
-from protocol.fault_tolerance import reported_inputs
 from protocol.job_inputs import JobPath
+from protocol.job_options import reported_inputs
 from protocol.messages import JobInfo
 
 

@@ -32,7 +32,7 @@ from flurm.client.read_ahead import ReadAhead
 from flurm.config.discovery import has_lab_defaults
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState, OpenMode
-from protocol.fault_tolerance import reported_options
+from protocol.job_options import reported_options
 from protocol.messages import JobDescription, JobInfo
 
 OPEN_TIMEOUT_S = 30

@@ -22,7 +22,7 @@ from flurm.client.sbatch.request import Script, build_base_description
 from protocol import work_directories
 from protocol.code_snapshots import requested_snapshot
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag
-from protocol.fault_tolerance import SPANK_PREFIX, format_arguments, merge_values, requested_options
+from protocol.job_options import SPANK_PREFIX, format_arguments, merge_values, requested_options
 from protocol.job_variables import parse_environment
 from protocol.messages.job_submit import JobDescription
 

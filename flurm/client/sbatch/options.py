@@ -40,7 +40,7 @@ IMAGE_OPTIONS = tuple(
         *(flag(f"{prefix}container_{name}") for name in _IMAGE_FLAGS for prefix in ("", "no_")),
     ))
 )  # fmt: skip
-"""The options of `protocol.fault_tolerance.IMAGE_OPTIONS`, a module that sbatch and srun load only if they need it."""
+"""The options of `protocol.job_options.IMAGE_OPTIONS`, a module that sbatch and srun load only if they need it."""
 _COMMAND_OPTIONS = (
     *IMAGE_OPTIONS,
     recent(with_arg("container_type")),

@@ -10,7 +10,7 @@ from flurm.config.records import Config, NodeConfig, PartitionConfig, SlurmdConf
 from flurm.config.reference.markdown import descriptions, render_page, render_table
 from flurm.config.slurmconf import SLURM_CONF, Key, Support
 from flurm.config.slurmconf.parameters import PARAMETERS
-from protocol import fault_tolerance
+from protocol import job_options
 
 PAGE = "flurm-toml.md"
 
@@ -76,7 +76,7 @@ _TYPES = {
 
 def render() -> str:
     """Return the flurm.toml reference page as Markdown."""
-    options = ([f"`{option.key}`", option.help] for option in fault_tolerance.OPTIONS)
+    options = ([f"`{option.key}`", option.help] for option in job_options.OPTIONS)
     defaults = {"partition_defaults": render_table(("Key", "Description"), options)}
     return render_page(PAGE, defaults | {name: render_table(_COLUMNS, _rows(name)) for name in SECTIONS})
 

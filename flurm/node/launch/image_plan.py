@@ -13,7 +13,7 @@ from flurm.node.launch.srun_spec import SrunSpec
 from flurm.slurm.gres_device import GresDevice
 from flurm.slurm.launch.spec import EXTERN_STEP, LaunchSpec
 from protocol.container_images import NO_IMAGE
-from protocol.fault_tolerance import DIRECTIVE, IMAGE_OPTIONS, OptionValues, merge_values, parse_arguments
+from protocol.job_options import DIRECTIVE, IMAGE_OPTIONS, OptionValues, merge_values, parse_arguments
 from protocol.spank import option_env_name
 
 

@@ -48,7 +48,7 @@ class ImageSection(TypedDict, total=False):
     fault: str
     """Why the step cannot have its container. If it is set, no other key is."""
     options: dict[str, Any]
-    """The values of `protocol.fault_tolerance.IMAGE_OPTIONS`."""
+    """The values of `protocol.job_options.IMAGE_OPTIONS`."""
     runtime: str
     program: str
     path: str

@@ -32,8 +32,8 @@ from flurm.web.pages.request import PageRequest
 from protocol import hostlist
 from protocol.constants import JobFlag, MessageType
 from protocol.errors import EncodeError
-from protocol.fault_tolerance import IMAGE_OPTIONS
-from protocol.fault_tolerance import OPTIONS as FAULT_TOLERANCE_FIELDS
+from protocol.job_options import IMAGE_OPTIONS
+from protocol.job_options import OPTIONS as FAULT_TOLERANCE_FIELDS
 from protocol.messages import JobDescription, SubmitResponse
 
 

@@ -13,7 +13,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE, FaultTolerance, RunCause
 from flurm.core.records.nodes import NodeFacts
 from flurm.raft.records import Configuration
-from protocol import fault_tolerance as table
+from protocol import job_options as table
 from protocol import messages as wire
 from protocol.constants import MessageType, ShowFlag
 from tests.support.bridge.request_helpers import (

@@ -8,7 +8,7 @@ from flurm.client.formatting import format_duration
 from flurm.config import values
 from flurm.slurm.times import parse_seconds
 from flurm.util.durations import format_full_duration
-from protocol.fault_tolerance import parse_minutes_s
+from protocol.job_options import parse_minutes_s
 
 PARSERS = (parse_seconds, values.duration_s, parse_minutes_s)
 

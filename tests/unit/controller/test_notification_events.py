@@ -25,7 +25,7 @@ from flurm.core.records.notifications import NotifyOptions
 from flurm.raft.records import Entry, EntryKind
 from flurm.storage.dump import describe_entry
 from protocol.extensions import encode_request
-from protocol.fault_tolerance import NOTIFY_EVENTS
+from protocol.job_options import NOTIFY_EVENTS
 from protocol.messages import ForwardData, JobDescription
 from protocol.notifications import AddRequest, Listing, ListRequest, ProbeRequest, RemoveRequest
 from protocol.versions import Version

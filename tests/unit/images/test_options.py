@@ -13,7 +13,7 @@ from flurm.client.sbatch.request import Script
 from flurm.core.nodes.health.failures import IMAGE_START_FAILED
 from flurm.web.pages.submit import job_from_form
 from protocol.container_images import START_FAILED, Mount, full_reference, split_mounts
-from protocol.fault_tolerance import BY_ARGUMENT, IMAGE_OPTIONS, parse_arguments, requested_options
+from protocol.job_options import BY_ARGUMENT, IMAGE_OPTIONS, parse_arguments, requested_options
 
 DIGEST = "sha256:" + "a" * 64
 

@@ -12,7 +12,7 @@ from flurm.core.versions import NEWEST_VERSION
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.code_snapshots import SPANK_PREFIX, Manifest, encode_manifest
 from protocol.data_sets import RemoveData
-from protocol.fault_tolerance import format_arguments, parse_arguments
+from protocol.job_options import format_arguments, parse_arguments
 from tests.support.data_sets import DataWorld
 
 SYNC = {"spank_job_env": [f"{SPANK_PREFIX}{'0' * 64}/sub"]}

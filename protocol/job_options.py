@@ -1,8 +1,8 @@
-"""The fault tolerance options of a job: their names, their values and the `#FLURM` lines that set them.
+"""FLURM's own options of a job: their names, their values and the `#FLURM` lines that set them.
 
-`OPTIONS` is the only declaration. The command line, the Python API, the web form, `#FLURM` lines and partition defaults
-are derived from it. They are a FLURM extension, for which Slurm's job description has no fields.
-`NOTIFY_OPTIONS`, `INPUT_OPTIONS` and `IMAGE_OPTIONS` travel in the same way, but have no partition defaults.
+`OPTIONS` declares those for fault tolerance. The command line, the Python API, the web form, `#FLURM` lines and
+partition defaults are derived from it. `NOTIFY_OPTIONS`, `INPUT_OPTIONS` and `IMAGE_OPTIONS` have no partition
+defaults. Slurm's job description has no fields for any of them, so they travel as text in the syntax of a command line.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ OptionValues = dict[str, Any]
 
 
 class Option(NamedTuple):
-    """A fault tolerance option."""
+    """The declaration of an option."""
 
     name: str
     field: str
