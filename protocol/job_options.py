@@ -7,12 +7,16 @@ defaults. Slurm's job description has no fields for any of them, so they travel 
 
 from __future__ import annotations
 
+import contextlib
 import io
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
 
 from flurm.util.durations import parse_seconds
 from protocol import container_images as images
@@ -46,16 +50,13 @@ _POSSIBLE_DIRECTIVE = (
 )
 """A line that is meant as a directive. In lower case it needs a dash, unlike a `flurm` command in a comment."""
 
-OptionValues = dict[str, Any]
-"""Parsed values, by field of `FaultTolerance`."""
-
 
 class Option(NamedTuple):
     """The declaration of an option."""
 
     name: str
     field: str
-    """The field of `FaultTolerance` that stores the value. `preemptible` is stored as the job's QOS instead."""
+    """The field of `JobOptions` that has the value."""
     parse: Callable[[object], object]
     """Converts text or a TOML value. Raises ValueError with the expected format."""
     metavar: str
@@ -172,7 +173,7 @@ NOTIFY_OPTIONS = (
 INPUT_OPTIONS = (
     Option("data", "data", job_inputs.parse_data_option, "NAME", "corpus",
         "Show this data set (see `flurm data`) read-only at NAME/. Implies --sync. May be repeated."),
-    Option("from", "from", job_inputs.parse_from_option, "JOB:PATH", "7:tokens",
+    Option("from", "from_jobs", job_inputs.parse_from_option, "JOB:PATH", "7:tokens",
         "Wait for JOB to succeed, and copy its PATH to the same place. Implies --sync. May be repeated."),
 )  # fmt: skip
 IMAGE_OPTIONS = (
@@ -196,26 +197,82 @@ BY_ARGUMENT = {f"--{option.name}": option for option in _ALL_OPTIONS}
 BY_ARGUMENT |= {f"--no-{option.name}": option for option in _ALL_OPTIONS if not option.metavar}
 
 
-def merge_values(earlier: OptionValues, later: OptionValues) -> OptionValues:
-    """Return the values of both. The later value of an option wins, but mounts, variables and inputs accumulate."""
-    merged = earlier | later
-    for field in earlier.keys() & later.keys() & {"container_mounts", "container_env"}:
-        merged[field] = ",".join(dict.fromkeys(f"{earlier[field]},{later[field]}".split(",")))
-    for field in earlier.keys() & later.keys() & {"data", "from"}:
-        merged[field] = tuple(dict.fromkeys((*earlier[field], *later[field])))
-    for ref in later.get("data", ()):  # A version that is named replaces, or is replaced by, another of its data set.
-        replaced = [each for each in earlier.get("data", ()) if each.name == ref.name and (each.number or ref.number)]
-        merged["data"] = tuple(each for each in merged["data"] if each == ref or each not in replaced)
+class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """The parsed values of a job's options. None or an empty tuple means that an option was not given."""
+
+    retries: int | None = None
+    retry_on: tuple[str, ...] | None = None
+    retry_delay_s: int | None = None
+    fence: bool | None = None
+    stall_timeout_s: int | None = None
+    heartbeat_file: str | None = None
+    max_failures: int | None = None
+    preemptible: bool | None = None
+
+    notify: tuple[str, ...] | None = None
+    notify_on: tuple[str, ...] | None = None
+
+    data: tuple[job_inputs.DataRef, ...] = ()
+    from_jobs: tuple[job_inputs.JobPath, ...] = ()
+
+    container_image: str | None = None
+    container_mounts: str | None = None
+    container_workdir: str | None = None
+    container_env: str | None = None
+    container_name: str | None = None
+    container_mount_home: bool | None = None
+    container_remap_root: bool | None = None
+    container_pull: bool | None = None
+
+    @property
+    def container(self) -> str | None:
+        """The image, or else the name of the kept container."""
+        return self.container_name if self.container_image is None else self.container_image
+
+    def given(self, among: Iterable[Option] = _ALL_OPTIONS) -> dict[str, Any]:
+        """Return the values of the options that were given, by field."""
+        if self is NO_OPTIONS:  # Most jobs, and the controller asks several times for each.
+            return {}
+        return {option.field: value for option in among if (value := getattr(self, option.field)) not in (None, ())}
+
+    def merge(self, later: JobOptions) -> JobOptions:
+        """Return the values of both. The later value of an option wins, but mounts, variables and inputs accumulate."""
+        if self is NO_OPTIONS:
+            return later
+        return replace(
+            replace(self, **later.given()),
+            data=_merge_data(self.data, later.data),
+            from_jobs=_join(self.from_jobs, later.from_jobs),
+            container_mounts=_merge_lists(self.container_mounts, later.container_mounts),
+            container_env=_merge_lists(self.container_env, later.container_env),
+        )
+
+
+NO_OPTIONS = JobOptions()
+
+
+def _join[T](earlier: tuple[T, ...], later: tuple[T, ...]) -> tuple[T, ...]:
+    return tuple(dict.fromkeys((*earlier, *later))) if earlier and later else earlier or later
+
+
+def _merge_lists(earlier: str | None, later: str | None) -> str | None:
+    if earlier is None or later is None:
+        return earlier if later is None else later
+    return ",".join(dict.fromkeys(f"{earlier},{later}".split(",")))
+
+
+def _merge_data(
+    earlier: tuple[job_inputs.DataRef, ...], later: tuple[job_inputs.DataRef, ...]
+) -> tuple[job_inputs.DataRef, ...]:
+    merged = _join(earlier, later)
+    for ref in later:  # A version that is named replaces, or is replaced by, another of its data set.
+        replaced = [each for each in earlier if each.name == ref.name and (each.number or ref.number)]
+        merged = tuple(each for each in merged if each == ref or each not in replaced)
     return merged
 
 
-def take_image_options(values: OptionValues) -> OptionValues:
-    """Remove the container options from `values` and return them."""
-    return {option.field: values.pop(option.field) for option in IMAGE_OPTIONS if option.field in values}
-
-
-def parse_arguments(text: str) -> OptionValues:
-    """Parse options in shell syntax. Repeated options combine as in `merge_values`. Raises ValueError."""
+def parse_arguments(text: str) -> JobOptions:
+    """Parse options in shell syntax. Repeated options combine as in `JobOptions.merge`. Raises ValueError."""
     if len(text) > MAX_TEXT_CHARS:
         raise ValueError(f"the options are longer than {MAX_TEXT_CHARS} characters")
     try:
@@ -228,8 +285,8 @@ def parse_arguments(text: str) -> OptionValues:
         return _parse_words(_split_words(options))
 
 
-def _parse_words(words: list[str]) -> OptionValues:
-    values: OptionValues = {}
+def _parse_words(words: list[str]) -> JobOptions:
+    values = NO_OPTIONS
     while words:
         name, has_value, value = words.pop(0).partition("=")
         if (option := BY_ARGUMENT.get(name)) is None:
@@ -237,18 +294,22 @@ def _parse_words(words: list[str]) -> OptionValues:
         if not option.metavar:
             if has_value:
                 raise ValueError(f"{name} takes no value; use --{option.name} or --no-{option.name}")
-            values[option.field] = name == f"--{option.name}"
+            values = values.merge(_only(option, name == f"--{option.name}"))
             continue
         if not has_value and words and not words[0].startswith("--"):
             value = words.pop(0)
         elif not has_value and not (value := option.implied):
             raise ValueError(f"{name} needs a value, as in {name}={option.example}")
         try:
-            values = merge_values(values, {option.field: option.parse(value)})
+            values = values.merge(_only(option, option.parse(value)))
         except ValueError as error:
             shown = "" if option.field == "notify" else f" {value[:60]!r}"  # It may be a secret URL.
             raise ValueError(f"invalid value{shown} for {name}: {error}") from None
     return values
+
+
+def _only(option: Option, value: Any) -> JobOptions:
+    return JobOptions(**{option.field: value})
 
 
 def _split_words(text: str) -> list[str]:
@@ -265,7 +326,7 @@ def _split_words(text: str) -> list[str]:
 
 
 def format_arguments(values: Mapping[str, Any]) -> str:
-    """Format the values that are not None as the text that `parse_arguments` reads."""
+    """Format the values that are not None, by field of `JobOptions`, as the text that `parse_arguments` reads."""
     words = []
     for option in _ALL_OPTIONS:
         if isinstance(value := values.get(option.field), bool):
@@ -276,12 +337,12 @@ def format_arguments(values: Mapping[str, Any]) -> str:
     return " ".join(words)
 
 
-def requested_options(script: str | None, spank_job_env: Iterable[str | None]) -> OptionValues:
+def requested_options(script: str | None, spank_job_env: Iterable[str | None]) -> JobOptions:
     """Return the options of a job's script, overridden by those of its command line. Raises ValueError."""
     values = parse_directives(script or "")
     for entry in spank_job_env:
         if entry and entry.startswith(SPANK_PREFIX):
-            return merge_values(values, parse_arguments(entry.removeprefix(SPANK_PREFIX)))
+            return values.merge(parse_arguments(entry.removeprefix(SPANK_PREFIX)))
     return values
 
 
@@ -291,18 +352,27 @@ def reported_options(system_comment: str | None) -> str | None:
     return line.removeprefix(f"{DIRECTIVE} ") if line.startswith(f"{DIRECTIVE} ") else None
 
 
-def reported_inputs(system_comment: str | None) -> OptionValues:
+def reported_fault_tolerance(system_comment: str | None) -> JobOptions:
+    """Parse `reported_options`, without what a later release or an operator has added to the line."""
+    values = NO_OPTIONS
+    with contextlib.suppress(ValueError):
+        for word in _split_words(reported_options(system_comment) or ""):
+            values = values.merge(_parse_words([word]))
+    return values
+
+
+def reported_inputs(system_comment: str | None) -> JobOptions:
     """Return a job's --data, with owners and versions, and its --from, which are a line of its SystemComment."""
     lines = (line for line in (system_comment or "").split("\n") if line.startswith(INPUTS_COMMENT))
     try:
         return _parse_words(_split_words(next(lines, "").removeprefix(INPUTS_COMMENT)))
     except ValueError:  # An operator can change the comment.
-        return {}
+        return NO_OPTIONS
 
 
-def parse_directives(script: str) -> OptionValues:
+def parse_directives(script: str) -> JobOptions:
     """Parse the `#FLURM` lines before a script's first command. Raises a ValueError that names the line."""
-    values: OptionValues = {}
+    values = NO_OPTIONS
     if DIRECTIVE not in script:
         return values
     if _has_cr_line_breaks(script):
@@ -312,7 +382,7 @@ def parse_directives(script: str) -> OptionValues:
         try:
             if (size := size + len(line[0])) > MAX_TEXT_CHARS:
                 raise ValueError(f"the {DIRECTIVE} lines are longer than {MAX_TEXT_CHARS} characters")
-            values = merge_values(values, parse_arguments(line[1]))
+            values = values.merge(parse_arguments(line[1]))
         except ValueError as error:
             raise ValueError(f"{DIRECTIVE} on line {line_number(line)} of the script: {error}") from None
     return values

@@ -33,7 +33,7 @@ from flurm.client.sbatch.request import Script, build_job_description
 from flurm.slurm.provenance import abbreviate_array_command
 from protocol.constants import MessageType
 from protocol.job_inputs import input_paths
-from protocol.job_options import requested_options
+from protocol.job_options import JobOptions
 from protocol.messages.job_submit import JobDescription, SubmitResponse
 
 OPTIONS = (
@@ -155,12 +155,12 @@ def build_submission(
         job = build_remote_description(options, script, submit_line, controller.session.login.account)
     else:
         job = build_job_description(options, script, submit_line, time.time(), without_job_task_env(os.environ))
-    fault_tolerance.add_options(job, [*select_flurm_options(defaults), *given])
+    requested = fault_tolerance.add_options(job, [*select_flurm_options(defaults), *given])
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
-    inputs = _check_inputs(job, controller)
+    inputs = _check_inputs(requested, controller)
     if (directory := _sync_directory(given, options.get("chdir"), controller, warn, inputs)) is not None:
-        attach_project(job, directory, options, given, controller, log, warn)
+        attach_project(job, requested, directory, options, given, controller, log, warn)
     elif "requirements" in options:
         raise CommandError("--requirements needs a snapshot; add --sync")
     elif inputs and options.get("chdir"):
@@ -174,6 +174,7 @@ def build_submission(
 
 def attach_project(
     job: JobDescription,
+    requested: JobOptions,
     directory: str,
     options: Mapping[str, str | None],
     given: ParsedOptions,
@@ -184,26 +185,25 @@ def attach_project(
     """Give a job a snapshot of a directory, with its commit and Python environment. Raises CommandError or RpcError."""
     from flurm.client.sync import origin, roots, upload, venv
 
-    tree = upload.attach_snapshot(job, directory, options, controller, log, warn, _input_paths(job))
+    tree = upload.attach_snapshot(job, directory, options, controller, log, warn, _input_paths(requested))
     roots.record_roots(job, tree.root)
     origin.record_origin(job, tree.root, is_snapshot=True)
     venv.attach_venv(job, tree, given)
 
 
-def _check_inputs(job: JobDescription, controller: ControllerClient) -> list[str]:
+def _check_inputs(requested: JobOptions, controller: ControllerClient) -> list[str]:
     """Return the paths of a job's inputs. Raises CommandError if it needs the files of a job that cannot give them."""
-    if files := requested_options(job.script, job.spank_job_env).get("from", ()):
+    if requested.from_jobs:
         from flurm.client.inputs.sources import find_source
 
-        for source in files:
+        for source in requested.from_jobs:
             find_source(source, controller)
-    return _input_paths(job)
+    return _input_paths(requested)
 
 
-def _input_paths(job: JobDescription) -> list[str]:
-    requested = requested_options(job.script, job.spank_job_env)
+def _input_paths(requested: JobOptions) -> list[str]:
     try:
-        return input_paths(requested.get("data", ()), requested.get("from", ()))
+        return input_paths(requested.data, requested.from_jobs)
     except ValueError as error:
         raise CommandError(str(error)) from None
 

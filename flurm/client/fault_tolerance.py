@@ -20,6 +20,7 @@ from protocol.job_options import (
     INPUT_OPTIONS,
     SPANK_PREFIX,
     STOP_WAITING_FLAG,
+    JobOptions,
     format_arguments,
     parse_arguments,
     requested_options,
@@ -33,22 +34,21 @@ OPTIONS = tuple(
 )
 
 
-def add_options(job: wire.JobDescription, given: ParsedOptions) -> None:
-    """Add the fault tolerance options among `given` to a job, and validate its script's. Raises CommandError."""
+def add_options(job: wire.JobDescription, given: ParsedOptions) -> JobOptions:
+    """Add FLURM's own options among `given` to a job, and return them with its script's. Raises CommandError."""
     names = {option.dest: f"--{option.longs[0]}" for option in OPTIONS}
     words = [names[dest] + ("" if value is None else f"={value}") for dest, value in given if dest in names]
     try:
         if words:
-            job.spank_job_env.append(SPANK_PREFIX + format_arguments(parse_arguments(shlex.join(words))))
-        requested_options(job.script, job.spank_job_env)
+            job.spank_job_env.append(SPANK_PREFIX + format_arguments(parse_arguments(shlex.join(words)).given()))
+        return requested_options(job.script, job.spank_job_env)
     except ValueError as error:
         raise CommandError(str(error)) from None
 
 
 def has_image(job: wire.JobDescription) -> bool:
     """Return whether a job with valid options runs in a container image."""
-    values = requested_options(job.script, job.spank_job_env)
-    return values.get("container_image", values.get("container_name", NO_IMAGE)) != NO_IMAGE
+    return requested_options(job.script, job.spank_job_env).container not in (None, NO_IMAGE)
 
 
 def prefer_variables(job: wire.JobDescription, names: Collection[str]) -> None:
@@ -59,7 +59,7 @@ def prefer_variables(job: wire.JobDescription, names: Collection[str]) -> None:
 
 def step_container(job: wire.JobDescription) -> str | None:
     """Return the container of srun's launch request: its OCI bundle, or else its image options as a `#FLURM` line."""
-    values = requested_options(None, job.spank_job_env)
+    values = requested_options(None, job.spank_job_env).given()
     if values and job.container:
         raise CommandError("--container and --container-image are mutually exclusive")
     return f"{DIRECTIVE} {format_arguments(values)}" if values else job.container
@@ -68,7 +68,7 @@ def step_container(job: wire.JobDescription) -> str | None:
 def has_options(job: wire.JobDescription) -> bool:
     """Return whether a job requests fault tolerance, or tries to with an invalid option."""
     try:
-        return any(requested_options(job.script, job.spank_job_env).values())
+        return any(requested_options(job.script, job.spank_job_env).given().values())
     except ValueError:
         return True
 

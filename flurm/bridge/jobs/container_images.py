@@ -9,23 +9,23 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec
 from protocol.container_images import NO_IMAGE
-from protocol.job_options import MAX_TEXT_CHARS, OptionValues, format_arguments
+from protocol.job_options import IMAGE_OPTIONS, MAX_TEXT_CHARS, JobOptions, format_arguments
 from protocol.messages import JobDescription
 
 _OPTION = "--container-image"
 
 
-def with_image(spec: JobSpec, options: OptionValues, record: JobDescription, context: Context) -> JobSpec | Rejected:
+def with_image(spec: JobSpec, options: JobOptions, record: JobDescription, context: Context) -> JobSpec | Rejected:
     """Return the spec with the container options that the job requests, or a rejection."""
-    if options.get("container_image") == NO_IMAGE:
+    if options.container_image == NO_IMAGE:
         return spec
-    if not options:
+    if not (given := options.given(IMAGE_OPTIONS)):
         return spec.with_(image_options="") if _starts_containers(record.script, context) else spec
-    if not options.keys() & {"container_image", "container_name"}:
-        return Rejected(Refusal.INVALID_ARGUMENT, f"{format_arguments(options)[:100]} needs --container-image")
+    if options.container is None:
+        return Rejected(Refusal.INVALID_ARGUMENT, f"{format_arguments(given)[:100]} needs --container-image")
     if spec.container:
         return Rejected(Refusal.INVALID_ARGUMENT, "--container and --container-image are mutually exclusive")
-    if len(text := format_arguments(options)) > MAX_TEXT_CHARS:
+    if len(text := format_arguments(given)) > MAX_TEXT_CHARS:
         return Rejected(Refusal.INVALID_ARGUMENT, f"the container options are longer than {MAX_TEXT_CHARS} characters")
     return spec.with_(image_options=text)
 

@@ -22,11 +22,12 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.state_cache import StateCache
 from protocol.constants import NO_VAL16
 from protocol.job_options import (
-    OptionValues,
+    NO_OPTIONS,
+    OPTIONS,
+    JobOptions,
     parse_arguments,
     requested_options,
     script_warnings,
-    take_image_options,
 )
 from protocol.messages import JobDescription, JobDescriptionList
 
@@ -40,20 +41,20 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
         requested = requested_options(record.script, record.spank_job_env)
     except ValueError as error:
         return Rejected(Refusal.NOT_SUPPORTED, str(error))
-    in_image = with_image(spec, take_image_options(requested) if requested else {}, record, context)
+    in_image = with_image(spec, requested, record, context)
     if isinstance(in_image, Rejected):
         return in_image
     with_files = with_inputs(in_image, requested, record, context)
     if isinstance(with_files, Rejected):
         return with_files
     spec = with_files
-    notifying = with_notifications(spec, requested.pop("notify", None), requested.pop("notify_on", None), context)
+    notifying = with_notifications(spec, requested.notify, requested.notify_on, context)
     if isinstance(notifying, Rejected):
         return notifying
     spec = notifying
     if spec.notify is not None and record.array_inx and not {"end", "fail"} & {*spec.notify.events}:
         return Rejected(Refusal.NOT_SUPPORTED, "a job array sends only a summary, so --notify-on needs end or fail")
-    values = _partition_defaults(spec, record, context) | requested
+    values = _partition_defaults(spec, record, context).merge(requested).given(OPTIONS)
     if values.pop("preemptible", False):
         if isinstance(preemptible := make_preemptible(context.cluster, spec, record), Rejected):
             return preemptible
@@ -65,11 +66,7 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
     options = FaultTolerance(**values)
     if conflict := _find_conflict(options, requested, record):
         return Rejected(Refusal.NOT_SUPPORTED, conflict)
-    if (
-        (limit := context.config.max_retries) is not None
-        and requested.get("retries")
-        and (options.retries or 0) > limit
-    ):
+    if (limit := context.config.max_retries) is not None and requested.retries and requested.retries > limit:
         return Rejected(Refusal.NOT_SUPPORTED, f"--retries may be at most {limit} on this cluster (max_retries)")
     return spec.with_(fault_tolerance=options, requeue=spec.requeue or bool(options.retries))
 
@@ -99,7 +96,7 @@ def without_fault_tolerance(
     """For a `kind` of job that cannot have the options, reject requested ones and remove partition defaults."""
     if isinstance(command, Rejected) or command.spec.fault_tolerance is NO_FAULT_TOLERANCE:
         return command
-    if any(requested_options(record.script, record.spank_job_env).values()):
+    if any(requested_options(record.script, record.spank_job_env).given().values()):
         return reject_for(kind)
     requeue = context.config.job_requeue if record.requeue == NO_VAL16 else bool(record.requeue)
     return command.with_(spec=command.spec.with_(fault_tolerance=NO_FAULT_TOLERANCE, requeue=requeue))
@@ -117,22 +114,22 @@ def with_script_warnings(message: str | None, record: object) -> str | None:
     return "\n".join(filter(None, [message, *warnings])) if warnings else message
 
 
-def _partition_defaults(spec: JobSpec, record: JobDescription, context: Context) -> OptionValues:
+def _partition_defaults(spec: JobSpec, record: JobDescription, context: Context) -> JobOptions:
     """Return the defaults of a batch job's first partition, unless the job has --no-requeue."""
     if not (defaults := context.config.partition_defaults) or not record.script or record.requeue == 0:
-        return {}
+        return NO_OPTIONS
     text = defaults.get(next(iter(partition_names(context.cluster, spec)), ""))
-    return parse_arguments(text) if text else {}
+    return parse_arguments(text) if text else NO_OPTIONS
 
 
-def _find_conflict(options: FaultTolerance, requested: OptionValues, record: JobDescription) -> str | None:
+def _find_conflict(options: FaultTolerance, requested: JobOptions, record: JobDescription) -> str | None:
     """Return why a requested option could have no effect, or None."""
     if not record.script:
         return "only batch jobs can have fault tolerance options"
     if options.retries and record.requeue == 0:
         return "--retries cannot be combined with --no-requeue"
-    if options.retries is None and requested.keys() & {"retry_on", "retry_delay_s"}:
+    if options.retries is None and (requested.retry_on is not None or requested.retry_delay_s is not None):
         return "--retry-on and --retry-delay need --retries"
-    if options.stall_timeout_s is None and "heartbeat_file" in requested:
+    if options.stall_timeout_s is None and requested.heartbeat_file is not None:
         return "--heartbeat-file needs --stall-timeout"
     return None

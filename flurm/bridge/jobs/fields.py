@@ -290,7 +290,7 @@ def spec_to_info(spec: JobSpec) -> JobInfo:
     if spec.inputs:
         data = tuple(item.source for item in spec.inputs if item.data_id)
         files = tuple(f"{item.source}:{item.path}" for item in spec.inputs if not item.data_id)
-        line = INPUTS_COMMENT + format_arguments({"data": data or None, "from": files or None})
+        line = INPUTS_COMMENT + format_arguments({"data": data or None, "from_jobs": files or None})
         info.system_comment = "\n".join(filter(None, [info.system_comment, line]))
     return info
 

@@ -27,7 +27,7 @@ from protocol.job_inputs import (
     input_paths,
     pinned_versions,
 )
-from protocol.job_options import OptionValues
+from protocol.job_options import JobOptions
 from protocol.messages import JobDescription
 
 
@@ -40,9 +40,9 @@ def with_same_versions(spec: JobSpec) -> JobSpec:
     return spec.with_(spank_environment=(*others, *pins))
 
 
-def with_inputs(spec: JobSpec, options: OptionValues, record: JobDescription, context: Context) -> JobSpec | Rejected:
-    """Take --data and --from out of a job's options, and return its spec with them or a rejection."""
-    data, files = options.pop("data", ()), options.pop("from", ())
+def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, context: Context) -> JobSpec | Rejected:
+    """Return a job's spec with its --data and --from, or a rejection."""
+    data, files = options.data, options.from_jobs
     if not (data or files):
         return spec
     if refusal := refuse_if_unsupported(context.cluster, "--data" if data else "--from"):

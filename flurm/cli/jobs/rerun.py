@@ -130,7 +130,7 @@ def _select_tasks(name: str, records: list[JobInfo], directories: Directories, s
 
 def _check_versions_without_ids(request: JobDescription, records: list[JobInfo], controller: ControllerClient) -> None:
     """Refuse a job of 0.4.0 if a data set's version is younger than the job, and so only has the name of its own."""
-    chosen = {ref.name: ref.number for ref in requested_options(request.script, request.spank_job_env).get("data", ())}
+    chosen = {ref.name: ref.number for ref in requested_options(request.script, request.spank_job_env).data}
     pinned = (ref for ref, version_id in pinned_versions(request.spank_job_env).items() if not version_id)
     if doubtful := {ref for ref in pinned if chosen.get(ref.name) in (0, ref.number)}:
         submit_s = min((job.submit_time for job in records), default=0)
@@ -171,4 +171,5 @@ def _replace_code(
     prefixes = code_snapshots.SPANK_PREFIX, venvs.SPANK_PREFIX
     request.spank_job_env = [entry for entry in request.spank_job_env if entry and not entry.startswith(prefixes)]
     notice = job_commands.print_notice
-    batch_submit.attach_project(request, directory, options, given, controller, notice, notice)
+    requested = requested_options(request.script, request.spank_job_env)
+    batch_submit.attach_project(request, requested, directory, options, given, controller, notice, notice)

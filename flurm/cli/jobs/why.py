@@ -86,7 +86,7 @@ def _print_state(name: str, records: list[JobInfo], controller: ControllerClient
         if jobs.base_state(job) == JobState.RUNNING:
             for image, nodes in _find_pulls(job, controller).items():
                 click.echo(f"It is waiting for the image {image}, which is being pulled on {fold_sorted(nodes)}.")
-            if reported_inputs(job.system_comment).get("data"):
+            if reported_inputs(job.system_comment).data:
                 from flurm.client.data_sets.fetches import describe_fetches  # Slow to import.
 
                 for line in describe_fetches(job, controller):

@@ -201,7 +201,7 @@ class NodePart:
 
     def _add_originals(self, copy: FoundCopy, staging: Path, originals: set[str], copy_input: CopyInput) -> None:
         work_dir = posixpath.relpath(self._job.work_dir or "", self._root)
-        for earlier in reported_inputs(self._job.system_comment).get("from", ()):
+        for earlier in reported_inputs(self._job.system_comment).from_jobs:
             place = posixpath.normpath(posixpath.join(work_dir, earlier.path))
             if not (wanted := {path for path in originals if _is_within(path, place)}):
                 continue

@@ -44,5 +44,5 @@ def find_dependents(controller: ControllerClient, uid: int) -> dict[str, str]:
     return {
         source.job: jobs.format_job_id(job)
         for job in unfinished
-        for source in reported_inputs(job.system_comment).get("from", ())
+        for source in reported_inputs(job.system_comment).from_jobs
     }

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import os
-import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
@@ -32,7 +31,7 @@ from flurm.client.read_ahead import ReadAhead
 from flurm.config.discovery import has_lab_defaults
 from flurm.slurm.run_records import JobRuns
 from protocol.constants import NO_VAL, JobState, OpenMode
-from protocol.job_options import reported_options
+from protocol.job_options import reported_fault_tolerance
 from protocol.messages import JobDescription, JobInfo
 
 OPEN_TIMEOUT_S = 30
@@ -327,7 +326,7 @@ def _has_started(job: JobInfo) -> bool:
 
 def _has_retries(job: JobInfo) -> bool:
     """Return whether the job has --retries, so that each run appends to the output of the earlier ones."""
-    return bool(re.match("--retries=[1-9]", reported_options(job.system_comment) or ""))
+    return bool(reported_fault_tolerance(job.system_comment).retries)
 
 
 def _earlier_hosts(runs: JobRuns, job: JobInfo) -> dict[int, str]:

@@ -22,7 +22,7 @@ from flurm.client.sbatch.request import Script, build_base_description
 from protocol import work_directories
 from protocol.code_snapshots import requested_snapshot
 from protocol.constants import NO_VAL, NO_VAL16, JobFlag
-from protocol.job_options import SPANK_PREFIX, format_arguments, merge_values, requested_options
+from protocol.job_options import SPANK_PREFIX, format_arguments, requested_options
 from protocol.job_variables import parse_environment
 from protocol.messages.job_submit import JobDescription
 
@@ -119,8 +119,8 @@ def _apply_paths(job: JobDescription, changed: JobDescription, options: Mapping[
 
 def _merge_flurm_options(job: JobDescription, given: ParsedOptions) -> None:
     """Combine FLURM's own options, such as --retries, as on one command line."""
-    fault_tolerance.add_options(new := JobDescription(), given)
+    added = fault_tolerance.add_options(new := JobDescription(), given)
     if new.spank_job_env:
-        values = merge_values(*(requested_options(None, each.spank_job_env) for each in (job, new)))
+        values = requested_options(None, job.spank_job_env).merge(added).given()
         others = (entry for entry in job.spank_job_env if entry and not entry.startswith(SPANK_PREFIX))
         job.spank_job_env = [*others, SPANK_PREFIX + format_arguments(values)]

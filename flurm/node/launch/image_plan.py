@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from flurm.node import scratch
 from flurm.node.images import cdi, detection
 from flurm.node.images.detection import RuntimeSettings
@@ -13,7 +15,7 @@ from flurm.node.launch.srun_spec import SrunSpec
 from flurm.slurm.gres_device import GresDevice
 from flurm.slurm.launch.spec import EXTERN_STEP, LaunchSpec
 from protocol.container_images import NO_IMAGE
-from protocol.job_options import DIRECTIVE, IMAGE_OPTIONS, OptionValues, merge_values, parse_arguments
+from protocol.job_options import DIRECTIVE, IMAGE_OPTIONS, JobOptions, parse_arguments
 from protocol.spank import option_env_name
 
 
@@ -34,7 +36,7 @@ def add_image(plan: CommonPlan, spec: LaunchSpec | SrunSpec, settings: RuntimeSe
     except ValueError as error:
         plan["image"] = {"fault": str(error)}
         return
-    if options.get("container_image") == NO_IMAGE:
+    if options.container_image == NO_IMAGE:
         return
     runtime = detection.find_runtime(settings)
     problems = [*runtime.problems, *filter(None, [runtime.gpu_problem] if spec.gres_access.devices else [])]
@@ -45,7 +47,7 @@ def add_image(plan: CommonPlan, spec: LaunchSpec | SrunSpec, settings: RuntimeSe
     else:
         plan["scratch"] = scratch.new_path()
         plan["image"] = {
-            "options": options,
+            "options": options.given(),
             "runtime": runtime.kind,
             "program": runtime.program,
             "path": f"{Path(runtime.program).parent}:{detection.search_path()}",
@@ -55,21 +57,22 @@ def add_image(plan: CommonPlan, spec: LaunchSpec | SrunSpec, settings: RuntimeSe
         }
 
 
-def _effective_options(spec: LaunchSpec | SrunSpec) -> OptionValues:
+def _effective_options(spec: LaunchSpec | SrunSpec) -> JobOptions:
     """Return the job's options, overridden by the step's. Raises ValueError."""
     of_job = parse_arguments(spec.run.get("image", ""))
     of_step = parse_arguments(spec.container.removeprefix(DIRECTIVE))
-    if "container_image" in of_step:
-        of_job.pop("container_name", None)
-    options = merge_values(of_job, of_step)
-    if not options.keys() & {"container_image", "container_name"}:
+    if of_step.container_image is not None:
+        of_job = replace(of_job, container_name=None)
+    options = of_job.merge(of_step)
+    if options.container is None:
         raise ValueError("the container options need --container-image")
     return options
 
 
-def _pyxis_options(options: OptionValues) -> dict[str, str | None]:
+def _pyxis_options(options: JobOptions) -> dict[str, str | None]:
     """Return the options as srun would send them to the pyxis plugin."""
-    given = [(option.name, options[option.field]) for option in IMAGE_OPTIONS if option.field in options]
+    values = options.given()
+    given = [(option.name, values[option.field]) for option in IMAGE_OPTIONS if option.field in values]
     return {
         option_env_name(detection.PYXIS, name if value else f"no-{name}"): None if isinstance(value, bool) else value
         for name, value in given

@@ -53,7 +53,7 @@ def test_every_option_is_parsed_and_formatted():
         "#FLURM --retry-delay=5 --stall-timeout=5 --heartbeat-file='a #b' --max-failures=7"
     )
     assert options == FaultTolerance(3, ("oom", "75"), 5, True, 300, "a #b", 7)
-    assert table.parse_arguments(table.format_arguments(asdict(options))) == asdict(options)
+    assert table.parse_arguments(table.format_arguments(asdict(options))).given() == asdict(options)
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("1m30s", 90), ("1:30", 90), ("1:00:01", 3601), ("1-2", 93600)])
@@ -122,7 +122,7 @@ def test_script_with_cr_line_breaks_is_rejected_only_if_it_has_options():
     ],
 )
 def test_hash_inside_a_value_hides_no_option(text, expected):
-    assert table.parse_arguments(text) == expected
+    assert table.parse_arguments(text).given() == expected
 
 
 @pytest.mark.parametrize(
@@ -265,3 +265,15 @@ def test_heterogeneous_job_with_retries_is_accepted_without_fencing():
     record = wire.JobDescriptionList([leader, make_job_description(script=None)])
     call = dispatch_with_voters("REQUEST_SUBMIT_BATCH_HET_JOB", record, lab_state(), 3)
     assert call.command.spec.fault_tolerance == FaultTolerance(retries=2)
+
+
+def test_job_options_has_one_field_for_each_option():
+    assert {option.field for option in table.BY_ARGUMENT.values()} == {*table.JobOptions.__struct_fields__}
+
+
+@pytest.mark.parametrize(
+    ("comment", "retries"),
+    [(None, None), ("a note", None), ("#FLURM --retries=0 --fence", 0), ("#FLURM --retries=2 --of-a-later-release", 2)],
+)
+def test_reported_retries_are_read_despite_unknown_words(comment, retries):
+    assert table.reported_fault_tolerance(comment).retries == retries

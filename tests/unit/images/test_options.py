@@ -65,7 +65,7 @@ def test_command_line_overrides_the_script_and_mounts_accumulate():
     script = "#!/bin/sh\n#SBATCH --container-mounts /a\n#FLURM --container-image r.io#old --container-mounts /b\n"
     given = to_sbatch_options({"container_image": "new", "container_mounts": ["/c"], "container_mount_home": False})
     job = batch_submit.build_submission(Script(script, "job", []), given, "", SimpleNamespace(session=None))
-    assert requested_options(job.script, job.spank_job_env) == {
+    assert requested_options(job.script, job.spank_job_env).given() == {
         "container_image": "new",
         "container_mounts": "/b,/a,/c",
         "container_mount_home": False,
@@ -75,7 +75,10 @@ def test_command_line_overrides_the_script_and_mounts_accumulate():
 def test_web_form_has_the_options():
     form = ImmutableMultiDict({"script": "true", "container-image": "ubuntu", "container-mount-home": "yes"})
     job = job_from_form(form, SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1), 0)
-    assert requested_options(None, job.spank_job_env) == {"container_image": "ubuntu", "container_mount_home": True}
+    assert requested_options(None, job.spank_job_env).given() == {
+        "container_image": "ubuntu",
+        "container_mount_home": True,
+    }
 
 
 def test_sbatch_and_srun_have_all_declared_options():

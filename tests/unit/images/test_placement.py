@@ -11,6 +11,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.select.placement import NEEDS_RUNTIME
+from protocol.job_options import JobOptions
 from protocol.messages import JobDescription
 from tests.support.core.quarantine import EXIT_3, QuarantineWorld
 from tests.support.core.world import World
@@ -58,7 +59,7 @@ def test_script_that_names_an_image_needs_a_runtime_unless_the_cluster_was_upgra
         cluster=world.cluster.with_(is_upgraded=is_upgraded), config=Config(container_runtime=runtime)
     )
     record = JobDescription(script=f"#!/bin/sh\nsrun {IMAGE} true\n")
-    assert with_image(JobSpec(), {}, record, context).needs_runtime is expected
+    assert with_image(JobSpec(), JobOptions(), record, context).needs_runtime is expected
 
 
 @pytest.mark.parametrize("support", [{"runs_images": False}, {"runs_gpu_images": True}])

@@ -25,8 +25,8 @@ def world():
 
 def test_options_accumulate_and_survive_formatting():
     values = parse_arguments("--data a,bob/b@2 --from '7:x,y z,8_1:./out//m.pt' --data a --data=c")
-    assert [*map(str, values["data"]), *map(str, values["from"])] == ["a", "bob/b@2", "c", "7:x,y z", "8_1:out/m.pt"]
-    assert parse_arguments(format_arguments(values)) == values
+    assert [*map(str, values.data), *map(str, values.from_jobs)] == ["a", "bob/b@2", "c", "7:x,y z", "8_1:out/m.pt"]
+    assert parse_arguments(format_arguments(values.given())) == values
 
 
 def test_python_keywords_take_lists():
