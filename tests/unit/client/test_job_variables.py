@@ -12,6 +12,7 @@ from flurm.client import job_variables
 from flurm.client.batch_submit import build_submission, wrap_command
 from flurm.client.errors import CommandError
 from flurm.client.rerun.submission import Submission
+from flurm.config.records import Config
 from flurm.unpacking import submission_files
 from flurm.util.file_copy import operations
 from protocol.job_directory import OWN_NAMES, SUBMISSION_NAME
@@ -39,7 +40,9 @@ def shell(monkeypatch):
 def describe(options):
     given, variables = split_variables(parsed := parse_job_args(shlex.split(options))[0])
     line = f"flurm submit {shlex.join(shlex.split(options))} true"
-    job = build_submission(wrap_command(["true"], is_shell_line=False), given, line, SimpleNamespace(session=None))
+    job = build_submission(
+        wrap_command(["true"], is_shell_line=False), given, line, SimpleNamespace(session=None, config=Config())
+    )
     return job, variables, name_variables(parsed)
 
 

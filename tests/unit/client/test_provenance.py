@@ -10,6 +10,7 @@ from flurm.client.errors import CommandError
 from flurm.client.sync.origin import record_origin
 from flurm.client.sync.scan import scan
 from flurm.client.sync.venv import attach_venv
+from flurm.config.records import Config
 from flurm.slurm.provenance import GitState, Provenance
 from protocol.messages import JobDescription
 from protocol.venvs import requested_venv
@@ -111,14 +112,16 @@ def test_unusable_requirements_are_refused(tmp_path, name, script, text):
 def test_requirements_need_a_snapshot():
     given = [("requirements", "a"), ("no_sync", None)]
     with pytest.raises(CommandError, match="needs a snapshot"):
-        build_submission(wrap_command(["true"], is_shell_line=False), given, "", SimpleNamespace(session=None))
+        build_submission(
+            wrap_command(["true"], is_shell_line=False), given, "", SimpleNamespace(session=None, config=Config())
+        )
 
 
 @pytest.mark.parametrize(
     ("given", "length"), [([("array", "1-3000")], 507), ([], len(LONG_COMMAND))], ids=["array", "job"]
 )
 def test_only_an_array_abbreviates_its_long_command(given, length):
-    script, controller = wrap_command(["true"], is_shell_line=False), SimpleNamespace(session=None)
+    script, controller = wrap_command(["true"], is_shell_line=False), SimpleNamespace(session=None, config=Config())
     recorded = build_submission(script, given, LONG_COMMAND, controller).submit_line
     assert len(recorded) == length
     assert recorded.startswith("flurm sweep --grid s=0,1,") and recorded.endswith(",2999 python train.py {s}")

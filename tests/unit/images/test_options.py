@@ -10,6 +10,7 @@ from flurm.api.options import to_sbatch_options
 from flurm.client import batch_submit
 from flurm.client.sbatch import options as sbatch_options
 from flurm.client.sbatch.request import Script
+from flurm.config.records import Config
 from flurm.core.nodes.health.failures import IMAGE_START_FAILED
 from flurm.web.pages.submit import job_from_form
 from protocol.container_images import START_FAILED, Mount, full_reference, split_mounts
@@ -64,7 +65,9 @@ def test_mounts_have_the_forms_of_pyxis():
 def test_command_line_overrides_the_script_and_mounts_accumulate():
     script = "#!/bin/sh\n#SBATCH --container-mounts /a\n#FLURM --container-image r.io#old --container-mounts /b\n"
     given = to_sbatch_options({"container_image": "new", "container_mounts": ["/c"], "container_mount_home": False})
-    job = batch_submit.build_submission(Script(script, "job", []), given, "", SimpleNamespace(session=None))
+    job = batch_submit.build_submission(
+        Script(script, "job", []), given, "", SimpleNamespace(session=None, config=Config())
+    )
     assert requested_options(job.script, job.spank_job_env).given() == {
         "container_image": "new",
         "container_mounts": "/b,/a,/c",
