@@ -1,11 +1,11 @@
 # The image for controllers, compute nodes, accounting and login hosts. It has FLURM and Debian's Slurm commands.
 # From the root of the repository:  docker build -f deploy/container/Dockerfile -t flurm .
 
-# Compile in separate stages, so that the final image needs no compiler. These two dependencies have no wheels.
+# Compile in separate stages, so that the final image needs no compiler. This dependency has no wheel.
 FROM python:3.15-slim-trixie AS dependencies
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev \
-    && python3 -m pip wheel --no-cache-dir --wheel-dir /wheels immutables lz4
+    && python3 -m pip wheel --no-cache-dir --wheel-dir /wheels immutables
 
 FROM dependencies AS wheel
 COPY . /usr/src/flurm/

@@ -1,6 +1,6 @@
 """Writing of the files that sbcast and `srun --bcast` send to a job's nodes.
 
-Each block is written by a child process that runs as the user (see `user_file_ops`). Only that process imports lz4.
+Each block is written by a child process that runs as the user (see `user_file_ops`). Only it imports cramjam.
 """
 
 from __future__ import annotations
@@ -49,9 +49,13 @@ def _write(request: dict[str, Any], data: bytes | mmap.mmap) -> None:
 
 def decompress_lz4(compressed: bytes, size: int) -> bytes:
     """Decompress an LZ4 block to at most `size` bytes. Raises ValueError if it is invalid."""
-    import lz4.block
+    import cramjam
 
-    try:
-        return bytes(lz4.block.decompress(compressed, uncompressed_size=size)) if compressed else b""
-    except lz4.block.LZ4BlockError as error:
+    if not compressed:
+        return b""
+    buffer = bytearray(size)
+    try:  # decompress_block would pad a shorter block with zeros.
+        length = cramjam.lz4.decompress_block_into(compressed, buffer, output_len=size)
+    except cramjam.DecompressionError as error:
         raise ValueError(f"invalid or oversized LZ4 block in a compressed sbcast file: {error}") from error
+    return buffer.take_bytes(length)

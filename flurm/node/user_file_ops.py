@@ -65,7 +65,7 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
         reset_signals()
         signal.alarm(request.get("timeout_s", TIMEOUT_S) + 1)
         if request.get("is_packed"):
-            import lz4.block  # noqa: F401  # The user may be unable to read the library.
+            import cramjam  # noqa: F401  # The user may be unable to read the library.
         operation = _find_operation(request["do"])
         if request.get("private"):
             private_dirs.enter_namespace(request["private"])

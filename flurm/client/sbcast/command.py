@@ -147,9 +147,9 @@ class FileBroadcaster:
 
 def _compress_block(request: wire.FileBcast) -> None:
     """Compress a request's block with LZ4, unless that would make it larger."""
-    import lz4.block
+    import cramjam
 
-    packed = lz4.block.compress(request.block, store_size=False)
+    packed = bytes(cramjam.lz4.compress_block(request.block, store_size=False))
     request.compress = int(Compression.LZ4 if len(packed) < request.block_len else Compression.OFF)
     if request.compress:
         request.block, request.block_len = packed, len(packed)
