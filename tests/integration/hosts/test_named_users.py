@@ -216,7 +216,7 @@ def test_added_user_reaches_hosts_that_are_off_or_join_later(lab):
     lab.one.path("/run/carol.pub").write_text(KEY + "\n")
     result = lab.one.run("flurm users add carol --ssh-key /run/carol.pub")
     assert result.exit == 0 and "node2: the host will follow" in result.stderr, result
-    assert check_as(lab.three, "carol", "srun -w node1 sh -c 'cat ~/.ssh/authorized_keys'") == KEY + "\n"
+    assert check_as(lab.three, "carol", "srun -D ~ -w node1 sh -c 'cat ~/.ssh/authorized_keys'") == KEY + "\n"
     lab.boot(lab.node2)
     lab.join(later := lab.add_host("later"), "node")
     lab.join(untouched := lab.add_host("untouched"), "node", "--no-host-changes")

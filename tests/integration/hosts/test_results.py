@@ -37,7 +37,8 @@ def lab(network):
 
 
 def alice(lab, command, directory=PRIVATE):
-    """Run a command on the controller, where no job runs."""
+    """Run a command on the controller, where no job runs. Its jobs use each node's own directory of that name."""
+    command = re.sub(r"\bflurm (run|submit) ", r"\g<0>--no-sync ", command)
     return lab.controller.run(f"cd {directory}; {command}", "alice")
 
 
