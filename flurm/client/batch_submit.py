@@ -194,7 +194,7 @@ def attach_project(
 def _check_inputs(requested: JobOptions, controller: ControllerClient) -> list[str]:
     """Return the paths of a job's inputs. Raises CommandError if it needs the files of a job that cannot give them."""
     if requested.from_jobs:
-        from flurm.client.inputs.sources import find_source
+        from flurm.client.source_jobs import find_source
 
         for source in requested.from_jobs:
             find_source(source, controller)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 RECORDS_DIR = "directories"
-_UNPACK_MODULE = "flurm.client.sync"
+_UNPACK_MODULE = "flurm.jobdir"
 
 
 class Unpacked(NamedTuple):

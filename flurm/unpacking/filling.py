@@ -45,7 +45,7 @@ class Source(Protocol):
 
 
 class Inputs(Protocol):
-    """The files that a job gets from other jobs (`flurm.client.inputs`)."""
+    """The files that a job gets from other jobs (`flurm.jobdir.inputs`)."""
 
     def keep_existing(self) -> None:
         """Leave alone the inputs that the directory already has."""

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from flurm.client.sync.scan import Snapshot, scan
-from flurm.client.sync.unpack import unpack
+from flurm.jobdir.unpack import unpack
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient
 from flurm.storage.code_store import open_store

@@ -18,8 +18,8 @@ from flurm.client import users
 from flurm.client.connection import ControllerClient
 from flurm.client.directory_cleanup import Found, Nodes, select_named, sort_by_job
 from flurm.client.errors import CommandError
-from flurm.client.inputs.sources import find_dependents
 from flurm.client.nodes import fetch_node, load_nodes
+from flurm.client.source_jobs import find_dependents
 from protocol import hostlist
 from protocol.job_options import parse_duration_s
 from protocol.sizes import format_size

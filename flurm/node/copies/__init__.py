@@ -10,5 +10,5 @@
     cleanup       the holder: lists and deletes copies for `flurm clean` and `job_directory_days`
 
 `watcher`, `small_trees` and `output_changes` run as the job's user. A job's start restores a copy in
-`flurm.client.sync.restore`.
+`flurm.jobdir.restore`.
 """

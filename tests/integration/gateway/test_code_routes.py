@@ -16,10 +16,10 @@ import flurm.testing
 from flurm.client.batch_submit import build_submission, submit, wrap_command
 from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.sync.unpack import Source, unpack
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.controller.code_snapshots import repair
 from flurm.controller.code_snapshots.replication import Copy
+from flurm.jobdir.unpack import Source, unpack
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.storage.code_store import CorruptSnapshotError, open_store
 from flurm.storage.errors import StorageError

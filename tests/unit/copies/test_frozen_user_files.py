@@ -6,7 +6,7 @@ import tarfile
 
 import pytest
 
-from flurm.client.sync.unpack import unpack
+from flurm.jobdir.unpack import unpack
 from flurm.node.copies import scrubbing
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.data_sets import checksums, holding

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from flurm.client.sync import restore
+from flurm.jobdir import restore
 from flurm.util.tree_copy.calls import CopyError
 from flurm.util.tree_copy.sending import Moment, send_tree
 from protocol.job_copies import BEHIND, DirectoryPlace, JobCopies

@@ -4,12 +4,12 @@ import pytest
 
 from flurm.bridge.context import Context
 from flurm.bridge.extensions import forward_data
-from flurm.client.sync.restore import Place, is_newest
 from flurm.core import commands as c
 from flurm.core.jobs import copies
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import CodeSnapshot
+from flurm.jobdir.restore import Place, is_newest
 from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.results import PendingReason

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from flurm.client.inputs.files import ConflictError, Merger
+from flurm.jobdir.source_files import ConflictError, Merger
 from tests.support.code_snapshots import read_tree, write_tree
 
 PATHS = ["out/a", "out/b", "out/x/c", "out/x/y/d", "out/z/e"]

@@ -6,7 +6,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from flurm.client.sync.unpack import unpack
+from flurm.jobdir.unpack import unpack
 from flurm.node.copies.watcher import Watcher
 from flurm.node.data_sets import holding
 from flurm.node.data_sets.cache import Cache

@@ -18,8 +18,8 @@ from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeOffError
 from flurm.client.errors import CommandError
 from flurm.client.history.source import ClientSource
-from flurm.client.inputs.node_part import NodePart, NoPartError, UnreachableError, WriteSnapshot
-from flurm.client.inputs.sources import find_source
+from flurm.client.source_jobs import find_source
+from flurm.jobdir.node_part import NodePart, NoPartError, UnreachableError, WriteSnapshot
 from flurm.util.file_copy.pages import TEMP_PREFIX
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.tree_copy import listing

@@ -1,4 +1,4 @@
-"""The entry point of the unpacker (`flurm.client.sync.unpack`). Its imports delay the job, so it defers most."""
+"""The entry point of the unpacker (`flurm.jobdir.unpack`). Its imports delay the job, so it defers most."""
 
 import os
 
@@ -7,6 +7,6 @@ from flurm.client.startup import prepare_command
 if __name__ == "__main__":
     prepare_command("unpack")
 
-    from flurm.client.sync.unpack import main
+    from flurm.jobdir.unpack import main
 
     os._exit(main())  # Its only output is line-buffered.

@@ -19,8 +19,8 @@ from pathlib import Path
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeFiles, NodeOffError
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.inputs.files import JobFiles
-from flurm.client.inputs.node_part import UnreachableError, WriteSnapshot
+from flurm.jobdir.node_part import UnreachableError, WriteSnapshot
+from flurm.jobdir.source_files import JobFiles
 from flurm.portable.files import sync_file_system
 from flurm.slurm.launch.sections import InputSection
 from flurm.util.disk_space import NoRoomError, free_bytes, room_for

@@ -1,9 +1,9 @@
 """The program that downloads a snapshot into a job's directory. A node runs it as the job's user.
 
-    python -m flurm.client.sync DIGEST DIRECTORY RUN [PLACE]
+    python -m flurm.jobdir DIGEST DIRECTORY RUN [PLACE]
 
 PLACE says in JSON which part this node plays in a job whose directories have copies. A later run then gets the newest
-files from `restore`, and a notice about that goes to stdout. The job's inputs (`flurm.client.inputs`) are in the
+files from `restore`, and a notice about that goes to stdout. The job's inputs (`flurm.jobdir.inputs`) are in the
 variable `INPUTS_VARIABLE`.
 """
 
@@ -23,7 +23,7 @@ import msgspec
 
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.rerun.submission import keep_submission
-from flurm.client.sync.connecting import connect
+from flurm.jobdir.connecting import connect
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.unpacking import array_cache
 from flurm.unpacking.filling import fill, lock_directory, write_files, write_marker
@@ -42,8 +42,8 @@ from protocol.job_directory import (
 )
 
 if TYPE_CHECKING:
-    from flurm.client.inputs.placing import Inputs
-    from flurm.client.sync.restore import Restorer
+    from flurm.jobdir.inputs import Inputs
+    from flurm.jobdir.restore import Restorer
 
 UNAVAILABLE_TIMEOUT_S = 600.0
 """How long one request is repeated while the controllers that may have the snapshot are down or busy."""
@@ -163,7 +163,7 @@ def _write_some(digest: str, directory: Path, paths: set[str]) -> None:
 
 
 def _open_restorer(text: str, directory: Path) -> Restorer:
-    from flurm.client.sync.restore import Place, Restorer  # A first run need not wait for these imports.
+    from flurm.jobdir.restore import Place, Restorer  # A first run need not wait for these imports.
 
     job_id, node, nodes, outputs = json.loads(text)
     return Restorer(connect(), Place(job_id, node, rank_of(node, nodes) or 0, outputs), directory)
@@ -172,7 +172,7 @@ def _open_restorer(text: str, directory: Path) -> Restorer:
 def _open_inputs() -> Inputs | None:
     if INPUTS_VARIABLE not in os.environ:
         return None
-    from flurm.client.inputs.placing import Inputs  # Most jobs need not wait for these imports.
+    from flurm.jobdir.inputs import Inputs  # Most jobs need not wait for these imports.
 
     inputs, node, work_dir = json.loads(os.environ[INPUTS_VARIABLE])
     return Inputs(inputs, node, work_dir, connect(), _write_some)
