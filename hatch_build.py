@@ -5,8 +5,6 @@ SPANK support if they can be built. An editable install uses the source tree unc
 environment variable FLURM_REQUIRE_NATIVE is set, a component that cannot be compiled fails the build.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import tempfile

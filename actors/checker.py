@@ -5,8 +5,6 @@ Effects  runs one `run_round` at a time, in a helper thread
 Errors   an unexpected exception in a round crashes the process once; if it recurs, health reports it as failing work
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

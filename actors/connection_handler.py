@@ -8,8 +8,6 @@ connection, and crashes the handler the first time (`FailureTracker`).
 Handlers form a bounded pool. Spare handlers start while all others wait for commits, and exit when idle.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from itertools import chain

@@ -16,8 +16,6 @@ The actor does not block on a disk or a peer, so heartbeats go out on time. If t
 leadership. A single controller runs the same code with no peers.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from typing import Any

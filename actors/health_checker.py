@@ -5,8 +5,6 @@ Infos: its own timer, which checks the condition of the processes as well as the
 Effects: sets `Published.health` and sweeps `Published.job_counts`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

@@ -11,8 +11,6 @@ Errors: a rejection is a return value. An exception caused by a request is logge
 The leader's other work on jobs is in `actors.jobs`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Any
 

@@ -11,8 +11,6 @@ node commands, and the commands that follow from RPC results, because their orde
 `flurm.core.nodes.heartbeats.liveness` makes the decisions. This actor feeds it events and executes its effects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from math import ceil

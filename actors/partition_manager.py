@@ -5,8 +5,6 @@ Effects: proposes commands to consensus. The state manager replies to the caller
 Errors: a rejection is a return value. An exception caused by a request is logged and rejects that request.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

@@ -11,8 +11,6 @@ Effects: runs the HTTP servers on threads. Metrics are computed from the publish
 Errors: a port that is in use is reported. It disables the web UI and metrics but does not affect the cluster.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator

@@ -7,8 +7,6 @@ Effects: sets `Published.decoder`, which connection handlers use on their own th
 A codec that crashes three times is quarantined. Its message type is then refused, and all others keep working.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

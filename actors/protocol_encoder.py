@@ -7,8 +7,6 @@ Continue: "populate" fills the acceptor pool. The encoder starts last, so the de
 Effects: sets `Published.response_cache`. A job is encoded once per version and reused in later listings.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -5,8 +5,6 @@ Effects: publishes the jobs that the order leaves out because they exceed the sc
 Errors: a failure to sort crashes the actor once. If it recurs, the queue is treated as empty (`FailureTracker`).
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

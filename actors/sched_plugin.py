@@ -7,8 +7,6 @@ Errors: a policy that raises is skipped and recreated without a crash. The cause
 and endless restarts would bring down the supervisors.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 import threading

@@ -13,8 +13,6 @@ say when they need the next one (`flurm.sched.incremental`). A plugin that plans
 instead. A periodic timer also runs cycles, because jobs can become eligible as time passes.
 """
 
-from __future__ import annotations
-
 import bisect
 from typing import Any
 

@@ -11,8 +11,6 @@ Errors: a command whose rule raises is logged and gets a reply, and the state st
 Readers use `system.env.published.cluster`, an immutable value that needs no lock or message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

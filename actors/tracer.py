@@ -5,8 +5,6 @@ Casts: SpanBatch from connection handlers (requests), the scheduler engine (cycl
 Effects: passes spans to the trace exporter, if there is one. A ring buffer keeps the newest MAX_SPANS.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from itertools import islice

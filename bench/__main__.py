@@ -13,8 +13,6 @@ and a C compiler.
 The exit status is 1 if a measurement fails or `--against` finds a regression, 2 for invalid usage, and otherwise 0.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

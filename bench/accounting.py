@@ -5,8 +5,6 @@ step. Debian's sacct then queries one user's jobs for one day. Finally a fake co
 messages each, until the last one can be read back. The requirements are those of the accounting tests.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import tempfile

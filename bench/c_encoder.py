@@ -9,8 +9,6 @@ The result is a lower bound for slurmctld, which also has to look the values up.
 strings.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ The checkout comes first on the module path, so it overrides any installed FLURM
 one, and otherwise with the benchmark's interpreter.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ munged. Both keep their state under the same directory on a real disk, because a
 where durability would cost nothing. Both use the same client programs, with different slurm.conf files.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import time

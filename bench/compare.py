@@ -5,8 +5,6 @@ an idle cluster come first. Held jobs are submitted to fresh clusters, so that e
 use.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import platform

@@ -5,8 +5,6 @@ from the end of the job's script until the holder has synced the generation. rsy
 exit status is 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -8,8 +8,6 @@ By chance alone, about one row in 200 is `slower` after seven rounds, and one in
 trusting a single row.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import statistics

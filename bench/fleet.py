@@ -3,8 +3,6 @@
 One server listens on all addresses of the host, and registers each named node with the controller at 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

@@ -4,8 +4,6 @@ Each result is the best of several runs, in milliseconds of thread CPU time, bec
 assumes an idle core.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

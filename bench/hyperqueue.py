@@ -11,8 +11,6 @@ HyperQueue runs a single-user server and worker without a journal, whereas each 
 disk and in accounting. The last row is a lower bound for a job array.
 """
 
-from __future__ import annotations
-
 import importlib.metadata
 import importlib.util
 import json

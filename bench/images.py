@@ -4,8 +4,6 @@ Three commands take turns on a node of a joined cluster, as an ordinary user: `p
 without the image. The exit status is 1 if FLURM adds more than the target to the time of Podman alone.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

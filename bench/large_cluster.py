@@ -4,8 +4,6 @@ One node runs jobs, and the others only answer RPCs (see `bench.fleet`). Unreach
 device that drops every packet, so a connection to them is neither accepted nor refused.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import time

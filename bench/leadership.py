@@ -13,8 +13,6 @@ as an election. The loops then keep running while a fourth controller is started
 The exit status is 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import http.client

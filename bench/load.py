@@ -1,7 +1,5 @@
 """The load generator: compilation of `load.c` against libslurm, and parsing of its output."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

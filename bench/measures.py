@@ -13,8 +13,6 @@
   clusters, separately from later ones.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import statistics

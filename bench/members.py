@@ -13,8 +13,6 @@ snapshot. Two empty members then join and receive the snapshot. Finally the lead
 schedules at the same time, while the followers record the longest gap between its messages.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import statistics

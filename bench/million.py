@@ -12,8 +12,6 @@ constant, and they have their own benchmarks. Two actors replace the outside wor
 Times are the CPU time of the whole process per job, so equal times at different sizes mean linear scaling.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import tempfile

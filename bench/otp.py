@@ -12,8 +12,6 @@ Each comparison is the median of several repetitions, alternating between the ru
 interpreter switch interval: pykka keeps the default of 5 ms, and FLURM lowers it.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import gc

@@ -5,8 +5,6 @@ the controller from outside. Only the thread that holds the GIL is sampled, beca
 multithreaded process. The report shows each function's self time and its time including callees.
 """
 
-from __future__ import annotations
-
 import collections
 import os
 import shutil

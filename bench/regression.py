@@ -5,8 +5,6 @@ its own code. A function in `BENCHMARKS` measures one checkout once and yields i
 progress output. bench/differences.py separates real changes from noise. `--select` limits a run to some rows.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The benchmark report: results for Slurm and FLURM, their ratio, and whether each budget is met."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field

@@ -12,8 +12,6 @@ The other columns use the controller's short cycles and the default backfill dep
 - job end, submission: the cycles of the quick pass that follows one such event (median).
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import statistics

@@ -1,7 +1,5 @@
 """Job step benchmarks, which time shell commands that run Debian's srun in a cluster's sandbox."""
 
-from __future__ import annotations
-
 import shlex
 import statistics
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Twenty long jobs are submitted, and then eight clients submit held jobs continuo
 upgrade` or its rollback are compared with those from the preceding seconds of the same run.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import threading

@@ -14,8 +14,6 @@ A response with 10,000 job records is measured in three ways:
 Replies to Slurm 22.05 are signed, so both listings include a hash of the whole body for that version.
 """
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -7,8 +7,6 @@ are compressed to between 3 seconds and 3 minutes, and jobs arrive fast enough t
 The benchmark has the same requirements as the tests and takes about 15 minutes.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Iterator

@@ -10,8 +10,6 @@ Example:
     await job.wait()
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

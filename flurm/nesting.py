@@ -7,8 +7,6 @@ in "module:Name" strings. Module names that are built at run time must go throug
 This module uses only the standard library, because the wheel build runs it.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -4,8 +4,6 @@ This is the only path that a running daemon assumes about the release to which i
 move. See docs/internals/release-handover.md.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import pkgutil

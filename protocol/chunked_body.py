@@ -4,8 +4,6 @@ A job listing can take hundreds of megabytes. A `ChunkedBody` refers to the cach
 their memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from io import BytesIO
 from itertools import chain

@@ -5,8 +5,6 @@ Both are identified by their SHA-256 and are stored and sent compressed, so only
 Controllers and nodes accept a manifest only if nothing in it can lead out of the directory into which it is unpacked.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator

@@ -7,8 +7,6 @@ The C extension is tried first (see `protocol.native_compiler`). The generated P
 extension declines, including all error reporting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from struct import error as StructError
 

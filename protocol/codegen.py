@@ -9,8 +9,6 @@ count, `_v` a value, `_l` a list, `_i` an index and `v_name` the value of the fi
 adjacent chunks with a single join, but each chunk still has its own source line.
 """
 
-from __future__ import annotations
-
 import ast
 import struct
 import textwrap

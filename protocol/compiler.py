@@ -11,8 +11,6 @@ with its field. After a failure, `locate_error` recovers the field and offset fr
 elements as bytes already encoded in the same version, so that cached encodings can be reused.
 """
 
-from __future__ import annotations
-
 import linecache
 from collections.abc import Callable, Mapping
 from struct import Struct

@@ -6,8 +6,6 @@ release is canonical and the older name is an alias.
 Job reasons, message types and the enums of individual fields are defined in separate modules and re-exported here.
 """
 
-from __future__ import annotations
-
 from enum import Enum, IntEnum, IntFlag
 
 from protocol.field_constants import (

@@ -3,8 +3,6 @@
 `protocol.job_options` declares the options.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ With auth/slurm (since 23.11), the credential is a single token that is always s
 its payload. `verify_launch_credential` returns the body of either form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

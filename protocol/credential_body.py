@@ -4,8 +4,6 @@ The user identity is stored in top-level fields up to 23.02 and in a nested reco
 in both, so one body works for every version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 

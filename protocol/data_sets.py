@@ -1,7 +1,5 @@
 """The messages about data sets and the nodes' disks. `protocol.extensions` says who may send each of them."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

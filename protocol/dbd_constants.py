@@ -5,8 +5,6 @@ several flag fields select the operation: NOTSET leaves the flags unchanged, and
 flags.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, IntFlag
 
 FEDERATION_STATE_BASE = 0x0F

@@ -8,8 +8,6 @@ Slurm's stepmgr has no connection to the accounting daemon. It sends its message
 followed by the unused remainder of its buffer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from struct import Struct
 

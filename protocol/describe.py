@@ -5,8 +5,6 @@ It returns a tree, which `format_tree` renders as text and `to_json` converts to
 `describe_partial` builds the tree of the fields decoded so far.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from enum import Enum

@@ -5,8 +5,6 @@ shows the signer, the creation time, the permitted reader and whether the hash m
 diagnostics only; `protocol.auth` decides whether a message is trusted.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -10,8 +10,6 @@ The sentinels for "unset" and "unlimited" (NO_VAL, INFINITE) depend only on the 
 same value takes precedence.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from enum import Enum, Flag
 

@@ -4,8 +4,6 @@ A `Request` travels in `protocol.extensions.CleanDirectories`. A node works for 
 client asks again for the rest.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

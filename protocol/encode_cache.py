@@ -16,8 +16,6 @@ takes 0.3 to 1 KiB with its key, so a run whose values never repeat costs at mos
 runs per release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Any

@@ -4,8 +4,6 @@ RESPONSE_SLURM_RC carries only the number, and the client converts it to text. N
 values. If a later release reassigned a number, its message describes the new meaning in FLURM's own wording.
 """
 
-from __future__ import annotations
-
 import os
 from enum import IntEnum
 

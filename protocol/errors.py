@@ -4,8 +4,6 @@ DecodeError means that the peer sent invalid bytes. EncodeError means that our o
 error codes are re-exported from `protocol.errno`.
 """
 
-from __future__ import annotations
-
 from protocol.errno import Errno, errno_text
 
 __all__ = ["DecodeError", "EncodeError", "Errno", "ProtocolError", "UnknownVersionError", "errno_text"]

@@ -5,8 +5,6 @@ NO_AUTH_CRED header flag instead, except for the node daemon replies in `SIGNED_
 its request and inherits some of its flags.
 """
 
-from __future__ import annotations
-
 from protocol.auth.identity import FrameSigner
 from protocol.auth.munge import ANY
 from protocol.codec import encode_body

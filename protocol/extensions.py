@@ -8,8 +8,6 @@ A request without arguments in its address is sent as JSON data, or with no data
 such arguments, only the field `data` is sent as data. Addresses and encodings are shared with the previous release.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from typing import Annotated, Any, NamedTuple, cast, get_args

@@ -4,8 +4,6 @@ Most are used only to display decoded messages (see `Field.means`); few affect F
 `protocol.constants`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum, IntFlag
 
 __all__ = [

@@ -18,8 +18,6 @@ nodes) and with slurmd 22.05:
 - The first relay stores its caller's address in `orig_addr`, and later relays preserve it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -9,8 +9,6 @@ replies. Nearly all frames have neither, have no origin address, and use MUNGE o
 these in one step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from io import BytesIO
 from struct import Struct

@@ -5,8 +5,6 @@ its body names the HTTP method and path. No Slurm message has such a body, so ne
 as the other. A computer outside the cluster sends its personal credential as `Authorization: Bearer SECRET`.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

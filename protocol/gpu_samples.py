@@ -3,8 +3,6 @@
 None means that a value was not measured.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, Any
 

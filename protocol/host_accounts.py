@@ -1,7 +1,5 @@
 """The messages by which the hosts of a joined cluster report their accounts and learn which ones to create or lock."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -10,8 +10,6 @@ remove them. Unlike Slurm, this module rejects unmatched brackets and does not c
 sorting, all operations take time linear in the text and the number of names.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain, product

@@ -3,8 +3,6 @@
 It is a module of its own, because step daemons import it and must stay small.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from struct import Struct
 

@@ -1,7 +1,5 @@
 """A step I/O packet as a wire record, for diagnostic tools. Live traffic uses `protocol.stdio`."""
 
-from __future__ import annotations
-
 from protocol.schema import Field, Record, rest, u16, u32
 from protocol.stdio import PacketType
 

@@ -3,8 +3,6 @@
 The files themselves go from node to node (`protocol.extensions.StoredCopy` and `CopiedOutput`).
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """The messages in which a node returns one small file from each of many job directories, for `flurm results`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

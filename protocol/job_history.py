@@ -7,8 +7,6 @@ A *folded* record stands for several alike ones. Its `script`, which is otherwis
 scripts, holds their `Totals`.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Annotated, NamedTuple
 

@@ -1,7 +1,5 @@
 """The syntax of `--data` and `--from`, and the version of a data set that a name stands for."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Decoding of a job listing one job at a time. Decoded all at once, it takes five times the memory of its bytes."""
 
-from __future__ import annotations
-
 from struct import Struct
 
 from msgspec.structs import replace

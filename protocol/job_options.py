@@ -5,8 +5,6 @@ partition defaults are derived from it. `NOTIFY_OPTIONS`, `INPUT_OPTIONS` and `I
 defaults. Slurm's job description has no fields for any of them, so they travel as text in the syntax of a command line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re

@@ -8,8 +8,6 @@ The `usage` stream returns the node's CPU and memory samples for the job in a si
 returns the file's modification time and size instead of its content.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

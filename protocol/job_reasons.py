@@ -1,7 +1,5 @@
 """Slurm's job reason codes and the names that clients print for them."""
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

@@ -1,7 +1,5 @@
 """Resolution of a record's WIRE table for one protocol version, and queries on layouts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from protocol import versions

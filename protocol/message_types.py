@@ -5,8 +5,6 @@ daemon. A type has no layout in releases outside its `MESSAGE_BOUNDS`. A renamed
 `FORMER_NAMES` holds the old one.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 from protocol.versions import Version

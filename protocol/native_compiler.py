@@ -6,8 +6,6 @@ layout expressions and the values in `protocol.wire`, an instruction calls a Pyt
 on first use, seven times faster than that Python code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -4,8 +4,6 @@ The leader sends `HealthChecks` to flurmd, which replies at once and later sends
 slurmd, `flurm nodes check` first sends a report without a result, and receives the `HealthChecks` as the reply.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.request import Request

@@ -1,7 +1,5 @@
 """The requests of `flurm notify`, a FLURM extension with which users manage their notification destinations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.request import Request

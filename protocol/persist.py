@@ -25,8 +25,6 @@ connection FAILED, but after an undecodable body the server can still call `repl
 code raises PersistError.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """States and events of persistent connections (see `protocol.persist`)."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 import msgspec

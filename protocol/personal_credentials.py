@@ -4,8 +4,6 @@ The client chooses each secret, and the cluster stores only its digest, so no se
 or a backup.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import Annotated
 

@@ -1,6 +1,4 @@
 """The limit on PMI data that step daemons and srun agree on."""
 
-from __future__ import annotations
-
 MAX_KVS_BYTES = 1 << 26
 """The limit on the total data that a step's tasks may store."""

@@ -1,7 +1,5 @@
 """The requests of `flurm quota`."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -4,8 +4,6 @@ The node authorizes and serves each item as if it had come alone. It may leave a
 sends that one alone.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -14,8 +14,6 @@ or a message relayed for stepmgr) are decoded and re-encoded too. `check_round_t
 reproduces its bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from struct import Struct
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Flags that describe flurmd, in the fields of a node registration that Slurm leaves unused."""
 
-from __future__ import annotations
-
 FLURMD_FLAG = 0x8000
 """Registration flag: the daemon is flurmd."""
 CONFINEMENT_FLAGS = {"devices": 0x4000, "memory": 0x2000}

@@ -19,8 +19,6 @@ encoding. Expressions (`If`, `Repeat.count`) are Python code that may use earlie
 `EXPRESSION_NAMES`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Any, ClassVar

@@ -5,8 +5,6 @@ serial number that lets another FLURM controller discard duplicates. A lock requ
 serial number in `start_time`.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from struct import Struct
 from typing import NamedTuple

@@ -4,8 +4,6 @@ An option is passed in three ways: in the `options` of srun's launch request, as
 `option_env_name`), and under the same name in the job control environment (`spank_job_env`) for prologs and epilogs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

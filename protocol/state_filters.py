@@ -4,8 +4,6 @@ The four bits hold 0 for all jobs, a base state plus 1, or one of the constants 
 may cover more states than the client wants, so a client also filters the reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from protocol.constants import JOB_STATE_BASE, JobState, JobStateFlag

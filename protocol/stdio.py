@@ -18,8 +18,6 @@ the daemon echoes it.
 makes the connection unusable. Misuse by our own code raises StreamError.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Iterable
 from struct import Struct

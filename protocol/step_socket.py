@@ -21,8 +21,6 @@ In a socket's name, the batch step has the number 4294967291, and the extern ste
 4294967292.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 import struct

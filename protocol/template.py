@@ -10,8 +10,6 @@ Values are not validated. One that cannot be encoded raises one of `PACK_ERRORS`
 cause.
 """
 
-from __future__ import annotations
-
 import linecache
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

@@ -8,8 +8,6 @@ request is never left in doubt by a connection that had ended while it was idle.
 The controller must remember a command's pin, so the command also appends it to the host name in its request.
 """
 
-from __future__ import annotations
-
 import re
 
 GREETING_BYTES = 33

@@ -6,8 +6,6 @@ to srun, all are of kind `io`. Unrecognized bytes switch their direction to `str
 are passed on as they arrive without loss or buffering.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 from typing import Literal
 

@@ -8,8 +8,6 @@ After flurmd's reply, the gateway sends `PROCEED`, and the tunnel server answers
 Standard library only, because the tunnel server counts toward the job's memory.
 """
 
-from __future__ import annotations
-
 import re
 from typing import TypedDict
 

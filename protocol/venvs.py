@@ -1,7 +1,5 @@
 """The conventions for a job's Python environment, which its nodes build with uv (`flurm.node.venvs`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 SPANK_PREFIX = "_FLURM_VENV="

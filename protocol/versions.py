@@ -6,8 +6,6 @@ client uses its own release, and the server replies in that release. FLURM suppo
 with a clear error.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 
 

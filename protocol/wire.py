@@ -5,8 +5,6 @@ raises ValueError for invalid data, and IndexError or struct.error at the end of
 a DecodeError that names the field.
 """
 
-from __future__ import annotations
-
 import math
 from ipaddress import IPv6Address, ip_address
 from struct import Struct

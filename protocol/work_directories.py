@@ -4,8 +4,6 @@ FLURM's commands add a `Note` to a submission. Slurm's send only a path, so the 
 at it (`protocol.extensions.LookAtDirectory`). `flurm.core.jobs.work_directories` has the rules.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import pairwise

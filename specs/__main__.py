@@ -4,8 +4,6 @@ The exit status is 0 if every selected model holds, every selected mutant violat
 recorded trace is accepted. It is 1 otherwise, and 2 if TLC cannot run.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import signal

@@ -15,8 +15,6 @@ unknown, and otherwise "zero", "one" or "signal". `step` is the log index.
 specification, and 2 if one is malformed or TLC cannot run.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path

@@ -7,8 +7,6 @@ A mutant is a model that deliberately breaks one rule through the constant `Bug`
 property that this rule protects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """The simulator runs that `make tla` records and validates, with one TLC run per specification."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -21,8 +21,6 @@ are informational. Steps that change no member are skipped when the file is read
 specification, and 2 if one is malformed or TLC cannot run.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

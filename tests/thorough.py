@@ -9,8 +9,6 @@ Tests marked `goldens` check the recorded output against real Slurm and do not e
 scenario, a recorder or the Slurm packages: `make goldens`, which also accepts PART.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Effects  starts a session for each connection with a valid credential
 Errors   a bug affects only one connection
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -7,8 +7,6 @@ Errors   a client error gets an error reply or a disconnect; a bug ends only thi
 Any client with a valid cluster credential may open sessions, up to a limit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -5,8 +5,6 @@ Effects  runs the backend's `run_maintenance` in a worker thread, because a data
 Errors   an outage or a bug is logged once, shown in `flurm status` and retried
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -5,8 +5,6 @@ Effects  commits `ReceiveSiblingMessages` through the job manager, and replies t
 Errors   a failed commit closes the connection, and the sibling resends; a bug loses one message or this connection
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import time

@@ -6,8 +6,6 @@ Effects  starts and wakes outbound connections; commits `FederationTick`; report
 Errors   an exception that would recur after a restart skips one tick (`FailureTracker`)
 """
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from typing import Any

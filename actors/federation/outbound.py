@@ -5,8 +5,6 @@ Effects  commits `SiblingAcked` through the job manager for the messages that th
 Errors   an unreachable sibling is retried indefinitely; a message that cannot be encoded is skipped
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Any
 

@@ -7,8 +7,6 @@ Effects  asks the controller for holders and reports to it; runs rounds of `flur
 The decisions are in `flurm.node.copies.ledger`. A directory, or a `Group`, has one round at a time.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

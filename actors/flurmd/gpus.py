@@ -7,8 +7,6 @@ Effects  runs an NVML query, sends a GpuReport, and answers the steps actor with
 One round runs at a time. A report that does not arrive is dropped, and the leader notices the gap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

@@ -6,8 +6,6 @@ Errors   as in slurmd, an unsupported version closes the connection, and a reque
          decoding gets an error code; a bug crashes this handler and loses only the current request
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

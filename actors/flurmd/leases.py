@@ -8,8 +8,6 @@ All state that matters is in those files, so a restarted actor or daemon carries
 request that has no answer yet does not delay the next one, which goes to another controller.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

@@ -7,8 +7,6 @@ Effects  runs the health check before the first registration; sends registration
          the node has no slurm.conf
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -9,8 +9,6 @@ Effects  RPCs to the controllers from a few threads, in order within each job; n
 The reporter stores nothing durably. After a crash, the steps actor resends all reports, based on the spool.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from typing import Any

@@ -10,8 +10,6 @@ that refuses connections is gone. An unresponsive one, which may be stopped, is 
 has its own queue of task exits, which delays neither srun nor the step.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import time

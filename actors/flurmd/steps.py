@@ -13,8 +13,6 @@ Effects  starts, signals and terminates steps; runs prologs and epilogs; sends r
 The logic is in `flurm.node.daemon`: step_launch, step_completion and prolog_epilog, with the state in job_state.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Sequence

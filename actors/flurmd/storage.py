@@ -7,8 +7,6 @@ Effects  sends a StorageReport and follows the leader's orders; copies, fetches 
 It keeps nothing that a restart would need. Interrupted work continues when the leader or a job asks for it again.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 import time

@@ -4,8 +4,6 @@ Infos    Tick; Maintained, from its thread
 Effects  a request to the gateway, which deletes expired snapshots and copies needed ones to the peers that lack them
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

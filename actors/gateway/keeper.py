@@ -8,8 +8,6 @@ Errors: an address that is in use is logged and tried again. A gateway that fail
 after a delay that grows with each failure. It is a temporary child, so that it can never stop the controller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import socket

@@ -6,8 +6,6 @@ Effects: runs the server on a thread, whose handlers call the keeper.
 Errors: it crashes if the server's thread has failed. It stops when idle, and after a hot upgrade.
 """
 
-from __future__ import annotations
-
 import gc
 import socket
 import time

@@ -4,8 +4,6 @@ Infos: Tick.
 Effects: compacts the Raft log, which has the same texts; the leader proposes an empty purge after a deletion.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from flurm.controller import messages as m

@@ -4,8 +4,6 @@ Casts: BecameActiveLeader. Infos: Tick.
 Effects: proposes the commands of `flurm.sched.local_time`, and a new leader's first PowerSaveTick.
 """
 
-from __future__ import annotations
-
 from flurm.controller import messages as m
 from flurm.controller.worker import Worker
 from flurm.core.commands import PowerSaveTick

@@ -4,8 +4,6 @@ Casts: JobsEnded from the state manager.
 Effects: publishes `jobs_ended`, updates the counters of sdiag, and queues the records for JobCompType.
 """
 
-from __future__ import annotations
-
 from flurm.controller import messages as m
 from flurm.controller.worker import Worker
 from flurm.core.effects import JobEnded

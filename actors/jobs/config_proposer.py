@@ -5,8 +5,6 @@ Effects: proposes Configure and publishes `configured_for`. It then casts Config
 commands back until then, and passes BecameActiveLeader on to the other job workers.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

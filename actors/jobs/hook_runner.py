@@ -5,8 +5,6 @@ Infos: Tick; the exit of a program or of the script runner process.
 Effects: starts and kills programs to match `Cluster.programs`, and proposes their results.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.controller import messages as m

@@ -5,8 +5,6 @@ Infos: Tick.
 Effects: proposes the expiry of leases, has nodes prompted to renew, and publishes `lease_check`.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from flurm.controller import messages as m

@@ -4,8 +4,6 @@ Casts: BecameActiveLeader. Infos: Tick.
 Effects: proposes the commands of `flurm.core.jobs.timers`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.controller import messages as m

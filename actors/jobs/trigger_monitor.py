@@ -4,8 +4,6 @@ Casts: BecameActiveLeader. Infos: Tick.
 Effects: proposes ControllerEvent if any trigger is set.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.controller import messages as m

@@ -10,8 +10,6 @@ The state is disposable. Outstanding work is recorded in the cluster state, from
 (`flurm.core.recovery`). A failed task is retried until the state no longer requires it.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from math import ceil
 from typing import Any

@@ -7,8 +7,6 @@ One check serves all pending jobs from a directory. It is due when a job arrives
 `RECHECK_S`, since a mount can come or go. A new leader starts again from the cluster state.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field

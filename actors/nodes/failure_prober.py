@@ -4,8 +4,6 @@ Casts: ProbeJobNodes and BecameActiveLeader from the agent. Infos: ProbeEvent.
 Effects: has the agent ping nodes, and proposes the verdict.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

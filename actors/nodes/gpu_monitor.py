@@ -5,8 +5,6 @@ Effects: proposes which GPUs are occupied, the warning and the end of jobs with 
 overdraw a shared GPU.
 """
 
-from __future__ import annotations
-
 import msgspec
 import structlog
 

@@ -4,8 +4,6 @@ Casts: Reconfigured from the application. Infos: its own timers.
 Effects: asks the agent to send the requests.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.bridge.nodes.health_reports import are_checks_on, nodes_to_check

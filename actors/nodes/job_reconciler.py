@@ -4,8 +4,6 @@ Casts: CheckJobs from the node manager at each heartbeat; SendTimeLimit and Beca
 Effects: asks the agent to resend the RPCs that jobs wait for, to send changed time limits, and to ping clients.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.controller import messages as m

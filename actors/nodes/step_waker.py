@@ -4,8 +4,6 @@ Casts: WakeMoreSruns from the agent. Infos: StepDebounce.
 Effects: proposes WakeWaitingSteps.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.controller import messages as m

@@ -9,8 +9,6 @@ Errors: a replica that exits or falls too far behind is replaced, after a delay 
 The replica is a temporary child, so that its failures can never exhaust a restart intensity and stop the controller.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Literal, NamedTuple
 

@@ -6,8 +6,6 @@ Effects: runs each read on a thread, and encodes listings while it has little el
 Errors: a read that raises is logged, and the controller repeats it. Any other exception crashes the replica.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from functools import partial

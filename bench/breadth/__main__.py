@@ -7,8 +7,6 @@ compared with one that much larger, and the targets are left out.
 The exit status is 1 if an operation fails or grows faster than its output needs.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import os

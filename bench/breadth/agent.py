@@ -5,8 +5,6 @@ It reads a JSON request from each line of its input, and answers each with a lin
 because it may run on another checkout's Python.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The table of commands: FLURM's own and its Slurm commands. `lab.Lab.grow` describes the variables."""
 
-from __future__ import annotations
-
 from bench.breadth.operation import Interface, Size, through
 from bench.breadth.operation import Operation as Op
 

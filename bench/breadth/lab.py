@@ -5,8 +5,6 @@ are joined with default settings, and keep their state and homes on a real disk.
 and on the laptop. One long job occupies node2, and the queue waits for that node, so all other jobs run on node1.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sqlite3

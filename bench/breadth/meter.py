@@ -6,8 +6,6 @@
   the start. The short-lived processes of a job are not included.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

@@ -1,7 +1,5 @@
 """The rows of the benchmark's tables, and the sizes of their inputs."""
 
-from __future__ import annotations
-
 import random
 from enum import Enum, StrEnum
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Python statements run in a program that has imported `flurm`. A request is a met
 sends it.
 """
 
-from __future__ import annotations
-
 from bench.breadth.operation import Interface, Size, through
 from bench.breadth.operation import Operation as Op
 

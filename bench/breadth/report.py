@@ -4,8 +4,6 @@ An operation's *ratio* is its CPU time at the larger size, divided by that of a 
 Its *growth* is its CPU time at the larger size, divided by its own at the smaller one.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from bench.breadth.meter import Cost

@@ -4,8 +4,6 @@ They run on a new cluster, after Debian's Slurm has run the same commands with o
 settings. Figures are CPU times of all processes, and the best of several runs.
 """
 
-from __future__ import annotations
-
 import functools
 import random
 import sys

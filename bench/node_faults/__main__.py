@@ -1,7 +1,5 @@
 """Play the same seeded jobs and node faults on FLURM and on Slurm, and print a table that compares them."""
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

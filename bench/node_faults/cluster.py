@@ -4,8 +4,6 @@ Each boot of a node creates new network, PID, mount and time namespaces, so its 
 that starts at zero. The spool directory survives. All nodes share the jobs' directory, even during a partition.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import time

@@ -1,7 +1,5 @@
 """The driver that plays a plan on all sides at the same time, so that other load on the host affects them alike."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """The jobs and node faults of one benchmark run, as a pure function of its seed and duration."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The benchmark's figures, computed from the logs that the jobs wrote, and the report that compares the sides."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections import Counter

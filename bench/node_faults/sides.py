@@ -1,7 +1,5 @@
 """The sides of the comparison, with every setting and script line in which they differ."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 RETRIES = 5

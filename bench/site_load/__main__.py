@@ -1,7 +1,5 @@
 """The entry point of the site benchmark. Progress goes to standard error, and the report to standard output."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Multiplies the backlog in a stopped FLURM controller's state, which is far quicker than submitting the jobs."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Iterator, Sequence

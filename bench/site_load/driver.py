@@ -1,7 +1,5 @@
 """The state of one side's run, and the operations that its phases share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ The site's users, addresses, MUNGE key and configuration exist only there. When 
 exits, the kernel kills all the daemons.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

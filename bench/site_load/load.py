@@ -5,8 +5,6 @@ controller gets as much work as a fast one. The event loop also timestamps job l
 The row "driver's timer delay" shows how late the loop ran.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -4,8 +4,6 @@ One server answers for all nodes, and tells them apart by the loopback address t
 runs until the driver ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """The command-line options of the site benchmark."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The phases of the benchmark, in the order in which they run. Each continues with the site that the last one left."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import time

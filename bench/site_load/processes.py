@@ -1,7 +1,5 @@
 """Running commands without blocking the event loop, and reading the CPU time and memory of processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import select

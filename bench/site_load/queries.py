@@ -1,7 +1,5 @@
 """The commands and HTTP requests with which users and monitoring programs poll the site."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

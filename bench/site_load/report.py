@@ -1,7 +1,5 @@
 """Markdown reports: the headline table with FLURM's targets, and a table of all measurements."""
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """The numeric results of one run of one side, and their JSON file."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterable, Sequence

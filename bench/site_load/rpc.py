@@ -1,7 +1,5 @@
 """The RPCs that the driver sends to the first controller itself, which is much cheaper than running a client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """The main program inside one side's namespaces, which starts the controllers and runs the phases."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The two sides of the comparison: how to configure, start and inspect the daemons of Slurm and of FLURM."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

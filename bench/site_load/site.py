@@ -1,7 +1,5 @@
 """The nodes, users, accounts and Slurm configuration of the site, which are the same for both sides."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A fixed list of requests is encoded and signed before the clock starts, so both 
 only moves them. A rate fails if the driver was nevertheless busy for most of the time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -7,8 +7,6 @@ same jobs without that variation, and in `uniform` all jobs request the same res
 The order of the random draws defines the workload. Changing it makes results incomparable with earlier ones.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import random

@@ -4,8 +4,6 @@ The report shows each daemon's anonymous resident memory, open descriptors and t
 exit status is 1 if one of them still grows in the last quarter, or if a client that was not aborted failed.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

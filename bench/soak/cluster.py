@@ -1,7 +1,5 @@
 """The cluster of the soak test: three controllers and two flurmd nodes in one sandbox."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

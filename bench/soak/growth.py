@@ -1,7 +1,5 @@
 """Decides from a series of samples whether a daemon's use of a resource has levelled off."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

@@ -3,6 +3,7 @@
 import inspect
 import re
 import textwrap
+from annotationlib import Format
 from collections.abc import Iterator
 from typing import Any
 
@@ -56,7 +57,7 @@ def _entry(name: str, value: Any, *, level: int = 3, members: bool = True) -> It
 
 def _signature(name: str, function: Any) -> str:
     """Format a signature without annotations, which name private aliases. The docstrings describe the types."""
-    parameters = inspect.signature(function).parameters.values()
+    parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
     signature = inspect.Signature([each.replace(annotation=each.empty) for each in parameters if each.name != "self"])
     prefix = "await " if inspect.iscoroutinefunction(function) else ""
     return textwrap.fill(f"{prefix}{name}{signature}", _MAX_SIGNATURE_WIDTH, subsequent_indent="    ")

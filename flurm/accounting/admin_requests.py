@@ -1,7 +1,5 @@
 """Handlers for administrative accounting requests: configuration, statistics, rollups and archives."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The base class rejects the operations that only flurmdbd supports.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """Checks a controller's accounting history and queued records for `flurm storage check`."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading

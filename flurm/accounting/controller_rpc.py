@@ -1,7 +1,5 @@
 """Handles controllers' messages to the accounting daemon and builds the registry updates sent back."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

@@ -8,8 +8,6 @@ records by submit time, except for a record that a resize ends.
 In each function, `call_dbd` sends a request to the accounting daemon and returns the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -6,8 +6,6 @@ one ingestion path, and FLURM can also report to a real slurmdbd.
 An event can safely be applied twice, provided that the events after it are also applied again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Any

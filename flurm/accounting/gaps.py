@@ -8,8 +8,6 @@ Records must be delivered in log order, so skipping entries is final. Entries co
 has answered and none has them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """Job completion records (JobCompType), with the field names that Slurm's jobcomp plugins use."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

@@ -3,8 +3,6 @@
 Events stay in memory while replaying the Raft log can regenerate them. Otherwise they are saved to files.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import zlib

@@ -4,8 +4,6 @@ Each has a name and serializable argument and result types, so that a controller
 controller run it. The names are part of the protocol between controllers. A query changes nothing but `txn.events`.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from typing import Any, NamedTuple

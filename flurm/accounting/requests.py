@@ -1,7 +1,5 @@
 """The dispatch table of accounting requests: the required role, handler and reply type of each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import StrEnum
 from functools import partial

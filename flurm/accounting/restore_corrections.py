@@ -5,8 +5,6 @@ the history has end at the time of the restore, and those that only the cluster 
 unchanged. Only Slurm's messages are used, so slurmdbd accepts them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ A client's changes stay in its own transaction and block no other client. If the
 commit, the client's requests are replayed on the new version.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

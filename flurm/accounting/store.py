@@ -3,8 +3,6 @@
 Readers flush the outbox first, so a query sees every event recorded before it.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping

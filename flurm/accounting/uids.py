@@ -8,8 +8,6 @@ Without PreserveCaseUser, the registry stores names in lower case, and a login w
 uid has made a request.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait

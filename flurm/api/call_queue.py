@@ -1,7 +1,5 @@
 """The queue of an executor's unfinished function calls."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import pickle

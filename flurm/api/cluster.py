@@ -1,7 +1,5 @@
 """The `Cluster` class. `flurm.submit` and the other top-level functions are methods of the default cluster."""
 
-from __future__ import annotations
-
 import os
 import pwd
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The Python API's connections to the cluster of a configuration file, or to the default cluster."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -3,8 +3,6 @@
 A controller treats a dependency on a purged job as satisfied, even if that job failed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Unreachable, translate_errors

@@ -1,7 +1,5 @@
 """Exceptions of the public API."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager

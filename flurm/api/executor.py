@@ -3,8 +3,6 @@
 `worker_pool` manages its worker jobs, and `flurm.calls` is the code that runs in them.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import itertools
 import json

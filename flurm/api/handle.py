@@ -1,7 +1,5 @@
 """The `Job` handle, which holds a job's ID and cluster and fetches everything else on demand."""
 
-from __future__ import annotations
-
 import codecs
 import logging
 import math

@@ -4,8 +4,6 @@ Entering and leaving a `threading.Condition` runs Python code while the lock is 
 at that point leaves it locked forever. This is likely in a thread that mostly submits calls.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Job references in API arguments: a job ID, an ID string, a `Job` or a `JobInfo`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Protocol

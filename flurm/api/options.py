@@ -3,8 +3,6 @@
 The keywords are sbatch's long options, with `_` in place of `-`.
 """
 
-from __future__ import annotations
-
 import math
 import numbers
 import os

@@ -1,7 +1,5 @@
 """Immutable snapshots of jobs and nodes, with the same fields for FLURM and every Slurm release."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, fields

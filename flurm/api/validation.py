@@ -1,7 +1,5 @@
 """Validation of count and timeout arguments before any request is sent."""
 
-from __future__ import annotations
-
 import numbers
 import operator
 from typing import Any

@@ -1,7 +1,5 @@
 """The TCP listener to which an executor's workers connect, with one thread per worker."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -10,8 +10,6 @@ remaining jobs, and fail if there are none.
 A rejected submission may succeed later, so it fails the queued calls but does not break the executor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

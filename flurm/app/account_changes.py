@@ -4,8 +4,6 @@ The host acts on each order once, so an account that its administrator deletes l
 accounts it has created and which SSH keys it has installed, because only those are locked or taken out again.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -4,8 +4,6 @@ A node or login host learns of changes from its poll of the leader, and a contro
 in a background thread, because a name service or `useradd` may be slow.
 """
 
-from __future__ import annotations
-
 import contextlib
 import grp
 import hashlib

@@ -3,8 +3,6 @@
 The requests are defined in `flurm.bridge.admin_requests`.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from flurm.bridge.admin_requests import (

@@ -6,8 +6,6 @@ committed as an ordinary command and the embedded node daemon starts. That daemo
 controller crash.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -5,8 +5,6 @@ Slurm's commands find it through SLURM_CONF, and FLURM's through `flurm.config.d
 location that Slurm's commands try when /etc/slurm/slurm.conf is missing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """A controller's own accounts in the user directory. It uses its state and proposals instead of RPCs."""
 
-from __future__ import annotations
-
 import time
 
 from flurm.app.account_sync import AccountSync, SyncError

@@ -1,7 +1,5 @@
 """A managed controller's own part in `flurm cluster rotate-keys`."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 Under systemd, the unit also has a CPU weight and protected memory. Without root, nothing changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

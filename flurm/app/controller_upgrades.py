@@ -1,7 +1,5 @@
 """The controller's part in a change of release: its health, its state machine version and its embedded node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

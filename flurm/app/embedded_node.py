@@ -8,8 +8,6 @@ treat that as a removed node and fail its jobs. A single-host cluster therefore 
 holds steps that were started under it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -10,8 +10,6 @@ A loopback line has to give up the host's own name, because the resolver would o
 other line belongs to the administrator, and its names take precedence.
 """
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

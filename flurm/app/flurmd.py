@@ -5,8 +5,6 @@ supervision tree and outlive its actors. Jobs outlive the whole daemon: each ste
 flurmd reconnects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

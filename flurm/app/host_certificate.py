@@ -3,8 +3,6 @@
 The host asks with its own credential (`flurm.app.key_installation`), so it needs no valid certificate to get the next.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@
 that joined under 0.2.0 has no record, and is left alone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

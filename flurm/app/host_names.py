@@ -4,8 +4,6 @@ A controller takes the names from its state, and other hosts from their poll of 
 a job's nodes from the job's credential, so that a node that has just joined is known before its first job starts.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ The poll also keeps the cluster's names in /etc/hosts current (`host_names`), an
 Only a confirmed leader answers, so its answer is taken even if the revision is older, as it is after a restore.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Fetches a managed host's new keys and writes them. `flurm.controller.join.rotation` describes the procedure."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

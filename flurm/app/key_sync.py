@@ -1,7 +1,5 @@
 """Runs a managed host's side of `flurm cluster rotate-keys` in the background."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

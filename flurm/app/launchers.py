@@ -1,7 +1,5 @@
 """Programs named sbatch, srun and so on, which run FLURM's client commands with this process's Python."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

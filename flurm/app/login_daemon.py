@@ -1,7 +1,5 @@
 """The daemon of a managed login host, which serves the MUNGE socket and keeps the configuration current."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -4,8 +4,6 @@ A change is one Configure command that carries both the new text and the setting
 entirely or not at all. Each controller then writes the text to its cache and reloads.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -5,8 +5,6 @@ keys, obtain a `ClusterConfig`, call `install_host` and start the daemon. A cont
 `flurm.bridge.cluster_config.current_cluster_config`, and can send it as JSON.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """flurmd's part in a change of release. Running steps keep the code with which they were started."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

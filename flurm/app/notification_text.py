@@ -3,8 +3,6 @@
 The controller opens no file of a job. It asks the job's node, in the owner's name, and the node reads as the owner.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import msgspec

@@ -4,8 +4,6 @@ Raft messages go to the consensus actor. Forwarded Slurm client requests go to t
 Membership requests go to `flurm.controller.ha.membership`.
 """
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Protocol

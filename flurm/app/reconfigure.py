@@ -7,8 +7,6 @@ a command and then adopts them. A follower forwards the request to the leader. W
 call `reload_as_follower`, which adopts their own files if those match.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ The updater is a process of its own, because it outlives the daemons' restarts. 
 directory, and writes the ID of the rollout there when it has finished.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

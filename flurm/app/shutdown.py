@@ -5,8 +5,6 @@ their writes are forwarded to the new leader. A rolling restart therefore causes
 errors. Nothing here may prevent the shutdown, so each step has a timeout and failures are only logged.
 """
 
-from __future__ import annotations
-
 import time
 
 import structlog

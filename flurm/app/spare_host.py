@@ -8,8 +8,6 @@ as a member, and otherwise a plain flurmd. Each of the two asks the leader, and 
 a spare moves its state aside, so every new member starts with empty storage and cannot bring a foreign log.
 """
 
-from __future__ import annotations
-
 import shutil
 import threading
 import time

@@ -3,8 +3,6 @@
 Each step reports a failure with a message that is meant for the operator.
 """
 
-from __future__ import annotations
-
 import difflib
 import errno
 import os

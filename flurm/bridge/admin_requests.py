@@ -4,8 +4,6 @@ RPC handlers return them and `flurm.app.admin_requests` executes them. Their cla
 records.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.messages import DbUpdateObject

@@ -1,7 +1,5 @@
 """Handlers for administrative RPCs that change nodes, partitions or the controller itself."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge import unsupported

@@ -5,8 +5,6 @@ them coordinators, operators or administrators (see `flurm.core.outcome`). The e
 slurmctld 22.05.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import StrEnum
 from functools import cache, partial

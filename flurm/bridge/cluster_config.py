@@ -1,7 +1,5 @@
 """Derives the configuration that managed hosts cache from the replicated state and the Raft membership."""
 
-from __future__ import annotations
-
 import hmac
 
 import msgspec

@@ -1,7 +1,5 @@
 """Messages that carry configuration files: the REQUEST_CONFIG response and reconfigure requests."""
 
-from __future__ import annotations
-
 from flurm.config.configless import ConfigFiles, ServedFile
 from protocol import messages as wire
 from protocol.constants import ConfigRequestFlag, MessageType

@@ -1,7 +1,5 @@
 """Conversion of the configuration to a `Configure` command with settings, nodes and partitions."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

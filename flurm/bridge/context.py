@@ -1,7 +1,5 @@
 """The context of an RPC: a cluster snapshot, the caller, its protocol version and controller services."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The leader's handlers of the requests in `protocol.data_sets`. They store no files."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.bridge.context import Context

@@ -1,7 +1,5 @@
 """The request for how many machines may fail, which only the leader can answer."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.raft import placement

@@ -4,8 +4,6 @@ A fingerprint is stored as fields joined by slashes. Releases 13b9d49 and 95a7e4
 the shared digest and the release. In every release the generation comes first and the release last.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from typing import NamedTuple

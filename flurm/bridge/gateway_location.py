@@ -1,7 +1,5 @@
 """The request that tells a command where the cluster's gateways are."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flurm.bridge.context import Context

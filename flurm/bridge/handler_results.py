@@ -1,7 +1,5 @@
 """The results of RPC handlers: a command for a manager, an administrative request or a response."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

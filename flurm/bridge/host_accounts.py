@@ -1,7 +1,5 @@
 """The controller's side of the hosts' reports on their accounts, and of the orders that they fetch."""
 
-from __future__ import annotations
-
 import hashlib
 
 import msgspec

@@ -3,8 +3,6 @@
 Nodes choose their own names, so the table is untrusted text. `flurm.app.etc_hosts` decides what a host takes from it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import NamedTuple

@@ -5,8 +5,6 @@ decoded, and its reply before it is encoded. Handlers see only cluster ids. Laun
 the client, so the node translates those (`flurm.node.daemon.job_user`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ The results equal those of `usage.charge_and_decay`, `usage.subtree_usage` and `
 the same order so that they round alike. They are cheaper because what each running job costs per second is cached.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

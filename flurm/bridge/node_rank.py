@@ -3,8 +3,6 @@
 A job's node list and its task ranks follow the node order, so this order puts neighboring ranks close to each other.
 """
 
-from __future__ import annotations
-
 from flurm.config.records import Config
 from flurm.core.records.nodes import Node
 from flurm.core.records.topology import BLOCK, TREE

@@ -1,7 +1,5 @@
 """The handlers of `flurm notify`, and the check of a submitted job's --notify."""
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The handlers that issue login codes, exchange them for personal credentials, and list and revoke those."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response

@@ -4,8 +4,6 @@ Each handler is a non-blocking function of an immutable cluster snapshot. Job an
 `flurm.bridge.jobs.queries`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.bridge import authorization, cluster_config, host_accounts, host_addresses

@@ -1,7 +1,5 @@
 """Handlers for the requests of `flurm quota` (`protocol.quotas`)."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 

@@ -4,8 +4,6 @@ These tables are frozen. That of version 2 defines the portable digest in stored
 newer fields out of `Configure` during a rolling upgrade. Adding a machine version requires a table for its predecessor.
 """
 
-from __future__ import annotations
-
 from itertools import repeat
 from typing import Any
 

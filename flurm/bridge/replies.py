@@ -1,7 +1,5 @@
 """Conversion of the core's replies to the responses that slurmctld sends for state-changing RPCs."""
 
-from __future__ import annotations
-
 import errno as system
 from enum import Enum, auto
 

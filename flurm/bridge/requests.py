@@ -7,8 +7,6 @@ Permissions that depend only on the request type are checked before the handler 
 job ownership when it applies the command. docs/reference/rpcs.md is generated from this table.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from dataclasses import dataclass

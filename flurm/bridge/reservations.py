@@ -1,7 +1,5 @@
 """Handlers for reservation RPCs: `scontrol create`, `update`, `delete` and `show`, and `sinfo -T`."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge import authorization

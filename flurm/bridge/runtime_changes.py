@@ -4,8 +4,6 @@ They survive unless the configuration files were edited. The state machine only 
 fingerprints, the generation, so the leader decides here and proposes a command with the matching generation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ A sackd registers by fetching its files, which it does once, at startup. Registr
 controller restart a sackd gets no updates until it fetches the files again.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Usage is current, except that `sshare` on a read replica may lack up to one Prio
 usage, as in Slurm. Fair-share factors come from the last periodic recalculation, as job priorities do.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 from operator import attrgetter, is_
 from typing import Any, NamedTuple

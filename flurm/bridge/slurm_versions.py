@@ -5,8 +5,6 @@ version would. This module covers accepting and rejecting requests; display diff
 Versions 22.05 and 24.11 were observed. A difference between them is assumed to begin with 23.02.
 """
 
-from __future__ import annotations
-
 from flurm.slurm.launch.filenames import default_output_pattern
 from protocol.versions import Version
 

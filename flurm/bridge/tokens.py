@@ -4,8 +4,6 @@ Users may request tokens for themselves, subject to `max_token_lifespan` and `di
 may request them for any name; as in slurmctld, that user need not exist.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response

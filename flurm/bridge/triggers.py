@@ -4,8 +4,6 @@ A request carries one trigger. Offsets are sent with 0x8000 added so that they c
 always comes from the credential, never from the record.
 """
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge.context import Context

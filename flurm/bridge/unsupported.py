@@ -3,8 +3,6 @@
 A test checks that every other field of these requests is either read or known to be irrelevant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -6,8 +6,6 @@ number, so an attacker cannot replay, drop or insert frames. On a cluster that u
 `TlsSocket` with a certificate that the executor derives from the secret.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import os

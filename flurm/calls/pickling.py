@@ -10,8 +10,6 @@ This module prevents that.
 Pickles refer to `_furnish`, `_cached` and `_dispatching` by name.
 """
 
-from __future__ import annotations
-
 import functools
 import io
 import sys

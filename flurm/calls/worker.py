@@ -12,8 +12,6 @@ executor disconnects:
 Calls run in a child process. The parent replaces a child that dies during a call, and kills it if the executor is gone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

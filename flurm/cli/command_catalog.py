@@ -4,8 +4,6 @@ Click commands, Slurm clients and daemons parse their arguments differently. Eac
 command itself, which is imported on demand.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import re

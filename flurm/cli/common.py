@@ -1,7 +1,5 @@
 """Shared helpers of the commands: configuration loading, control socket requests and output."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

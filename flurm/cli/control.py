@@ -1,7 +1,5 @@
 """Administrative requests (`protocol.admin_requests`) and console input, sent to the local controller."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

@@ -5,8 +5,6 @@ ports so that it does not conflict with other services. If Slurm's `sbatch` and 
 job through them.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

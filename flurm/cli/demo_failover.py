@@ -4,8 +4,6 @@ The daemons are real processes on free loopback ports, with their files and keys
 appends its ID to one file when it starts, so the final check does not rely on the controllers' own records alone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

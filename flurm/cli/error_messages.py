@@ -1,7 +1,5 @@
 """Error messages of `flurm` for unknown commands and internal errors."""
 
-from __future__ import annotations
-
 import difflib
 import re
 import sys

@@ -3,8 +3,6 @@
 The daemon's code is imported only after signals are deferred, so that an early reload signal cannot kill the process.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

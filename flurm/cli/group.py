@@ -1,7 +1,5 @@
 """The click group of FLURM's own subcommands, such as `flurm start`. Each has a module that is imported on demand."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from keyword import iskeyword

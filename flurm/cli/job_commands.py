@@ -1,7 +1,5 @@
 """Shared code of the job commands: `run`, `submit`, `logs`, `wait`, `queue`, `show` and `cancel`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ Each command has its own module, imported on demand so that `flurm squeue` loads
 The exit status is 0 for success, 1 for failure, 2 for a usage error and 130 for an interrupt.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -4,8 +4,6 @@ The replay runs in the client, on what the controller shows to the caller (`flur
 import this module only for a preview, because it loads the scheduler.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

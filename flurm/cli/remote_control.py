@@ -1,7 +1,5 @@
 """Administrative requests from an automatic host that runs no controller at present."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The two halves of `flurm login` for a computer outside the cluster: printing a code, and using it."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import webbrowser

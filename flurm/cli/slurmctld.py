@@ -5,8 +5,6 @@ to the caller once it is serving. Slurm's -R, -r and -i have no effect: either a
 See docs/administration/migrating-from-slurm.md.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

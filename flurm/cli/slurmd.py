@@ -4,8 +4,6 @@ It finds slurm.conf as slurmd does or fetches it from a controller (`--conf-serv
 -N, and returns to the caller once it is serving. See docs/administration/migrating-from-slurm.md.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

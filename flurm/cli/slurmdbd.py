@@ -1,7 +1,5 @@
 """`flurmdbd` and `flurm slurmdbd`: the replacement for slurmdbd. See docs/administration/accounting.md."""
 
-from __future__ import annotations
-
 import sys
 
 from flurm.cli.daemons import early_signals

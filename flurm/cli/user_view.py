@@ -4,8 +4,6 @@ These views send the same RPCs as squeue, sinfo and scontrol. They therefore wor
 applies PrivateData and hides partitions exactly as it does for those commands.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Keywords that can be abbreviated. In tables, `TimeL[imit]` means that at least `TimeL` is required."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple

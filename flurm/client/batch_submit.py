@@ -1,7 +1,5 @@
 """Submission of a command as a batch job, for `flurm run`, `flurm submit` and the Python API."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

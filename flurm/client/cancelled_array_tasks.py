@@ -4,8 +4,6 @@ FLURM reports such tasks while it still has the array, but Slurm and accounting 
 the pending tasks. One that disappears was cancelled, unless it could have run and been purged in the meantime.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -4,8 +4,6 @@ The accounting daemon supplies the controller addresses of other clusters, and a
 siblings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The configuration of a command on a host that has none, fetched from the controllers that DNS names."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from urllib.parse import quote

@@ -9,8 +9,6 @@ identical frame, which the cluster deduplicates by its MUNGE credential (`flurm.
 After `flurm login URL`, the same requests travel through the cluster's gateways instead (`flurm.client.remote`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import errno

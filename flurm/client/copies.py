@@ -1,7 +1,5 @@
 """A command's access to the copies that nodes hold (`flurm.util.tree_copy`), also from outside the cluster."""
 
-from __future__ import annotations
-
 import errno
 import posixpath
 from collections.abc import Callable

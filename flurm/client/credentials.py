@@ -3,8 +3,6 @@
 If none is available, the error lists what was searched and how to fix the problem.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

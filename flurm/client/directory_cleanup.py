@@ -1,7 +1,5 @@
 """Listing and deleting a user's job directories on the nodes, for `flurm clean` (`protocol.directory_cleanup`)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial

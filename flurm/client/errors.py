@@ -1,7 +1,5 @@
 """Exceptions of the client commands: failed RPCs, fatal command errors and missing configuration."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The function with which commands send the requests of `protocol.extensions` to the controller."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

@@ -11,8 +11,6 @@ A request that the cluster cannot deduplicate is not sent until the controller h
 therefore never executes a request twice.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """The client's side of fault tolerance: the command-line options, the check of the controller and forced reruns."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterable
 

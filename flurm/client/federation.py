@@ -1,7 +1,5 @@
 """The federated view: queries to all members of a federation, merged as if from one cluster."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 

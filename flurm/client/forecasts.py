@@ -1,7 +1,5 @@
 """The unknown times among the scheduler's estimates in a job listing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from flurm.client import jobs

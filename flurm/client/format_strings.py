@@ -4,8 +4,6 @@ In `-o "%.18i %9P|..."`, each column has a percent sign, a dot for right alignme
 `-O "JobID:8|,Name:.10"`, each has a name, then a colon with the dot, width and suffix. Without a colon the width is 20.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Slurm-compatible formatting of times, durations, quantities, users and missing values."""
 
-from __future__ import annotations
-
 import grp
 import math
 import os

@@ -1,7 +1,5 @@
 """How a command on a host of the cluster finds the gateways."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from pathlib import Path

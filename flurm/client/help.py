@@ -1,7 +1,5 @@
 """The `--help` text of each command, generated from its option table."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Options such as `--helpformat` and `--helpstate`, which list valid values for bash completion."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Hints appended to Slurm's error messages, only at a terminal so that scripts never see them."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 

@@ -7,8 +7,6 @@ Commands read these files before building the job description. The job field tab
 because the controller's web UI also uses it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

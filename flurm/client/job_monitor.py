@@ -4,8 +4,6 @@ Used by `flurm run`, `flurm logs`, `flurm wait` and the Python API. A federated 
 it.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import sys

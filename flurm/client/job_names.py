@@ -1,7 +1,5 @@
 """The default name of a job. Every user sees it, so it never comes from a NAME=VALUE word, which may be a secret."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """Job listings that are decoded as they are read, so that a command holds only what it needs of each job."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from itertools import starmap
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """Matching of job records against ID expressions such as `12`, `12_3`, `12_[3-5%2]` and `12+1`."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

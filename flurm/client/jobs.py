@@ -1,7 +1,5 @@
 """Values that commands derive from a JobInfo record: display ID, reason, times and counts."""
 
-from __future__ import annotations
-
 import os
 import re
 

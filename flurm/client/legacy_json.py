@@ -3,8 +3,6 @@
 The keys come from `flurm.rest.tables`, as they do for versioned output (`structured_output`).
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Iterator, Sequence

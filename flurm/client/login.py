@@ -1,7 +1,5 @@
 """Login tokens for the web UI, used by `flurm login` and by the web UI itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Whether commands use this host's own cluster, or one to which the user has logged in with `flurm login URL`."""
 
-from __future__ import annotations
-
 import os
 
 LOCAL = "local"

@@ -4,8 +4,6 @@ A command prints to stdout and stderr and returns its exit status. Expected erro
 Slurm's wording.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -5,8 +5,6 @@ unavailable while that controller is down. A user who can read the key there, su
 then falls back to the key.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

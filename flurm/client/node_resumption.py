@@ -3,8 +3,6 @@
 As slurmctld does, the controller resumes the nodes that it can, and reports an error if any other was in service.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from protocol import hostlist

@@ -1,7 +1,5 @@
 """Queries for node records and node daemon addresses."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import TYPE_CHECKING
 

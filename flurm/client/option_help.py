@@ -3,8 +3,6 @@
 This module also handles `--autocomplete=TEXT`, which Slurm's bash completion uses to list options.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING

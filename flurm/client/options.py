@@ -5,8 +5,6 @@ next argument, but an optional value must be attached. Options and operands may 
 first operand (`sbatch job.sh --not-for-sbatch`). Error messages match getopt's.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Sequence
 from enum import Enum

@@ -5,8 +5,6 @@ returns them for the rest of the command. If plugstack.conf lists none, it retur
 is imported. See docs/administration/site-scripts.md. `active_filter()` likewise returns the site's cli_filter.lua.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

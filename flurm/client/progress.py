@@ -1,7 +1,5 @@
 """The progress of a long transfer on stderr."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

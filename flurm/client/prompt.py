@@ -4,8 +4,6 @@ Each line runs as if it followed the options on the command line. It gets its ow
 command are never committed with the next one. As in Slurm, a failure does not stop later lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Lookups of jobs that the controller has purged after MinJobAge."""
 
-from __future__ import annotations
-
 import contextlib
 
 from flurm.client import jobs

@@ -1,7 +1,5 @@
 """Resolution of displayed job IDs to raw IDs, for RPCs that accept only a number."""
 
-from __future__ import annotations
-
 from flurm.client import federation
 from flurm.client.connection import ControllerClient
 from flurm.client.steps.step_ids import parse_selected_step

@@ -5,8 +5,6 @@ to make, and then runs the code for a single task, whose requests find their rep
 node as usual, so a wrong guess or a large file costs only time.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time

@@ -1,7 +1,5 @@
 """auth/slurm tokens from a local daemon's SACK socket, for users who cannot read the key."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The job whose files a `--from` names."""
 
-from __future__ import annotations
-
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError

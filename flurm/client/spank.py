@@ -1,7 +1,5 @@
 """The hooks of srun, sbatch and salloc at a site that has SPANK plugins (see `plugins`)."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

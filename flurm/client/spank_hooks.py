@@ -1,7 +1,5 @@
 """The SPANK hooks that srun, sbatch and salloc call, with no-op defaults (see `plugins`)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 

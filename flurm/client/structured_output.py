@@ -3,8 +3,6 @@
 Commands import this module only when one of these options is given.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Retries of submissions that a busy controller has rejected, as in Slurm's commands."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ the program pauses, since it may then have requeued a task or waited for one. Th
 for single tasks have cost about as much, so a program that reads few tasks, or pauses often, loses little.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """Escaping of the control characters in a response that a command may print on a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 

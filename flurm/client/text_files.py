@@ -1,7 +1,5 @@
 """Reading of the text files that users name in a command's options."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

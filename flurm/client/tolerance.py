@@ -1,7 +1,5 @@
 """The line of `flurm status`, `flurm join` and the web UI that says how many machines may fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The cluster's users as a command sees them: from this host's name service, or through the gateway after a login."""
 
-from __future__ import annotations
-
 import os
 from typing import Protocol
 

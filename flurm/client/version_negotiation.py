@@ -5,8 +5,6 @@ Requests are first sent as 22.05, which needs no extra round trip if that is acc
 version. The request is safe to resend because the controller could not decode it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import os

@@ -4,8 +4,6 @@ A command notes whether its job needs the directory (`protocol.work_directories`
 it, the commands that can do so take a snapshot and submit the job again.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ By default the controllers store the data and serve it on their regular port. Ac
 accounting or select a separate daemon on another port.
 """
 
-from __future__ import annotations
-
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.option_codes import ENFORCE_BITS
 from flurm.config.records import Config

@@ -1,7 +1,5 @@
 """Wildcard, loopback and advertised network addresses of the daemons."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Locates burst_buffer.lua, and reads and validates burst_buffer.conf."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -6,8 +6,6 @@ that their release lacks. A site's own slurm.conf needs none of this, because it
 An omitted setting that FLURM's own commands need is written as a comment, which they read.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -4,8 +4,6 @@ As in slurmd (observed with 22.05), any CPU key replaces the whole detected topo
 the slurm.conf rules. Memory and disk are requirements: a node that has less is drained.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@
 runtime are also stored as text (see `with_slurm_setting`).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 import flurm.config.option_codes as f

@@ -4,8 +4,6 @@ A key that the configuration sets keeps its value. The rules that Slurm has no k
 `flurm.core.jobs.fair_sharing` and `flurm.core.policy.quotas`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 SLURM_DEFAULTS = {

@@ -1,7 +1,5 @@
 """Reads helpers.conf, which defines the changeable node features of node_features/helpers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

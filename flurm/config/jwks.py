@@ -8,8 +8,6 @@ The file in the `jwks` setting holds the public keys of the identity provider th
 `protocol.auth.jwks`).
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import stat

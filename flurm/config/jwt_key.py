@@ -5,8 +5,6 @@ that FLURM has generated therefore names the MUNGE key with which it is valid. A
 the same new JWT key. A key that an administrator has supplied is left alone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -4,8 +4,6 @@ Hosts never switch at exactly the same moment. A process therefore also accepts 
 and the previous one for `GRACE_S` after the file was written.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import os

@@ -4,8 +4,6 @@ From lowest to highest precedence, the sources are this machine's defaults, slur
 flurm.toml and command-line overrides. The tables in settings.py validate values from all sources.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@
 controllers and nodes that the configuration lists, and from the files of the daemons that have run here.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

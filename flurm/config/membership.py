@@ -4,8 +4,6 @@ Clients and node daemons read the same configuration but are not members and hav
 therefore runs these checks at startup, and `load()` does not.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

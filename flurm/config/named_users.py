@@ -1,7 +1,5 @@
 """Whether a host translates users by name, and the name under which it does so."""
 
-from __future__ import annotations
-
 import pwd
 
 from flurm.config.records import Config

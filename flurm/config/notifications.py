@@ -4,8 +4,6 @@ A user's URL is never passed on. It is split into an origin, which must match an
 fields with a narrow syntax. Anything else in it is an error. No error message quotes the URL, which is a secret.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple, Protocol
 from urllib.parse import parse_qsl, unquote

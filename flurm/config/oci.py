@@ -1,7 +1,5 @@
 """A node's container runtime settings: from oci.conf, or else for an installed runc or crun."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

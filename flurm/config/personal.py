@@ -4,8 +4,6 @@ The ports of a personal cluster are unprivileged, so another user of the host ca
 clients therefore ask the kernel who is listening before they send an environment or a token.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import socket

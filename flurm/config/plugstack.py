@@ -7,8 +7,6 @@ As in Slurm, any other line is skipped with a warning. This module does not load
 docs/administration/site-scripts.md.
 """
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple, TypedDict
 

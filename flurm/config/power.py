@@ -1,7 +1,5 @@
 """Validates the power saving settings and converts them for the state machine."""
 
-from __future__ import annotations
-
 from flurm.config.errors import ConfigError
 from flurm.config.power_actions import to_stored_program
 from flurm.config.records import Config

@@ -5,8 +5,6 @@ action looks it up in its own configuration. The prefix keeps the name of a dele
 from being executed as a command.
 """
 
-from __future__ import annotations
-
 from flurm.config.records import Config, PowerActionConfig
 
 _PREFIX = "PowerAction="

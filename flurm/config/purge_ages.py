@@ -3,8 +3,6 @@
 As in Slurm, one integer encodes the count, its unit and whether purged records are archived.
 """
 
-from __future__ import annotations
-
 import re
 
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag

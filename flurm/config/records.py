@@ -4,8 +4,6 @@ Attributes are named after their flurm.toml keys, so the file, the code and erro
 docs/reference/flurm-toml.md lists every key with its unit and default.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.config.site_settings import SiteSettings

@@ -1,7 +1,5 @@
 """Converts the priority, preemption, backfill and reservation settings for the state machine."""
 
-from __future__ import annotations
-
 from flurm.config.option_codes import NO_VAL16
 from flurm.config.records import Config
 from flurm.config.slurmconf.value_types import parse_option_set

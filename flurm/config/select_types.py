@@ -4,8 +4,6 @@ slurmd 22.05 loads only the configured select plugin and cannot decode a message
 select/linear, that release's default, all Slurm programs exit if SelectTypeParameters allocates parts of nodes.
 """
 
-from __future__ import annotations
-
 import re
 
 from flurm.config.records import Config

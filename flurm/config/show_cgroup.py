@@ -3,8 +3,6 @@
 It shows the cgroup.conf next to the controller's slurm.conf, or Slurm's defaults. Node daemons read their own copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

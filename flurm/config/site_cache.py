@@ -4,8 +4,6 @@ Expanding a large site's nodes takes longer than a query. The files are still re
 only if they have the same contents, so it is never out of date.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from flurm.config.from_slurm import SiteConfig, build_site_config

@@ -4,8 +4,6 @@
 Settings that also exist in flurm.toml are in records.py.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 MAX_SCRIPT_BYTES = 4 << 20

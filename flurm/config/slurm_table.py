@@ -1,7 +1,5 @@
 """The [flurm.slurm] table of flurm.toml, which holds slurm.conf keys and follows the same key tables."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ The key tables name the setting for each key, and slurmconf/parameters.py does s
 setting that also exists in flurm.toml passes through its TOML parser, so both files enforce the same bounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Reads slurmdbd.conf for flurmdbd. Settings that it shares with a controller are held in a `Config`."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable

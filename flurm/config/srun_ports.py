@@ -1,7 +1,5 @@
 """SrunPortRange, the ports on which srun, salloc and sattach accept connections from nodes and controllers."""
 
-from __future__ import annotations
-
 import re
 
 

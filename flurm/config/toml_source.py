@@ -1,7 +1,5 @@
 """Reads the [flurm] table of flurm.toml and tracks key locations, so that errors give file and line."""
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections.abc import Mapping

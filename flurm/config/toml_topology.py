@@ -4,8 +4,6 @@ The key `topology_yaml` of flurm.toml holds the text of a topology.yaml. Unlike 
 and backed up with the other settings of a managed cluster, so all controllers use the same topology.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ As in slurmctld, switches that do not form a tree are an error. Unknown nodes, a
 several, only cause warnings.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ As in Slurm, every scalar is text, so a block can be named `no` or `010`, and un
 warning here. An alias is not copied, but counts against the limits each time that it is used.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Console calls for the audit log and the accounting database."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import msgspec

@@ -1,7 +1,5 @@
 """Console calls that back up the running cluster."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

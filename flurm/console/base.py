@@ -1,7 +1,5 @@
 """The base class of the console objects for the cluster, scheduler, nodes and jobs."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -4,14 +4,13 @@ Each object represents a component of the controller. The first line of a method
 Every blocking call has its own timeout, so a busy actor cannot hang the console.
 """
 
-from __future__ import annotations
-
 import getpass
 import heapq
 import inspect
 import os
 import re
 import sys
+from annotationlib import Format
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -335,6 +334,6 @@ def _format_help(names: dict[str, Any]) -> str:
 def _format_help_line(name: str, function: Callable[..., Any]) -> str:
     """Format a console call's name, parameters and first docstring line for `help()`."""
     summary = (inspect.getdoc(function) or "").splitlines()[0]
-    parameters = inspect.signature(function).parameters.values()
+    parameters = inspect.signature(function, annotation_format=Format.FORWARDREF).parameters.values()
     signature = ", ".join(str(parameter.replace(annotation=inspect.Parameter.empty)) for parameter in parameters)
     return f"  {f'{name}({signature})':<46} {summary}"

@@ -6,8 +6,6 @@ status`, and transfers leadership if it is the leader. Until then, a leader that
 the majority. Releases that do not report their time are ignored.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -1,7 +1,5 @@
 """Console calls that read and change the managed configuration, for `flurm config`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.bridge.cluster_config import current_cluster_config

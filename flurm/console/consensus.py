@@ -1,7 +1,5 @@
 """Console calls for Raft status, membership and leadership."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -5,8 +5,6 @@ call is abandoned, and new input is rejected while too many are. A bounded numbe
 between lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import io

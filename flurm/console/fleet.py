@@ -4,8 +4,6 @@ Requests for other controllers use the peer connections, so `flurm upgrade --clu
 socket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """The schedule forecast of `flurm plan`, assuming no new jobs and that all jobs run to their time limits."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator

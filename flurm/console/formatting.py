@@ -1,7 +1,5 @@
 """Conversion of console values to readable text and to JSON-compatible data."""
 
-from __future__ import annotations
-
 import pprint
 from collections.abc import Mapping
 from enum import Enum

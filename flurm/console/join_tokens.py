@@ -1,7 +1,5 @@
 """Console calls that create, list and revoke join tokens, on any controller."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

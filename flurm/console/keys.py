@@ -1,7 +1,5 @@
 """Console calls that replace the keys of a joined cluster (`flurm.controller.join.rotation`)."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Sequence

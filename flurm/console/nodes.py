@@ -1,7 +1,5 @@
 """Console calls that list nodes and free resources, and diagnose node registration."""
 
-from __future__ import annotations
-
 import difflib
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """Console calls that inspect actors, named after Erlang's `sys`, `recon` and `observer`."""
 
-from __future__ import annotations
-
 import difflib
 import gc
 import os

@@ -1,7 +1,5 @@
 """Console calls that list, upgrade and roll back releases (`flurm upgrade`, `reload`, `versions`)."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

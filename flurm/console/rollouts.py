@@ -1,7 +1,5 @@
 """Console calls that upgrade all hosts of a joined cluster with one package (`flurm.core.nodes.rollout`)."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -8,8 +8,6 @@ and it blocks all other threads. Such operations are replaced with functions tha
 prevents accidents: console code can import any module, and is restricted to root and the controller's user.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from types import CodeType

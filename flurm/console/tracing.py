@@ -4,8 +4,6 @@ Events pass through a bounded queue. If the client reads too slowly, events are 
 blocks. Tracing stops when the client disconnects or the event limit is reached.
 """
 
-from __future__ import annotations
-
 import queue
 import time
 from collections.abc import Iterator

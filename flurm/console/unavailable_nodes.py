@@ -1,7 +1,5 @@
 """The summary of drained and down nodes in `flurm status`. Its size does not depend on the size of the cluster."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Console calls that add, remove and list the users of a joined cluster, on any controller."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

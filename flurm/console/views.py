@@ -3,8 +3,6 @@
 The controller fills these from its state for administrators, and `flurm.cli.user_view` from Slurm's RPCs for users.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from datetime import datetime

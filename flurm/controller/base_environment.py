@@ -3,8 +3,6 @@
 Request handling and node agents need only these: storage, authentication, the configuration, the peers and a clock.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import cached_property

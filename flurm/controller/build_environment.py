@@ -4,8 +4,6 @@ The parts that differ (clock, peer and node transports, authentication) are argu
 only one of the two has on the result.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ replaces atomically. The state manager periodically checks whether one is due, a
 failure does not affect the controller. It is logged once and retried when the next checkpoint is due.
 """
 
-from __future__ import annotations
-
 import shutil
 import weakref
 from collections.abc import Callable

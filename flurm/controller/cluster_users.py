@@ -1,7 +1,5 @@
 """The controller's edge for users by name: it turns the user for whom a host vouches into the cluster's user."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -4,8 +4,6 @@ Webhooks, trace spans and job completion records use it. Adding an item never bl
 costs only bounded memory. Items are sent in order, and a failed batch is retried with exponential backoff.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

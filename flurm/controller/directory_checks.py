@@ -7,8 +7,6 @@ counts where it is on a network file system.
 A check blocks its thread, but for at most `TIMEOUT_S`. A node that does not answer in time keeps its earlier status.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import subprocess

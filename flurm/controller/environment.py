@@ -4,8 +4,6 @@ Actors derive from `GenServer[ControllerEnvironment]`, so that mypy checks their
 `flurm.controller.build_environment` builds it for both the real controller and the simulator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any

@@ -7,8 +7,6 @@ soon, it is skipped, and the log and `flurm status` report it.
 A hung task never fails, so tasks that can hang are timed and also appear in `flurm status` while they are stalled.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator

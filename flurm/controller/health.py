@@ -1,7 +1,5 @@
 """Checks of whether a controller makes progress: its actors run, its nodes respond and its jobs launch."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

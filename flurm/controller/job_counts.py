@@ -1,7 +1,5 @@
 """Job counts for metrics and health reports, updated from the jobs that have changed since they were last read."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Hashable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The decision whether job launches fail in general, as opposed to those of one user or on one node."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from flurm.controller.agent.tasks import LaunchOutcome

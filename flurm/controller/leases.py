@@ -1,7 +1,5 @@
 """The lease manager's service for the leases of fenced runs (`flurm.core.fencing`)."""
 
-from __future__ import annotations
-
 from flurm.controller import messages as m
 from flurm.controller.published import Published
 from flurm.core.fencing.grants import MAX_CHECK_GAP_S, GrantTable, LeaseWork

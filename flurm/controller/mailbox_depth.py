@@ -4,8 +4,6 @@ A call to an overloaded process fails automatically (`flurm.otp`), but a cast do
 deferred check the mailbox here first.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any

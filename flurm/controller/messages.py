@@ -3,8 +3,6 @@
 tests/support/faults/communication_matrix.py lists which actors may send to each other.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, Never, NoReturn

@@ -4,8 +4,6 @@ Anyone may send these requests, so their cost is bounded: they take turns on a f
 reused for ten times the CPU time that it took to build.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

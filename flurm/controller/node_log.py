@@ -3,8 +3,6 @@
 It is derived from the difference between two cluster states, so it covers every cause of a drain.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 import structlog

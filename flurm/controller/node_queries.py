@@ -4,8 +4,6 @@ A query about a job is made as the job's owner, so the node checks ownership and
 permissions. The controller itself never opens a user's files.
 """
 
-from __future__ import annotations
-
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.core.records.jobs import Job
 from flurm.net import rpc

@@ -4,8 +4,6 @@ Reading needs no message. A value is replaced as a whole, so a reader's referenc
 of its actor until the restarted actor replaces it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 

@@ -3,8 +3,6 @@
 Its path is fixed, so only daemons that run from a slurm.conf in place of slurmctld or slurmd serve it.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The state manager does this at intervals. A controller also does it when it stop
 so that the next release starts from the state itself and does not have to derive it from the log.
 """
 
-from __future__ import annotations
-
 import msgspec
 import structlog
 

@@ -8,8 +8,6 @@ The cause may also be local. If every `essential` message of one kind fails for 
 leadership, and the next leader repeats the work that was lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The rules for users' notification destinations. `flurm.controller.notifications` delivers to them."""
 
-from __future__ import annotations
-
 from flurm.core.commands import AddDestination, ProbeDestination, RecordDelivery, RemoveDestination
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.records.cluster import Cluster

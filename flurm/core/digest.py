@@ -11,8 +11,6 @@ changed are hashed again. It detects accidents and is not meant to resist a mali
 Controllers of different releases compare digests, so this algorithm is a stored format. `tests/unit/upgrade` pins it.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import hashlib

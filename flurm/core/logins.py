@@ -5,8 +5,6 @@ bounded. On overflow, the oldest entry becomes a cutoff that revokes all tokens 
 valid again.
 """
 
-from __future__ import annotations
-
 from flurm.core.commands import RevokeLogin
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster, RevokedLogins

@@ -1,7 +1,5 @@
 """The rules for personal credentials. The leader has authorized each command (`flurm.bridge.personal_credentials`)."""
 
-from __future__ import annotations
-
 from flurm.core.commands import IssueLoginCode, RedeemLoginCode, RevokeCredentials
 from flurm.core.nodes.host_credentials import ROTATING, is_rotating
 from flurm.core.outcome import Outcome, rejected

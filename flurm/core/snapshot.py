@@ -12,8 +12,6 @@ Rows are (key, record) pairs. The first section has an empty table name and hold
 For compatibility between releases, see docs/decisions/012-stored-data-compatibility.md.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from itertools import islice

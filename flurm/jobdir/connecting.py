@@ -1,7 +1,5 @@
 """The unpacker's client of the cluster. The node's daemon issues its credentials, and may restart meanwhile."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A data set is a link to the node's cache, so every run and every node asks for i
 like those of the snapshot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

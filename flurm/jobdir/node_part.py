@@ -4,8 +4,6 @@ A copy lacks the content of *originals*: the files of the snapshot and the input
 come from where that job got them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import posixpath

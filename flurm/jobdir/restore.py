@@ -7,8 +7,6 @@ A node failure can end a run in the middle of a save, or before its last files a
 copy on the same node too, unless that has the same files or has fallen far behind.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

@@ -7,8 +7,6 @@ files from `restore`, and a notice about that goes to stdout. The job's inputs (
 variable `INPUTS_VARIABLE`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ The newest protocol version that both sides support is used, because it reports 
 so they are fetched last, and again until all their scripts are present. The next job ID is read after them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ file `script` is the submitted script. The file `environment` holds a 32-bit cou
 that many NUL-terminated `NAME=value` strings.
 """
 
-from __future__ import annotations
-
 import struct
 from pathlib import Path
 

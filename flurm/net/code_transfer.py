@@ -1,7 +1,5 @@
 """Sending a code snapshot to one gateway, as a client does at submission and a controller does to replicate it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finds controllers through the DNS SRV record `_slurmctld._tcp` in the resolver's search domains, as Slurm does."""
 
-from __future__ import annotations
-
 import re
 import socket
 import time

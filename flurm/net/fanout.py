@@ -5,8 +5,6 @@ watches, so one turn of the actor handles every response that has arrived. Only 
 unreachable, slow or slow to resolve therefore delays no other request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

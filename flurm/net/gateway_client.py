@@ -4,8 +4,6 @@ Any controller's gateway can serve any request. A request moves on to the next a
 status 503 (not executed) or 504 (perhaps executed), so it must be safe to repeat. Connections are kept open.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -7,8 +7,6 @@ An idle connection can die silently, as when a laptop sleeps or changes networks
 the gateway must first answer an empty request, unless the connection was in use a moment ago.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

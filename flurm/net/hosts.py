@@ -1,7 +1,5 @@
 """Resolves and connects as separate steps, so that slow DNS does not count against the peer's timeout."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -1,7 +1,5 @@
 """HTTP requests to servers outside the cluster, such as webhook receivers and trace collectors."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The TLS context of a server whose key exists only in memory."""
 
-from __future__ import annotations
-
 import os
 import ssl
 

@@ -1,7 +1,5 @@
 """A minimal munged client. It imports little, because every client command uses it."""
 
-from __future__ import annotations
-
 import socket
 import time
 

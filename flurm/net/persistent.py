@@ -1,7 +1,5 @@
 """The client side of a persistent connection (`protocol.persist`) to an accounting daemon or a sibling."""
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import socket

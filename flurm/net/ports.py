@@ -1,7 +1,5 @@
 """Opens listening sockets and identifies the local user behind a TCP connection."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ The probe withholds the last packet of the handshake and then resets the connect
 Slurm's srun would report an empty connection as an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

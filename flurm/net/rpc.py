@@ -4,8 +4,6 @@ A plain connection carries one request and one reply. On a joined cluster, reque
 their connections, as `flurm.net.transport` decides.
 """
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import socket

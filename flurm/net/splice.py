@@ -1,7 +1,5 @@
 """A bidirectional relay between two sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

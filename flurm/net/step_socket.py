@@ -1,7 +1,5 @@
 """A client for the Unix socket of a local FLURM or Slurm step daemon (`protocol.step_socket`)."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from pathlib import Path

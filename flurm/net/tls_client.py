@@ -1,7 +1,5 @@
 """TLS connections to the cluster's daemons: checking their certificates, and keeping them for further requests."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import socket

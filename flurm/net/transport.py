@@ -7,8 +7,6 @@ the cluster configuration, and never from how a peer behaves: a failed handshake
 `ssl` module is loaded only for the first connection that needs it.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -3,8 +3,6 @@
 Each block is written by a child process that runs as the user (see `user_file_ops`). Only it imports cramjam.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from pathlib import Path

@@ -10,8 +10,6 @@ for its children only if it has no process of its own. Either the jobs need a se
 flurmd must run in a subgroup of its unit. Otherwise the stepd uses CPU affinity and polls memory usage.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -5,8 +5,6 @@ runtime. That bundle is the user's config.json and root file system with the tas
 IgnoreFileConfigJson no copy is made, and the user's argument, which may be an image or a URL, is passed unchanged.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

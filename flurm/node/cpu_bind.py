@@ -4,8 +4,6 @@ By default, tasks get their own threads, cores or sockets if the step has exactl
 tasks share all of the step's CPUs. CPUs are identified by their Linux numbers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import cycle, islice

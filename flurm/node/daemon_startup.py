@@ -1,7 +1,5 @@
 """Starting flurmd: its command line, preflight checks and the lock on its spool directory."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

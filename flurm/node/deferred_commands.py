@@ -4,8 +4,6 @@ Only the latest suspend or resume and a termination are kept. Other signals are 
 script before it could set its traps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The kernel passes three words to the program: device and access type, major number and minor number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

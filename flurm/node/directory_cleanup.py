@@ -4,8 +4,6 @@ The data block holds the paths in JSON, and the results for the first of them ar
 thread that ends with the process, so that a huge directory or a hung file server cannot delay the reply.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import stat

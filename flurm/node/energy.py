@@ -3,8 +3,6 @@
 As in Slurm, the value covers the whole node, including other jobs. Only root can read the counters.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from pathlib import Path

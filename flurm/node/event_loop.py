@@ -1,7 +1,5 @@
 """A minimal single-threaded event loop based on poll(2)."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable, Iterable
 

@@ -5,8 +5,6 @@ than the usual 1,024 files. Jobs must not inherit the higher limit, because it b
 zygote, from which all jobs descend, therefore restores the original limit.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import resource

@@ -1,7 +1,5 @@
 """Many reading operations of `flurm.node.user_file_ops` in one process of their user."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

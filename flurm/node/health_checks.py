@@ -4,8 +4,6 @@ A system call on a hung mount or GPU may never return. Each check therefore runs
 still stuck from an earlier round is not started again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait

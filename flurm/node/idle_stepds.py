@@ -1,7 +1,5 @@
 """flurmd's pool of stepds that have finished a step and can run another for the same user."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

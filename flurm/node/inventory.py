@@ -3,8 +3,6 @@
 Only CPUs that this process may use are counted, so a daemon in a cpuset registers that cpuset.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

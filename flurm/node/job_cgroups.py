@@ -8,8 +8,6 @@ All steps of a job share one job cgroup, which holds its memory limit. A job tha
 earlier systemd scope or under the name that an earlier release gave it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

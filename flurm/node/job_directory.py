@@ -4,8 +4,6 @@ Only the job's user touches a directory. The spool has a record of each one, by 
 `flurm clean` and `job_directory_days`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -11,8 +11,6 @@ The spool ensures that each `StepKey` starts at most once, whichever process cra
 `purge`, so a restarted flurmd can resend a result that the controller has not received.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -5,8 +5,6 @@ exposes a torn read, and also a record from an earlier boot, whose times mean no
 execute holds a shared lock on the file, and a deleted file counts as revoked.
 """
 
-from __future__ import annotations
-
 import fcntl
 import functools
 import os

@@ -1,7 +1,5 @@
 """A node's view of the lease of one fenced run (`flurm.core.fencing`). Pure code."""
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

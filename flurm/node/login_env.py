@@ -5,8 +5,6 @@ output are bounded and it can affect only its own job. `su` is not used because 
 this host instead of the job, and may open a session outside the job's cgroup.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -3,8 +3,6 @@
 The task binds itself after its CPU affinity is set.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from pathlib import Path

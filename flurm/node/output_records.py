@@ -5,8 +5,6 @@ identifies the files that the job really opened. Reads use the owner's permissio
 web UI) gets only what the job wrote to those files, or a file that every user may read anyway.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -5,8 +5,6 @@ the account or export the modules' variables. Modules act on the calling process
 session belongs to the child of the stepd that forks the tasks (see `spank.host`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

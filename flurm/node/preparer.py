@@ -9,8 +9,6 @@ A preparer runs as the user but outside the job's limits, so it takes only small
 starts no program. Otherwise, and after any error, it replies with nothing and the task prepares itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

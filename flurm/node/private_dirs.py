@@ -5,8 +5,6 @@ them in its own namespace. They are emptied, as the user, when the job ends. As 
 paths therefore refer to the host's files (see `host_path`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -5,8 +5,6 @@
 call delays only this job. `starter.c` performs the same steps for a plain script.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

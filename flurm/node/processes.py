@@ -5,8 +5,6 @@ subreapers, so the orphans in the stepd's session are added there. Because PIDs 
 its PID and start time, which is checked before signalling it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -5,8 +5,6 @@ environments match those recorded from slurmd 22.05 (tests/data/node/program_env
 variables, not even PATH, reaches Prolog, Epilog or HealthCheckProgram.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

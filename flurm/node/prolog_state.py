@@ -5,8 +5,6 @@ job has none between two sruns. A record is valid for one run of the job and one
 run again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping

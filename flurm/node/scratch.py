@@ -3,8 +3,6 @@
 It belongs to the user, and only the user's processes access it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

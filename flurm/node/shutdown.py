@@ -6,8 +6,6 @@ alone does not prove a shutdown, because an administrator can send SIGTERM too. 
 only if the node restarts before a controller has learned the result.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Mapping

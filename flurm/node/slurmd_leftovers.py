@@ -1,7 +1,5 @@
 """Detection of jobs left running by Slurm's slurmd, which flurmd cannot adopt and must not rerun."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

@@ -1,7 +1,5 @@
 """Reading many small files in one process of their owner (`flurm.node.user_file_ops`)."""
 
-from __future__ import annotations
-
 import binascii
 import errno
 import json

@@ -30,8 +30,6 @@ A step directory is renamed into place once it is complete, so its presence mean
 # Making a Path costs more than most of the calls here.
 # ruff: noqa: PTH101, PTH102, PTH104, PTH106, PTH108, PTH208, S103
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A step daemon's non-blocking connections to the ports of an srun or sattach."""
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

@@ -5,8 +5,6 @@ single definition of task setup and its error messages. A plan is plain if it us
 plan features fall back to `task` automatically.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Collection, Mapping

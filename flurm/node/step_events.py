@@ -1,7 +1,5 @@
 """The events that a `Launcher` reports about steps, and the states in which it finds them after a restart."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.node.stepd.jobacct_gather import UsageSample

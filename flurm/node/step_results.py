@@ -1,7 +1,5 @@
 """Results of steps whose stepd has finished or died, and cleanup of orphaned processes."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 from typing import Any

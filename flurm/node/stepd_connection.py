@@ -1,7 +1,5 @@
 """flurmd's connection to one stepd, which carries commands and events as JSON lines."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -4,8 +4,6 @@ A step created before the suspension may still arrive, even after flurmd restart
 A stale record does not suspend steps created later.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from pathlib import Path

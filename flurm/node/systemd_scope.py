@@ -14,8 +14,6 @@ Exporters written for Slurm expect that scope's name. flurmd marks the scope tha
 Only root may create such a scope. Other daemons, and those without systemd, use the cgroup that was delegated to them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

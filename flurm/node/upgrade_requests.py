@@ -5,8 +5,6 @@ this feature ignore. The daemon unlinks the file and appends its reply. Only roo
 request. docs/internals/release-handover.md specifies the format.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

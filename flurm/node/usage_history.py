@@ -6,8 +6,6 @@ starts with `GPU_PREFIX` has the same for the step's GPUs. Recording is best eff
 first sample writes nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -4,8 +4,6 @@ A request names the operation, the user and the path. It comes with a file descr
 which the child replies with an errno, or 0 on success.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

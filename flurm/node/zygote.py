@@ -8,8 +8,6 @@ stepd's end of a socket pair, or a JSON request for `user_file_ops`, `launch_rep
 The zygote exits with flurmd, but its stepds keep running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib

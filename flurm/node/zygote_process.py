@@ -1,7 +1,5 @@
 """flurmd's side of the zygote (see `zygote`): starting it, sending requests and restarting it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The observer's UI: five tabs that refresh together, and a detail screen for one actor."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Job cancellation in the observer: a confirmation dialog, and scancel's request sent as the current user."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from rich.text import Text

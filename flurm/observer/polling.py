@@ -1,7 +1,5 @@
 """Queries that fetch the observer's data from the running controller."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from typing import Any

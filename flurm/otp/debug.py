@@ -5,8 +5,6 @@ takes a name or a pid and raises the same errors as `System.call`. If a callback
 `CallbackFailed` and the process keeps running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

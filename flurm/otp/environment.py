@@ -14,9 +14,7 @@ system, and fields that an upgrade adds take their class default. A new field wi
 `missing`, and the upgrade must be refused.
 """
 
-from __future__ import annotations
-
-import inspect
+from annotationlib import Format, get_annotations
 from typing import Any, dataclass_transform
 
 __all__ = ["Environment"]
@@ -45,4 +43,4 @@ class Environment:
 
 def _field_names(cls: type) -> dict[str, None]:
     """Return the annotated field names of a class and its bases, as an ordered set."""
-    return {name: None for base in reversed(cls.__mro__) for name in inspect.get_annotations(base)}
+    return {name: None for base in reversed(cls.__mro__) for name in get_annotations(base, format=Format.FORWARDREF)}

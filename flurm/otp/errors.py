@@ -7,8 +7,6 @@ failed start raises `StartError`, and a request that a supervisor rejects raises
 `except Exception` in a handler cannot keep the process alive.
 """
 
-from __future__ import annotations
-
 import traceback
 from typing import Any
 

@@ -9,8 +9,6 @@ starts a replacement.
 exits, because Erlang ports close with their owner. Python's sockets and files do not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, ClassVar, Final, NoReturn
 

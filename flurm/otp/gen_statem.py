@@ -16,8 +16,6 @@ After each event, these steps run in the same order as in OTP:
 Every event cancels the event timeout. Timeouts are identified by name, and arming one again replaces it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, Final

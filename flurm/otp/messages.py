@@ -4,8 +4,6 @@ The results are OTP's tuples as records: `{reply, Value, State}` is `Reply(value
 `handle_continue` before the next message. Setting `timeout_s` delivers `TIMEOUT` if no message arrives in that time.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -4,8 +4,6 @@ These classes depend on each other. Describing them as protocols avoids import c
 implement the same services.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

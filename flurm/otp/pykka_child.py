@@ -4,8 +4,6 @@ The process's state is the actor's `__dict__`. A hot upgrade keeps the actor obj
 threads refer to it. Migrated attributes are installed when the process resumes, so a failed upgrade changes none.
 """
 
-from __future__ import annotations
-
 import copy
 import sys
 from collections.abc import Callable

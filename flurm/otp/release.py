@@ -7,8 +7,6 @@
 If a module in the manifest is missing or has a different digest, the release is refused before anything is changed.
 """
 
-from __future__ import annotations
-
 import ast
 import hashlib
 import json

@@ -4,8 +4,6 @@ A hot upgrade matches modules by name and compares their source. A release in th
 into the layout of the running controller.
 """
 
-from __future__ import annotations
-
 import hashlib
 import shutil
 from pathlib import Path

@@ -5,8 +5,6 @@ supervisor, the context, the reason and the offending child's specification. A c
 its linked neighbours. A termination report has the server's last message and its state, filtered by `format_status`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

@@ -8,8 +8,6 @@ A plain `pykka.ThreadingActor` subclass gets the child's arguments as keywords o
 arguments, wrap the class in `functools.partial`.
 """
 
-from __future__ import annotations
-
 import importlib
 from functools import partial
 from typing import Any, Final

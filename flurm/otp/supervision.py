@@ -15,8 +15,6 @@ runtime executes the actions on threads or in virtual time, and a test can suppl
 auto_shutdown. Administrative operations return the same values as in OTP, with errors as `ErrorResult(reason)`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Generator, Hashable
 from typing import Any

@@ -4,8 +4,6 @@ This module also has the administrative calls (such as `System.start_child`), th
 the description of a running supervision tree.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

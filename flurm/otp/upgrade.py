@@ -14,8 +14,6 @@ A dry run performs the upgrade in a fork of this process (`flurm.otp.runtime.dry
 processes will suspend in time.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

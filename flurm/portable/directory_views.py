@@ -7,8 +7,6 @@ change times of its server, which no copy keeps. Nothing is written, so this als
 Run as a program, this module answers one `look` request on stdin, as the user that it names.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Portable file operations: durable writes, and operations on descriptors instead of paths."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -3,8 +3,6 @@
 On those systems jobs are not bound to CPUs, and their orphans are found by session (see `processes`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """This host's CPUs, memory, disks and boot."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Joining and creating Linux namespaces. Every function raises OSError."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 

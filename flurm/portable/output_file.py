@@ -7,8 +7,6 @@ Clients run this file as a script, to read with the permissions of the job's own
 only.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

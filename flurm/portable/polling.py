@@ -1,7 +1,5 @@
 """Portable waiting for a wakeup from another thread, for many descriptors, or for a process to exit."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Asks the Linux kernel which user runs a TCP server on this host."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

@@ -3,8 +3,6 @@
 The pairs use SOCK_SEQPACKET on Linux and length-prefixed messages on a stream elsewhere.
 """
 
-from __future__ import annotations
-
 import array
 import contextlib
 import errno

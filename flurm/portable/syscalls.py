@@ -1,7 +1,5 @@
 """Linux calls with a ctypes fallback for Python builds that target old systems, such as conda's."""
 
-from __future__ import annotations
-
 import errno
 import functools
 import os

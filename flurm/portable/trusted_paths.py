@@ -5,8 +5,6 @@ directories. Symbolic links made by root or this process's user are followed and
 links to files that they do not own. A file is opened before it is inspected for a change of owner.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -13,8 +13,6 @@ Safety never depends on the factor. Leases use the configured timeout, and ``Tim
 for which votes count.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.raft.limits import Timing

@@ -1,7 +1,5 @@
 """The outputs of a Raft server. The driver must execute them in the order returned."""
 
-from __future__ import annotations
-
 import enum
 from typing import Any
 

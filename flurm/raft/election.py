@@ -16,8 +16,6 @@ With leases (``reads``), leaders rely on members ignoring elections. Only the le
 a newer term or an administrator cannot.
 """
 
-from __future__ import annotations
-
 from flurm.raft import quorum, replication
 from flurm.raft.member import Ballot, FollowerState, Member
 from flurm.raft.messages import RequestVote, TimeoutNow, VoteReply

@@ -5,8 +5,6 @@ carry an epoch, which increases whenever the server drops entries after a storag
 refer to dropped entries and are ignored.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Any
 

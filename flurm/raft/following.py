@@ -8,8 +8,6 @@ Heartbeats are answered immediately, so that a slow disk does not look like a fa
 acknowledged before the current term is durable, because after a crash the member would accept older leaders again.
 """
 
-from __future__ import annotations
-
 from flurm.raft.log import LogView
 from flurm.raft.member import FollowerState, Member
 from flurm.raft.messages import AppendEntries, AppendReply

@@ -18,8 +18,6 @@ A member whose last log entry is damaged is JOINING too, but it knows its term a
 follows the leader without asking other peers, and votes for a candidate whose log reaches that position.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.raft import quorum, replication

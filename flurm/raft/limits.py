@@ -4,8 +4,6 @@ Members may use different values without affecting safety, except with leases. I
 all need the same bound and the same minimum election timeout.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 MAX_CATCH_UP_FACTOR = 4

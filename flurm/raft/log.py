@@ -4,8 +4,6 @@ The base is the last entry that was released, either to a snapshot or after bein
 and term are kept. Older entries exist only in storage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.raft.records import Entry

@@ -9,8 +9,6 @@ Below the version that the owner requires, nothing works. That one is therefore 
 it, so that a cluster can start while some of its members are down.
 """
 
-from __future__ import annotations
-
 from flurm.raft import quorum, replication
 from flurm.raft.events import MachineKnown
 from flurm.raft.member import Member

@@ -11,8 +11,6 @@ Two storage invariants hold everywhere:
   An earlier truncation must wait.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections import deque

@@ -9,8 +9,6 @@ and the new members remain learners. A removed leader keeps leading until the fi
 commit, picks a successor and steps down.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.raft import machine_versions, replication, transfer

@@ -3,8 +3,6 @@
 Messages may be lost, delayed, duplicated or reordered. The sender retries until a reply makes that unnecessary.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.raft.records import Configuration, Entry, StorageState

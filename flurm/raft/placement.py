@@ -15,8 +15,6 @@ Members that an administrator has added are *dedicated*. They are never removed,
 number up to an odd one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -5,8 +5,6 @@ with ``next_index`` running ahead of the replies as far as the window allows. A 
 a snapshot first.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 

@@ -1,7 +1,5 @@
 """Majority calculations for commits and elections. Under joint consensus, both voter sets must agree."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping
 

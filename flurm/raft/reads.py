@@ -12,8 +12,6 @@ time, less the possible drift, and serves reads immediately. Two cases need care
 - An administrator's ``Campaign`` would break the lease, so a member accepts it only when it is no longer bound by one.
 """
 
-from __future__ import annotations
-
 from flurm.raft import quorum, replication
 from flurm.raft.effects import ReadReady, RejectReason
 from flurm.raft.events import Read

@@ -3,8 +3,6 @@
 ``flurm.storage`` defines their on-disk format.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

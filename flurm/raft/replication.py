@@ -7,8 +7,6 @@ entries rejects it and the leader backtracks to that member's hint. Unresponsive
 Only entries of the leader's own term are committed by counting replicas. Earlier entries commit with them.
 """
 
-from __future__ import annotations
-
 from flurm.raft import quorum
 from flurm.raft.effects import BecameLeader, SendChunk, TakeSnapshot
 from flurm.raft.member import Member

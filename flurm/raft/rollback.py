@@ -11,8 +11,6 @@ Such storage is consistent in itself, so only other members can tell. They do so
 ``Hints`` carry this knowledge across a restart.
 """
 
-from __future__ import annotations
-
 from flurm.raft.member import JoinState, Member
 from flurm.raft.messages import AppendEntries, InstallSnapshot, Message, RequestVote, VoteReply
 from flurm.raft.records import Hints, StorageIdentity, StorageState

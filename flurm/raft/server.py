@@ -15,8 +15,6 @@ Election timeouts and heartbeats fire on the first ``Tick`` at or after ``next_d
 time passed to ``handle``, or else at the last tick.
 """
 
-from __future__ import annotations
-
 from flurm.raft import (
     election,
     following,

@@ -9,8 +9,6 @@ A member installs a snapshot only if its log lacks the snapshot's last entry. Ot
 which are committed. No existing entry can therefore follow an installed snapshot.
 """
 
-from __future__ import annotations
-
 from flurm.raft import following, replication
 from flurm.raft.effects import Restore, StoreChunk
 from flurm.raft.events import ChunkFailed, ChunkStored, SnapshotStored, SnapshotTaken

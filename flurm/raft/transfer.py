@@ -5,8 +5,6 @@ campaigns immediately with an up-to-date log. If it has not taken over within an
 normal operation.
 """
 
-from __future__ import annotations
-
 from flurm.raft import replication
 from flurm.raft.effects import RejectReason, TransferEnded
 from flurm.raft.events import TransferLeadership

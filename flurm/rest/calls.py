@@ -1,7 +1,5 @@
 """The definition of a REST operation, and the state of one call to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Reading is as lenient as in slurmrestd: a number may be a string, as in a query,
 string. Invalid input raises ValueError with the expected format.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -1,7 +1,5 @@
 """Generates the OpenAPI document from the operation tables and their codecs."""
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Any

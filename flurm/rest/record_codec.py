@@ -1,7 +1,5 @@
 """Composite codecs that map protocol records, lists and flag sets to JSON."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum

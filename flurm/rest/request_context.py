@@ -1,7 +1,5 @@
 """The context for reading a REST request and writing its response, and the errors that it can report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, NamedTuple

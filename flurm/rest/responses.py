@@ -1,7 +1,5 @@
 """Builds REST responses (records, metadata, errors and warnings) and streams them as JSON or YAML."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """REST API versions, identified by their last component: 42 means v0.0.42."""
 
-from __future__ import annotations
-
 from protocol.versions import Version
 
 OLDEST, NEWEST = 40, 45

@@ -4,8 +4,6 @@ As in slurmrestd, every scalar except `true`, `false` and `null` remains a strin
 a number if necessary. A job can therefore be named `no`, and `1.10` keeps its trailing zero.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

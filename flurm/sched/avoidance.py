@@ -10,8 +10,6 @@ its first node, because rank 0 usually writes the checkpoints. While a directory
 for its nodes even if they cannot run it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ jobs must not delay. Further jobs get one in rank order, until `depth` jobs of t
 have one. The reservations are kept in a `BackfillTable`, and `reservation_search` finds their times and nodes.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 from bisect import bisect_left, bisect_right

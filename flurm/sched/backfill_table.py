@@ -4,8 +4,6 @@ A job is affected only by what the jobs ahead of it hold. The table can therefor
 evaluate any entry again, without evaluating those ahead of it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Hashable
 from functools import reduce

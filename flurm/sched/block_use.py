@@ -4,8 +4,6 @@ A block that a job holds with --exclusive=topo is closed to every other job. A j
 also stay out of those in which anything runs, or has a backfill reservation during its run.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Container, Iterable
 from operator import itemgetter

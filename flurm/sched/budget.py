@@ -6,8 +6,6 @@ users (`incremental.user_time`). Forecasts have no clock, so there a user's expe
 queue order, and those that do not fit are deferred until the ones ahead of them leave the queue.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Eligibility checks: whether limits, licenses or reservations block a job even if nodes are free."""
 
-from __future__ import annotations
-
 from copy import copy
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ another one resumes when all its cores are free, and ends correspondingly later.
 only to jobs that need not wait for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 

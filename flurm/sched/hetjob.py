@@ -1,7 +1,5 @@
 """Heterogeneous job scheduling: a reservation, partition, licenses and nodes for each component."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import islice, product

@@ -5,8 +5,6 @@ the largest goes first. Next, components that take more by default or prefer mor
 finally they get only their minimum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import reduce
 from itertools import product

@@ -1,7 +1,5 @@
 """Job shapes, through which jobs with the same request in the same partition share scheduling results."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 import msgspec

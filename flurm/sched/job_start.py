@@ -10,8 +10,6 @@ Each job goes through these steps, a heterogeneous job with all its components a
 Jobs with the same request share their results within a cycle (`job_shapes`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from copy import copy
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Selection among alternative licenses (`-L 'a|b'`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.core.records.enums import Reason

@@ -1,7 +1,5 @@
 """Free licenses over time, for backfill reservations that include licenses (bf_licenses)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import cached_property
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Account, QOS and limit checks in a scheduling cycle. A job blocked by them does not block others."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core.jobs import accounts

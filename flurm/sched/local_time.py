@@ -3,8 +3,6 @@
 Controllers may be in different time zones, so only the leader computes these times.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from datetime import date, timedelta

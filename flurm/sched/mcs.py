@@ -1,7 +1,5 @@
 """The nodes that MCS labels close to a job during one scheduling cycle, now and in the future."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from functools import cached_property, reduce

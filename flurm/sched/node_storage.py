@@ -1,7 +1,5 @@
 """Keeps jobs off the nodes that have had no room for them, or cannot fetch their inputs (`flurm.core.storage`)."""
 
-from __future__ import annotations
-
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import DISK_FULL_TEXT, Reason
 from flurm.core.records.jobs import Job

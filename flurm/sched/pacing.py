@@ -1,7 +1,5 @@
 """The pauses between scheduling cycles, which share the controller's CPU between scheduling and requests."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.sched.results import Plan

@@ -4,8 +4,6 @@ If a user loses access to a partition, the jobs there stay pending with reason P
 Group membership comes from the host's database, so callers pass in a lookup function.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import filterfalse
 from operator import attrgetter

@@ -12,8 +12,6 @@ reservation:
 (`incremental`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from itertools import filterfalse

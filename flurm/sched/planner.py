@@ -1,7 +1,5 @@
 """Successive complete scheduling cycles: the same decisions as `flurm.sched.plan.plan`, with less work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 

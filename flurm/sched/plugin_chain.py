@@ -3,8 +3,6 @@
 A plugin that fails repeatedly is retried only at intervals. One that has not returned is skipped.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 BACKFILL, FIFO = "flurm_sched_backfill", "flurm_sched_fifo"

@@ -8,8 +8,6 @@ The exception is an `incremental` policy inside the controller. Its built-in pla
 cycles, so one plan covers only part of the queue.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import ClassVar, cast

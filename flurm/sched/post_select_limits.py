@@ -7,8 +7,6 @@ A job with no allocation is checked in the same way against an idle cluster. If 
 limit is its pending reason and no nodes are freed for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial, reduce
 from operator import or_

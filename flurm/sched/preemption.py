@@ -5,8 +5,6 @@ the job fits: lowest rank first, then smallest or youngest. Only victims that co
 preempted.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property

@@ -3,8 +3,6 @@
 The order lists each job once, at the best rank that it has in any of its partitions and QOS (`ranking`).
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence

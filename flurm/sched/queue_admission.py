@@ -6,8 +6,6 @@ access. A job is examined again only if its record, the access of its group or i
 The planner compares states by identity, so unchanged records and tables stay the same objects from call to call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple

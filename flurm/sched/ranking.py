@@ -4,8 +4,6 @@ As in Slurm, jobs in reservations come first, then jobs whose QOS can preempt ot
 tier, priority, and time of submission or last requeue. An array's records stay together in task order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The search for the time and the nodes of a blocked job's backfill reservation."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from functools import reduce
 from operator import or_

@@ -4,8 +4,6 @@ A job outside reservations must avoid all that are active at any time during its
 within it, and avoid all others that its own may not overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import NamedTuple

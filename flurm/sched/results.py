@@ -1,7 +1,5 @@
 """The results of a scheduling cycle: each job's pending reason and the overall plan."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

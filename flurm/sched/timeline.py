@@ -5,8 +5,6 @@ its run overlaps. A `Timeline` is cheap to create and to fill with reservations:
 the nodes that they concern, and is reused by later timelines with the same active job index (`availability`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from operator import attrgetter
 

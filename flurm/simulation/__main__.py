@@ -1,7 +1,5 @@
 """Simulate Raft under random faults, and print each failure with the command that reproduces it."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import multiprocessing

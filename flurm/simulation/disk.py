@@ -6,8 +6,6 @@ hard state is written before entries, and a conflicting log suffix is truncated 
 In a crash, the write in progress may reach the disk completely, partly or not at all. Queued requests are lost.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A plan is plain data generated from a seed, so any fault can be removed to see w
 are virtual milliseconds since the start of the run.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 

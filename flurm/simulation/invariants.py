@@ -4,8 +4,6 @@
 and are independent of the implementation. For example, majorities are recounted from the contents of the disks.
 """
 
-from __future__ import annotations
-
 import bisect
 import zlib
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ Each direction of a link can be cut separately. The model holds no messages and 
 after which the copies of a message arrive.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

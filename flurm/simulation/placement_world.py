@@ -5,8 +5,6 @@ faulty network and with shorter timeouts. A host that becomes a spare loses its 
 member leave. After the last fault, the voters must settle at their right number.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

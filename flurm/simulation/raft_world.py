@@ -8,8 +8,6 @@ Invariants are checked at every step. A run fails if one is violated or the code
 `recording` module can log each step with the resulting member states.
 """
 
-from __future__ import annotations
-
 import copy
 import heapq
 import random

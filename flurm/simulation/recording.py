@@ -4,8 +4,6 @@ The first record describes the cluster, and the second holds each member's initi
 of one member: the event, its time, and the new state of each member that changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reduction of a failing plan to the faults that are needed to reproduce the failure."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING

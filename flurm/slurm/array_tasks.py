@@ -1,7 +1,5 @@
 """Conversion of an array's pending task IDs between wire bitmaps and readable ranges."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import pairwise

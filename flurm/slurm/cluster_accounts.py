@@ -3,8 +3,6 @@
 Every controller thus resolves names, uids and groups alike, whichever accounts its host has.
 """
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Callable
 

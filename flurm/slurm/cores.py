@@ -1,7 +1,5 @@
 """Decoding of the run-length arrays and bitmaps of `JobResources` into one record per node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

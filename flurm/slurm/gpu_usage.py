@@ -1,7 +1,5 @@
 """The use that a run has made of its GPUs, from the accounting records of its steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from flurm.slurm.tres import parse_amounts

@@ -1,7 +1,5 @@
 """A GRES device as seen by its node."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

@@ -4,8 +4,6 @@ Clients spell one request in several ways, and a script matches the text that it
 holds for every client only if the script always sees that spelling, so FLURM infers it from the script's strings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from enum import Enum

@@ -1,7 +1,5 @@
 """This host's own accounts on a joined cluster: the names for which it vouches, and the accounts that names map to."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

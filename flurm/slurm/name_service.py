@@ -9,8 +9,6 @@ Only the functions named `local_*` then tell about this host's own accounts.
 Names are passed and returned in the form of `sanitize_text`. Password entries and identities keep the host's bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import grp
 import math

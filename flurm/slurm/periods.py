@@ -1,7 +1,5 @@
 """Rollup periods: hours, days and months in the local time zone, identified by their start time."""
 
-from __future__ import annotations
-
 from datetime import date, datetime, timedelta
 
 HOUR, DAY, MONTH = range(3)

@@ -7,8 +7,6 @@ All of it is stored in the job's submit line, whose privacy and place in the his
 Nothing about the repository's remotes is recorded.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

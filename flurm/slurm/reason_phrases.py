@@ -1,7 +1,5 @@
 """Short phrases for the pending reasons that squeue prints, which shorten the sentences of `flurm why`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.core.policy.assoc_qos_limits import ASSOCIATION_LIMITS, QOS_LIMITS, Limit, Measure, reason_names

@@ -8,8 +8,8 @@ A job's paths, arguments and name must round-trip exactly even if they are not U
 escaped as a character of Unicode's last private-use plane, and `restore_text` reverses this.
 """
 
-from __future__ import annotations
-
+from annotationlib import get_annotations
+from collections import ChainMap
 from collections.abc import Callable
 from functools import cache
 from itertools import compress, repeat
@@ -83,11 +83,7 @@ def _non_integer_fields(record_type: type[Record]) -> tuple[str, ...]:
 
     Those two hold user data that must reach the job byte for byte.
     """
-    annotations = {
-        name: text
-        for base in reversed(record_type.__mro__)
-        for name, text in getattr(base, "__annotations__", {}).items()
-    }
+    annotations = ChainMap(*map(get_annotations, record_type.__mro__))
     return tuple(
-        name for name in record_type.__struct_fields__ if annotations[name] != "int" and name not in _VERBATIM_FIELDS
+        name for name in record_type.__struct_fields__ if annotations[name] is not int and name not in _VERBATIM_FIELDS
     )

@@ -7,8 +7,6 @@ The timeout also applies to finding and loading the program, which can hang on a
 processes or file descriptors, the start is retried for up to `SHORTAGE_TIMEOUT_S`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import os

@@ -1,7 +1,5 @@
 """Formatting and parsing of the long and short names of job, node and partition states."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from protocol.constants import JOB_STATE_BASE, NODE_STATE_BASE, JobState, JobStateFlag, NodeState, NodeStateFlag

@@ -3,8 +3,6 @@
 The wire has separate fields for a step's number and its heterogeneous component. The core packs both into one integer.
 """
 
-from __future__ import annotations
-
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.records.steps import make_step_id, step_component_of, step_number_of
 from protocol.constants import NO_VAL

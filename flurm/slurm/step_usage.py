@@ -1,7 +1,5 @@
 """Converts the measured resource usage of steps between core records and Slurm's jobacct records."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from msgspec.structs import replace

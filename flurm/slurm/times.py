@@ -1,7 +1,5 @@
 """Slurm's syntax for durations and times: `-t 1-12:30`, `--begin=now+1hour`, `--begin=2026-12-24T18:00`."""
 
-from __future__ import annotations
-
 import re
 import time
 

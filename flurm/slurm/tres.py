@@ -1,7 +1,5 @@
 """Parses and formats TRES strings such as `1=4,2=1000`, as sent on the wire and stored in the history."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ The readable state is restored like a backup, so the controller becomes the only
 The lost entries may have issued job IDs that users know, and nothing says how many, so a large range is skipped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import tempfile

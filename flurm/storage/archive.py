@@ -3,8 +3,6 @@
 `tarfile.TarFile` keeps an object for each member that it has written. This writer needs constant memory.
 """
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

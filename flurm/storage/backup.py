@@ -9,8 +9,6 @@ in a staging directory before it touches the existing state. The parts are then 
 prevents the directory from being opened.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import hashlib

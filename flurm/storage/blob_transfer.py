@@ -5,8 +5,6 @@ The receiver creates a `BlobDownload` and sends its `next_requests` to a member.
 only staged, so call `BlobStore.sync` before relying on them.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 

@@ -12,8 +12,6 @@ There is no reference counting. The state's owner periodically calls `collect` w
 within the grace period always survive, because the command that needs them may not be in the log yet.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """Creates a state directory whose first snapshot is an imported cluster state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

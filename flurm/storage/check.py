@@ -4,8 +4,6 @@ A finding is *damage* if data differs from what was written, and a *note* if it 
 next start repairs. While a controller is running, anything that its concurrent writes could explain is a note.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ The old state moves to the `cleared` subdirectory until the next clear. The new 
 old log, so state versions keep increasing for anything that remembers them.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The members are `code/UID/DIGEST.manifest`, followed by the chunks `code/UID/DIG
 not compressed, so their names are also their checksums.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import defaultdict

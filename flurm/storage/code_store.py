@@ -5,8 +5,6 @@ waits for their transactions. Adding a manifest reserves the space of its chunks
 Every change is synced before its method returns. Adding a snapshot again replaces its corrupt parts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -4,8 +4,6 @@ Files are first preserved in a numbered subdirectory, and only then removed or r
 links, so preserving them takes neither time nor space. A subdirectory gets its final name once it is complete.
 """
 
-from __future__ import annotations
-
 import enum
 import shutil
 import threading

@@ -3,8 +3,6 @@
 With 200,000 jobs, each resize, sort, garbage collection or deallocation of a plain set is one C call of 30 ms or more.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Set
 

@@ -3,8 +3,6 @@
 Each repair has a numbered subdirectory with the previous snapshots and a backup of the diverged state.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Presents a state directory's log entries and newest snapshot as plain data."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Storage exceptions: a full disk, a failing device, corrupt data or a locked directory."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Durable file operations: complete writes, new directories and atomic replacement."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

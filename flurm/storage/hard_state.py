@@ -6,8 +6,6 @@ file is an error. Only a missing file means a fresh start.
 The storage identity is in a second file in the same directory, which earlier releases ignore.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import google_crc32c

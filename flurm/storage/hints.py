@@ -5,8 +5,6 @@ failure it may be out of date or unreadable. That only weakens the detection of 
 lower bound. It holds a CRC-32C, the length of the body, and the body in MessagePack. Earlier releases ignore it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

@@ -5,8 +5,6 @@ file prevents the directory from being opened. The previous state moves to `repl
 so that a retry can find it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -17,8 +17,6 @@ is reported and moved aside, and the previous one is used if the log reaches bac
 error, unless the controller has peers from which it can recover (`flurm.storage.rejoin`).
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ process. The launching command takes `starting` first and passes it on, so it st
 interrupted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

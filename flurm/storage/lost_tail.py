@@ -8,8 +8,6 @@ A write that a crash interrupted was never acknowledged, and costs nothing. Two 
 A controller with peers then gives up its vote (`rejoin`). One without peers does not start (`accept_loss`).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -8,8 +8,6 @@ A daemon of that release may be running on the old file. Unlike other users, it 
 detected with a read lease (F_SETLEASE in fcntl(2)), which the kernel grants only if there is no writer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

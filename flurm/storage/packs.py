@@ -12,8 +12,6 @@ the caller stages them again. Unreadable data before that point is reported as c
 left as it is and never appended to again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

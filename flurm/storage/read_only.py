@@ -3,8 +3,6 @@
 Nothing is locked, truncated, renamed or removed. Use `layout` to open a directory for writing.
 """
 
-from __future__ import annotations
-
 import itertools
 from bisect import bisect_right
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ A segment starts with a 32-byte header: magic, format version u32, first index u
 CRC-32C u32 of those fields.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

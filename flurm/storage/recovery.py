@@ -11,8 +11,6 @@ Trailing zeros are unused preallocated space. Zeroed records in an earlier segme
 At the end of the last segment they are indistinguishable from a batch that never reached the disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 from array import array
 from pathlib import Path

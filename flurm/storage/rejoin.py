@@ -11,8 +11,6 @@ a crash after any of them loses no file and earns no vote:
 If only the term and vote are damaged, only their files are replaced. If only the end of the log is, the rest is kept.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from pathlib import Path

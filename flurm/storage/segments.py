@@ -17,8 +17,6 @@ The log is not thread-safe. File names and lengths are synced before anything de
 synced before the next, so a crash can leave a shorter log but never a gap.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from array import array

@@ -8,8 +8,6 @@ survives a restart. All but its last MiB is then known to be durable, because at
 syncs. After the last chunk, the file is verified and installed.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import OrderedDict

@@ -9,8 +9,6 @@ The last two snapshots are retained, and log compaction stops at `oldest_index`,
 replaying the log between them. Files are streamed unless the caller asks for the whole content.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import struct

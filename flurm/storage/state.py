@@ -4,8 +4,6 @@ The whole log is replayed, including entries that may be uncommitted. A single c
 start, and with several, only a majority could decide.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 

@@ -12,8 +12,6 @@ Chunks of a leader's snapshot go through the same queue, with one sync each, so 
 is ordered with the appends. The Raft server's own limits keep the bounded queue from filling, so a full queue is a bug.
 """
 
-from __future__ import annotations
-
 import queue
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -7,8 +7,6 @@ directory and on free loopback ports.
 # Start reading at `cluster`. `launcher` runs the daemons, and `plugin` has the pytest fixtures. This package is in the
 # top layer and may import any other except `flurm.aio`.
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -5,8 +5,6 @@ Its argument is the cluster's options as JSON. It prints one JSON line, with `co
 empty line or EOF, it cancels the jobs, stops the daemons and removes the directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Simulated power loss and recovery of a test cluster's nodes. This code runs in the launcher process."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import socket

@@ -3,8 +3,6 @@
 No cluster starts unless a test requests the fixture.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack

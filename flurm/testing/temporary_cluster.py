@@ -1,7 +1,5 @@
 """The client of a test cluster, which can also fail and restore the cluster's nodes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import threading

@@ -5,8 +5,6 @@ A CA directory holds the public `ca.pem` and the administrator's private `ca.key
 is renamed into place. A key is never readable by other users, even briefly.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping

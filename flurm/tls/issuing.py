@@ -5,8 +5,6 @@ cluster. Only a controller's is valid for client use. This module uses no files 
 timestamps.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta

@@ -4,8 +4,6 @@ Other hosts have `node` or `login` in place of `controller`, and a CA certificat
 Names are percent-encoded.
 """
 
-from __future__ import annotations
-
 from urllib.parse import quote, unquote
 
 SCHEME = "flurm://"

@@ -4,8 +4,6 @@ Peers accept one only by its pin (`flurm.util.tls_socket`). No CA has signed it,
 stays valid while the cluster's CA is replaced.
 """
 
-from __future__ import annotations
-
 import hashlib
 from datetime import UTC, datetime
 

@@ -5,8 +5,6 @@ of any length. The CA certificate is renewed with the same key and subject. Its 
 same certificates, and the controllers need not agree on when to renew it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key

@@ -9,8 +9,6 @@ The file is not synced, and its user can change it. Every part is therefore chec
 finds anything wrong runs the unpacker, which saves the file again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -7,8 +7,6 @@ A file is deleted with any directory of its array, and to make room for a newer 
 never fails because of it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -3,8 +3,6 @@
 That job may have changed any file, so each chunk is checked against its digest. This cache needs no space of its own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import heapq

@@ -7,8 +7,6 @@ Only the marker is synced, so a power failure can lose the content of files. Suc
 snapshot's modification time, which a change by the job would have replaced. It alone is unpacked again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

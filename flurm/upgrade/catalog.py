@@ -1,7 +1,5 @@
 """The releases on a daemon's disk: the installed package, and those in its `releases` directory."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

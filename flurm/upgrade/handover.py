@@ -4,8 +4,6 @@
 every later release must keep reading format 1. The variables of this module describe the whole process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -8,8 +8,6 @@ Running programs keep their files, and one rename selects a release or undoes th
 the .pth file, so installing FLURM with pip again deselects the release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.metadata
 import json

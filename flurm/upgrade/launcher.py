@@ -11,8 +11,6 @@ The launcher runs the release's entry point on the main thread and covers these 
 This file uses only the standard library, because `flurm` is the new release's package here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.machinery
 import json

@@ -8,8 +8,6 @@ A change runs on its own thread. A restart in place ends that thread and the cli
 to ask for the outcome, and the manager of the next release continues with the health check.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """The parts of an upgrade request that commands and daemons share: its options, and waiting for its outcome."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Changes that the hot code loader would accept, but that take full effect only in a new process."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 The manifest's digests only detect accidents, because a user who can edit the code can also edit the manifest.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import grp

@@ -3,8 +3,6 @@
 This is for commands. Daemon data that must survive a power failure uses `flurm.storage.files`, which also syncs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Processing of long sequences of similar records, in batches and once for each distinct value."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, repeat
 from operator import attrgetter

@@ -4,8 +4,6 @@
 to print. One scan rejects such text before the parser sees it.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from typing import Any

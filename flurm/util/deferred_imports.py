@@ -9,8 +9,6 @@ Only client commands defer imports (see `flurm.client.startup`). In a daemon the
 once, as they must: an upgrade replaces the files while it runs.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader

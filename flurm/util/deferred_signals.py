@@ -1,7 +1,5 @@
 """Deferral of Ctrl-C, SIGTERM and SIGHUP during work that must not be left half done."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Writes large files past the page cache, which then stays with the programs that read their files again."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

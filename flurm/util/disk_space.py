@@ -1,7 +1,5 @@
 """The free space on a file system, as the calling user may use it."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

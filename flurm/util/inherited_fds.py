@@ -4,8 +4,6 @@ Descriptors have no names. The code that would bind an address or lock a file fi
 already refers to it, and gets a duplicate. The originals stay open for a rollback until the handover ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """The environment that a daemon's helper processes need to run the same Python and load the same libraries."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

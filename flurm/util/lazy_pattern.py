@@ -1,7 +1,5 @@
 """Regular expressions that are compiled on first use, because each can add a millisecond to a command."""
 
-from __future__ import annotations
-
 import re
 from typing import cast
 

@@ -3,8 +3,6 @@
 ThreadPoolExecutor neither reports nor replaces a worker that dies, so it suits only pools that serve one operation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

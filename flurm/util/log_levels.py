@@ -5,8 +5,6 @@ Filtering has two stages. structlog's filter cheaply drops events below the lowe
 longest matching name wins.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import MutableMapping

@@ -1,7 +1,5 @@
 """Sorting of large collections without one long C call, which would block all other threads."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -4,8 +4,6 @@ A message names the package and the running interpreter. `pip install 'flurm[lua
 PATH, and would look for FLURM itself in an index.
 """
 
-from __future__ import annotations
-
 import shlex
 import sys
 from importlib.util import find_spec

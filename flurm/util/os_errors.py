@@ -1,7 +1,5 @@
 """One-line, human-readable descriptions of OS errors and other exceptions."""
 
-from __future__ import annotations
-
 import errno
 import re
 

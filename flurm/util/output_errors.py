@@ -5,8 +5,6 @@ print its own error and exit with status 120. A pipe that is merely full or empt
 has made it non-blocking, as Node.js programs do.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """The count behind the rate limits of repeated log messages."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable
 

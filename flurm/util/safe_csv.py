@@ -1,7 +1,5 @@
 """CSV that a spreadsheet can open without running any of its text as a formula."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -10,8 +10,6 @@ Both kinds count failures against a restart intensity, so they must handle the e
 thread that serves one request is a plain `flurm.util.threads.background_thread`, whose failure is only logged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -4,8 +4,6 @@ A daemon calls `claim_environment` before it starts any other program, so that j
 systemd's variables. A daemon that replaces itself with exec passes `exec_environment()` to its successor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import os

@@ -4,8 +4,6 @@ Job names, comments and reasons can contain control characters that hide or forg
 Slurm's commands print them unchanged. On a terminal, FLURM's commands print a question mark instead, as ls does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flurm.util.lazy_pattern import lazy_pattern

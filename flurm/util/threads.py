@@ -8,8 +8,6 @@ belong to the application and outlive the actors. The names are the only registr
 agree. If one program has several supervision trees, each shows the threads of all.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

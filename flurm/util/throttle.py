@@ -8,8 +8,6 @@ Long queries iterate through `backing_off` instead. They have one budget in comm
 has other work.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import threading

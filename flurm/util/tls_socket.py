@@ -10,8 +10,6 @@ A program without a host's certificate makes one for itself. Its peers accept it
 they have learned over a connection that the cluster's CA protects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

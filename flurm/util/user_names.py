@@ -9,8 +9,6 @@ A name is None where it is unknown: under a slurm.conf, in old records, and on a
 decides alone.
 """
 
-from __future__ import annotations
-
 FIRST_UID = 1000
 RESERVED_UIDS = range(60_000, 65_536)
 """The uids of `nobody` and of services that get theirs at run time."""

@@ -1,7 +1,5 @@
 """The CPU time that a thread has caused, including what another process has spent on its behalf."""
 
-from __future__ import annotations
-
 import threading
 import time
 

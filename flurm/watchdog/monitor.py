@@ -4,8 +4,6 @@ It runs on the daemon's main thread, so it depends on no actor, timer or dispatc
 reads counters that the runtime keeps anyway and adds nothing to the cost of a message.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

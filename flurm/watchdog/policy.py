@@ -7,8 +7,6 @@ yet, or is stuck again after a restart, the controller steps down. If no restart
 The caller supplies the elapsed time, which should count only the time in which the actors could have run.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Hashable, Mapping
 

@@ -8,8 +8,6 @@ A valid token or login cookie passes both checks, because browsers do not attach
 With HTTPS enabled, plain HTTP serves only health checks and metrics.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from fnmatch import fnmatchcase

@@ -5,8 +5,6 @@ spans of requests, scheduling cycles and node RPCs). Routes that change the cont
 `/control/` and exist only on the control socket, which also shows private data.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

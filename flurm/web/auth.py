@@ -12,8 +12,6 @@ does not duplicate those decisions.
 A handler finishes before the HTTP response is written, so a slow client cannot block it.
 """
 
-from __future__ import annotations
-
 import errno
 import queue
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 `/control/request/NAME` serves the requests of `protocol.admin_requests`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

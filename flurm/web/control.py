@@ -4,8 +4,6 @@
 actor exits with an exception.
 """
 
-from __future__ import annotations
-
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route

@@ -4,8 +4,6 @@ User-supplied text is escaped in the pages. As a second defense, browsers may ru
 serves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 HEADERS = {

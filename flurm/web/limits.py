@@ -4,8 +4,6 @@ Requests are handled in the interpreter that also runs the cluster. A caller who
 thread, and the wait ends if the client disconnects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Sequence

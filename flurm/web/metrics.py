@@ -1,7 +1,5 @@
 """Prometheus metrics, computed from the controller's published state at each scrape."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The web UI's routes. Their handlers are in `flurm.web.pages` and are imported on the first request."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

@@ -4,8 +4,6 @@ A user sees the same data as through squeue, sinfo and scontrol, because `flurm.
 An anonymous user has no privileges. The control socket shows everything.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -7,8 +7,6 @@ determines their sender.
 The import rules of `protocol` apply here too.
 """
 
-from __future__ import annotations
-
 from protocol.auth.authenticator import Authenticator, NoneSigner, UnknownUser
 from protocol.auth.identity import (
     BodyMismatch,

@@ -5,8 +5,6 @@ plugin's id, and plugins that are not configured are rejected. auth/none proves 
 local host. A signed reply uses the plugin of its request.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Collection
 from ipaddress import ip_address

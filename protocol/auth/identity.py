@@ -10,8 +10,6 @@ behaves like Slurm with CommunicationParameters=block_null_hash.
 `protocol.auth.authenticator` chooses between MUNGE and the other plugins.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ These keys verify only RS256, and the cluster's secret verifies only HS256. A to
 two. As in Slurm, the `iss` and `aud` claims are not checked.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

@@ -5,8 +5,6 @@ to act as; only SlurmUser and root may name someone else. A token does not cover
 secret, so replies carry an empty token, as in Slurm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

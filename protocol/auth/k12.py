@@ -4,8 +4,6 @@ The digest has 32 bytes. The customization string is the message type as two big
 reused for another message type with the same body.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from protocol.chunked_body import Body, ChunkedBody, iter_blocks

@@ -1,7 +1,5 @@
 """Buffering of a single message, for sockets that serve one request per connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -16,8 +16,6 @@ The defaults match munged's: AES-128-CBC, SHA-256 and no compression. The C exte
 algorithms are in `munge_algorithms`. The caller supplies the time and owns the `ReplayCache`.
 """
 
-from __future__ import annotations
-
 import binascii
 import contextlib
 import hashlib

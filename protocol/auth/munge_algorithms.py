@@ -5,8 +5,6 @@ A credential identifies each by a number, as listed by `munge --list-ciphers` an
 with a magic number and the uncompressed length.
 """
 
-from __future__ import annotations
-
 import bz2
 import hmac
 import importlib

@@ -21,8 +21,6 @@ not supported.
 `MungeReader` buffers a message, and `Munged.handle` computes the response without I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from enum import IntEnum
 from struct import Struct

@@ -3,8 +3,6 @@
 Slurm reads the `netcred` claim. The first releases of 23.11 and 24.05 know only the older `net` claim.
 """
 
-from __future__ import annotations
-
 import socket
 
 import msgspec

@@ -4,8 +4,6 @@ The realm starts with a proof that a holder of the key has stated these names fo
 of the credential is not enough, because a real munged signs whatever realm its client asks for.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from typing import NamedTuple, Protocol

@@ -5,8 +5,6 @@ memory, a user's new credentials are rejected once that user has as many entries
 floods the daemon therefore cannot lock out others.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from protocol.auth.munge import MAX_TTL_S, Credential, CredentialError, ReplayedCredential

@@ -10,8 +10,6 @@ one request. Integers are big-endian:
 The client reads the token's identity and payload from the token itself.
 """
 
-from __future__ import annotations
-
 from struct import Struct
 
 from protocol.auth.identity import Identity

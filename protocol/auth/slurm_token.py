@@ -18,8 +18,6 @@ AuthInfo=use_client_ids. An sbcast token has `sbcast` instead of a payload. A ne
 `net_claims`).
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Collection

@@ -5,8 +5,6 @@ public key as a secret. The caller supplies the time. A token must have an expir
 future.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import json

@@ -5,8 +5,6 @@ Importing this package registers every body. It re-exports each module's `__all_
 JobInfo` works. See `protocol.schema` for the layout language and `replies` for short examples.
 """
 
-from __future__ import annotations
-
 from protocol.constants import DbdMessageType, MessageType
 from protocol.messages.accounting import *
 from protocol.messages.accounting_qos import *

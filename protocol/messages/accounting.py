@@ -1,7 +1,5 @@
 """Accounting records that controllers, clients and the accounting daemon share: associations, users, clusters."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import NO_VAL, NO_VAL16, MessageType, Tres

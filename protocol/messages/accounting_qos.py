@@ -1,7 +1,5 @@
 """QOS and shared resources as accounting records."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import NO_VAL, NO_VAL16, PreemptMode

@@ -1,7 +1,5 @@
 """Accounting usage and statistics records, and the update objects sent to controllers."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import DbdMessageType

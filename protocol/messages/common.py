@@ -1,7 +1,5 @@
 """Records shared by many messages, such as step ids, user identities, job resources and step layouts."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

@@ -1,7 +1,5 @@
 """The controller's configuration and control: build information, configless files, debugging, shutdown."""
 
-from __future__ import annotations
-
 from protocol.constants import (
     AccountingEnforce,
     ConfigFlag,

@@ -1,7 +1,5 @@
 """Wire records of launch and sbcast credentials. `protocol.credential` signs and verifies them."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import CpuBind, MessageType, SelectPlugin, SpecialStep, X11Flag

@@ -3,8 +3,6 @@
 A list that is None or empty matches everything. The elements of id lists are decimal strings.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import NO_VAL, DbdMessageType, PreemptMode

@@ -3,8 +3,6 @@
 A start or end time of 0 leaves that side of the period unbounded.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import NO_VAL, DbdMessageType, ReservationFlag

@@ -1,7 +1,5 @@
 """Messages from a controller to the accounting daemon about jobs, steps, nodes and the cluster."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import INFINITE, NO_VAL, DbdMessageType, JobReason, JobState, NodeState, TaskDistribution

@@ -1,7 +1,5 @@
 """Job and step records returned by the accounting database."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import INFINITE, NO_VAL, JobReason, JobState, TaskDistribution

@@ -1,7 +1,5 @@
 """Accounting messages that consist of a list and a return code: add requests and query responses."""
 
-from __future__ import annotations
-
 from protocol.constants import DbdMessageType
 from protocol.errno import Errno
 from protocol.messages.accounting import DbAssocMembers, DbCluster, DbFederation, DbTresNoalloc, DbUser, DbWckey

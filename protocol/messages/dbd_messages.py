@@ -3,8 +3,6 @@
 A modify request has a filter and a record with the new values. Fields that are NO_VAL or None stay unchanged.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import DbdMessageType

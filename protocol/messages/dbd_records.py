@@ -1,7 +1,5 @@
 """Records stored only by the accounting daemon: accounts, events, instances, reservations, transactions."""
 
-from __future__ import annotations
-
 from protocol.constants import NO_VAL, DbdMessageType, NodeState, ReservationFlag
 from protocol.dbd_constants import AccountFlag, DbdConfFlag, EventType, PersistFlag, PurgeFlag
 from protocol.messages.accounting import DbAssocMembers, DbCoord, DbTresNoalloc

@@ -1,7 +1,5 @@
 """Messages to a controller from its peers: sibling jobs, remote dependencies and accounting traffic."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import DbdMessageType, JobState, MessageType

@@ -1,7 +1,5 @@
 """Generic resource (GRES) records of jobs, steps and nodes, used in credentials and launch requests."""
 
-from __future__ import annotations
-
 from protocol.schema import Field, If, Record, array, bits, repeat, string, u8, u16, u32, u64, vector
 from protocol.wire import Bits
 

@@ -1,7 +1,5 @@
 """Requests to cancel, signal, suspend, requeue, reorder or notify jobs, and their responses."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import JobState, KillFlag, MessageType, Signal, SuspendOp

@@ -1,7 +1,5 @@
 """Job queries and their responses, as used by `squeue` and `scontrol show job`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

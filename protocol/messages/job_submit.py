@@ -1,7 +1,5 @@
 """Job descriptions for submission, allocation, will-run and update requests, and their responses."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

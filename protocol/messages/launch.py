@@ -1,7 +1,5 @@
 """Requests to node daemons to launch and terminate prologs, batch jobs and tasks, and their results."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

@@ -1,7 +1,5 @@
 """Nodes: registration, ping, information, updates, reboot, health, and frontends of old releases."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

@@ -1,7 +1,5 @@
 """Messages that query, create, update and delete partitions."""
 
-from __future__ import annotations
-
 from protocol.constants import (
     NO_VAL,
     NO_VAL16,

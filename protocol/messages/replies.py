@@ -1,7 +1,5 @@
 """Generic responses (return codes and reroutes) and the handshake of persistent connections."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import MessageType

@@ -1,7 +1,5 @@
 """Messages that query, create, update and delete reservations."""
 
-from __future__ import annotations
-
 from protocol.constants import NO_VAL, NO_VAL64, MessageType, ReservationFlag
 from protocol.schema import Field, Record, array, bits, epoch, message, repeat, string, u32, u64, vector
 from protocol.wire import Bits

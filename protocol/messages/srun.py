@@ -1,7 +1,5 @@
 """Notifications to srun and salloc, and messages for triggers, containers and PMI-1."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import ContainerStatus, MessageType, ShowFlag, Signal, TriggerFlag, TriggerResource, TriggerType

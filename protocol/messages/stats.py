@@ -1,7 +1,5 @@
 """Queries and responses for statistics, priorities, shares, licenses, burst buffers and associations."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import AssocMgrFlag, BurstBufferFlag, BurstBufferState, MessageType, ShowFlag, StatsCommand

@@ -1,7 +1,5 @@
 """The job, node and partition records sent to Slurm's stepmgr on a node (since 24.05)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

@@ -1,7 +1,5 @@
 """The job details and step state inside the job record sent to Slurm's stepmgr (since 24.05)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

@@ -1,7 +1,5 @@
 """Job steps: creation, information, updates, statistics, and completion."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import (

@@ -1,7 +1,5 @@
 """Messages for network topology, hostlist expansion and network caller id lookups."""
 
-from __future__ import annotations
-
 import msgspec
 
 from protocol.constants import MessageType, TopologyPlugin

@@ -11,8 +11,6 @@ until it restarts. See docs/decisions/017-optional-c-extension.md.
 The import rules of `protocol` apply here too.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any

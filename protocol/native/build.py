@@ -7,8 +7,6 @@ When `make native` runs it as a script, it builds in place and writes the source
 check them. It uses only the standard library, because the wheel build runs it too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

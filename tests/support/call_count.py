@@ -1,7 +1,5 @@
 """A measure of cost for scalability tests that does not depend on the speed of the machine."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from itertools import count

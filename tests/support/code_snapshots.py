@@ -1,7 +1,5 @@
 """Builders of source trees and code snapshots."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

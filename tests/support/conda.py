@@ -4,8 +4,6 @@ An environment is created when a test first needs it, and is cached beside the r
 `tests.support.slurm.chroots`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import shutil

@@ -1,7 +1,5 @@
 """A holder's store in the test's own process, and descriptions of directory trees."""
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

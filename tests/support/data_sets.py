@@ -1,7 +1,5 @@
 """A cluster state with data sets, driven through the leader's handlers as users and nodes would."""
 
-from __future__ import annotations
-
 from flurm.bridge import data_sets as handlers
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import ManagerCall

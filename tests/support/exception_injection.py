@@ -7,8 +7,6 @@ message is handled, and returns when the handler should raise, or None.
 A `MessageKind` identifies a message by its class and the class of its payload, or by its value if it is a string.
 """
 
-from __future__ import annotations
-
 import ast
 import enum
 import inspect

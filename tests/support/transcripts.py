@@ -1,7 +1,5 @@
 """Extract the commands of a Markdown page, with the output that the page shows for them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Python projects whose dependencies are wheels on disk, for tests of jobs' environments."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import zipfile

@@ -1,7 +1,5 @@
 """A leader whose simulated nodes answer questions about working directories."""
 
-from __future__ import annotations
-
 import contextlib
 from types import SimpleNamespace
 

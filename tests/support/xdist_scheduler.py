@@ -5,8 +5,6 @@ tests therefore starts last and runs on one worker, and the tests that mostly wa
 scheduler starts slow files first, splits them into batches, and mixes the other files in a fixed pseudo-random order.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import zlib

@@ -5,8 +5,6 @@ database that was restored in the meantime counts as unavailable until the daemo
 the restore is complete, and controllers that received a partial registry would reject their users.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ slurmctld reads the registry only at startup and connects only when it has somet
 its last registered address whether or not it is connected, and missed updates are retried.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

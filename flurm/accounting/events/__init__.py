@@ -6,8 +6,6 @@ controller derives the same events.
 May import `flurm.accounting`, `flurm.bridge` and the layers below them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 

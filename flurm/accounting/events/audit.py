@@ -1,7 +1,5 @@
 """The audit trail: a record of every command issued by a user, except those that start work."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from enum import IntFlag

@@ -1,7 +1,5 @@
 """Job accounting events, emitted when a field shown by sacct changes and at the end of each run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from operator import attrgetter

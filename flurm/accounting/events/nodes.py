@@ -1,7 +1,5 @@
 """Accounting events for the cluster's total TRES and for nodes that are down or fully drained."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 

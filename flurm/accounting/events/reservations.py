@@ -3,8 +3,6 @@
 Each occurrence of a recurring reservation has its own id. TIME_FLOAT reservations use no time and are not reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.accounting.event_types import AccountingEvent

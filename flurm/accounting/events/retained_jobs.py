@@ -5,8 +5,6 @@ table. They are derived when the job is purged, so they cost nothing at its subm
 `flurm.accounting.history.retained_jobs` reads and expires them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator

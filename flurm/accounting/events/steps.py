@@ -4,8 +4,6 @@ A step that ends with its job is first recorded as cancelled, without an exit co
 report its exit status and usage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.accounting.event_types import AccountingEvent

@@ -1,7 +1,5 @@
 """Connections to the history database, schema migration and portable SQL helpers."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections import defaultdict

@@ -4,8 +4,6 @@ Reading a few columns of a row costs a small part of building, sending and decod
 folded. Those of a job that was suspended or ran more than once stay records of their own, which clients know to count.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ the resize, and slurmctld's events then name the wrong row. The ends of the old 
 Before 26.05, the start of the new row carries the original time, with the new one as its eligible time.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from itertools import count

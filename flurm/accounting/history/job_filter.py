@@ -1,7 +1,5 @@
 """Translates sacct's job filters into SQL conditions. See "default time window" in sacct(1)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

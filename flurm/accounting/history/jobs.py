@@ -1,7 +1,5 @@
 """Job and step queries for sacct, and sacctmgr's changes to job records."""
 
-from __future__ import annotations
-
 import errno
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """History queries for node events, reservations, transactions and the audit trail."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from itertools import islice, starmap

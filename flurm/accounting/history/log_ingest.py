@@ -1,7 +1,5 @@
 """Writes event batches to the database exactly once, storing the log position in the same transaction."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from itertools import groupby

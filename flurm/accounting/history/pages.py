@@ -1,7 +1,5 @@
 """Copies raw history rows in pages, for other controllers, backups and archives."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 An archive file holds one batch: a `pages.Page` as gzipped JSON.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -5,8 +5,6 @@ until it has given enough jobs. Each query shows its database only the condition
 because no planner knows that the first rows of an ordered scan will match.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Any

@@ -1,7 +1,5 @@
 """Stores flurmdbd's registry in SQL, since flurmdbd has no Raft log."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Finds and expires the purged jobs that `flurm.accounting.events.retained_jobs` has stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

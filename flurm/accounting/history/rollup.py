@@ -8,8 +8,6 @@ for everything except its CPUs.
 Each hour is rolled up when it is over, and again if an event arrives late. Days and months are sums of hours.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from functools import lru_cache

@@ -3,8 +3,6 @@
 Start and end events set different columns, so they can be applied in either order.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -8,8 +8,6 @@ Any change here needs a revision in `migrations/versions`, except a new index of
 the previous release can still use the database then.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import sqlalchemy as sa

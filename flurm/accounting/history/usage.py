@@ -1,7 +1,5 @@
 """Usage queries for sreport: clusters, associations and wckeys with their rolled-up usage."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Any
 

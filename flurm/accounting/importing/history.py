@@ -3,8 +3,6 @@
 Usage is copied, not recomputed, so it stays exact even where its jobs have been purged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 The registry is written last, so an interrupted import can simply be run again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from itertools import islice

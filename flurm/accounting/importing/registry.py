@@ -1,7 +1,5 @@
 """Converts slurmdbd's users, accounts, associations and related tables into a registry, preserving ids."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any

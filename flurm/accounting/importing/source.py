@@ -1,7 +1,5 @@
 """Reads slurmdbd's tables from a consistent snapshot. Columns are found by name, so any release works."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Request handlers for accounts and their coordinators."""
 
-from __future__ import annotations
-
 from flurm.accounting.registry import associations, filters
 from flurm.accounting.registry.transaction import (
     RegistryTransaction,

@@ -4,8 +4,6 @@ Coordinators may manage everything below their account, within that account's ow
 defaults.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Request handlers for clusters and trackable resources (TRES)."""
 
-from __future__ import annotations
-
 from flurm.accounting.registry import associations, federations, wckeys
 from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
 from flurm.bridge.accounting import to_wire

@@ -5,8 +5,6 @@ takes the user out, and the removal of the last account puts them back. The user
 requests add or remove associations, so this looks at a request's result instead of its kind.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from flurm.accounting.registry.transaction import RegistryTransaction

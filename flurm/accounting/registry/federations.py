@@ -1,7 +1,5 @@
 """Request handlers for federations and for a cluster's membership: its id, state and features."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.accounting.registry.qos import apply_flag_changes

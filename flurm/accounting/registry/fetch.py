@@ -1,7 +1,5 @@
 """Fetches one cluster's part of an accounting daemon's registry through ordinary client requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import islice

@@ -1,7 +1,5 @@
 """Selects the associations that match a filter and that a client may see."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

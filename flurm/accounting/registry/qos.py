@@ -1,7 +1,5 @@
 """Request handlers for qualities of service (QOS)."""
 
-from __future__ import annotations
-
 from graphlib import CycleError, TopologicalSorter
 
 from flurm.accounting.registry import associations

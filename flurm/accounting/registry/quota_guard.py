@@ -4,8 +4,6 @@ Quotas are stored in associations that coordinators manage. Many requests can re
 an association or a user, or move an account. The check therefore looks at a request's result instead of its kind.
 """
 
-from __future__ import annotations
-
 from flurm.accounting.registry.transaction import access_denied_error
 from flurm.core.policy.quotas import DEFAULT_ACCOUNT, quota_in, quotas_by_user
 from flurm.core.records.registry import Association, Registry

@@ -1,7 +1,5 @@
 """Request handlers for licenses shared between clusters. Each cluster is allowed a percentage or a count."""
 
-from __future__ import annotations
-
 from flurm.accounting.registry.qos import apply_flag_changes
 from flurm.accounting.registry.transaction import RegistryTransaction, list_reply, validate_name
 from flurm.bridge.accounting import to_wire

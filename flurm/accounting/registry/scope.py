@@ -4,8 +4,6 @@ The message's records cannot be stored as they are: they mix an association's ow
 slurmdbd sends only some of their fields. They therefore only tell the controller what to ask for.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

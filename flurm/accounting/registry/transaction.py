@@ -1,7 +1,5 @@
 """A client's uncommitted view of the registry, and helpers shared by the request handlers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

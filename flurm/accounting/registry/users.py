@@ -3,8 +3,6 @@
 Users may choose their own defaults. Only administrators may set admin levels, or rename or remove a user who has one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import product
 

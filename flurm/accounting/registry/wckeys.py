@@ -1,7 +1,5 @@
 """Request handlers for workload characterization keys (wckeys)."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 In a request, NO_VAL leaves a limit unchanged and INFINITE (the user's -1) removes it.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import ChainMap

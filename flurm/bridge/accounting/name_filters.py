@@ -1,7 +1,5 @@
 """Selects registry rows by the case-insensitive name lists in Slurm's requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import filterfalse

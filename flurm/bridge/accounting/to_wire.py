@@ -1,7 +1,5 @@
 """Converts registry rows to the wire records that clients and controllers read."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cached_property

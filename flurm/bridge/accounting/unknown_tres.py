@@ -4,8 +4,6 @@ slurmrestd sends id 0 for a TRES name that it cannot resolve, and Slurm's client
 JSON. Requests that set one are refused. Limits that are already stored, or were imported, are left out of replies.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.accounting import limits
 from flurm.core.records.registry import Limits, Registry
 from flurm.net.persistent import PersistentRpcError

@@ -3,8 +3,6 @@
 FLURM interprets only `capacity=` and `pool=`. The rest is left to the site's script.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The response for `scontrol show burst`: settings, pools, buffers and usage per user."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from flurm.bridge import authorization

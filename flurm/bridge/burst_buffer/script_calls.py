@@ -4,8 +4,6 @@ Arguments are strings in the order that Slurm has used since 23.02. The argument
 for slurm_bb_get_status, which had no uid and gid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple
 

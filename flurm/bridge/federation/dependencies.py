@@ -1,7 +1,5 @@
 """Remote job dependencies, which a sibling requests as a string and gets back as a list with states."""
 
-from __future__ import annotations
-
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.dependencies import FAILED, FULFILLED, UNFULFILLED
 from flurm.core.records.dependency_index import SINGLETON

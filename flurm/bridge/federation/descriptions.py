@@ -1,7 +1,5 @@
 """Conversion of a job back to a `JobDescription`, which a sibling treats like one from sbatch."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 

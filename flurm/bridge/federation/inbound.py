@@ -4,8 +4,6 @@
 user had contacted this cluster, so local plugins, limits and partitions apply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Federation info for clients, which also use it to find the clusters to query with `--federation`."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.federation.sibling_status import SiblingStatus
 from flurm.bridge.handler_results import RpcResponse

@@ -3,8 +3,6 @@
 `context.version` is the protocol version of the connection.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.federation.dependencies import dependencies_to_wire
 from flurm.bridge.federation.descriptions import build_job_description, build_partial_description

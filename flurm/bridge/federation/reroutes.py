@@ -1,7 +1,5 @@
 """Redirection of job requests to the federation sibling that must serve them. The client retries there."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge.context import Context

@@ -1,7 +1,5 @@
 """The state of the active leader's connections to a federation sibling. It is not replicated."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -5,8 +5,6 @@ The warning is withdrawn as soon as the samples stop proving that, so no job is 
 A heterogeneous job is judged as a whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The listing of GPUs that a caller may see, from the cluster state and the latest samples."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice, repeat
 

@@ -8,8 +8,6 @@ Another job may fail sooner than the next sample. Its node therefore sends a sam
 job runs again if that sample or a recent one shows an overdraft.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The leader's handlers of the requests in `protocol.gpu_samples`."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.gpus.listing import list_gpus
 from flurm.bridge.gpus.overdraft import find_overdrafts

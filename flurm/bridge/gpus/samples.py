@@ -4,8 +4,6 @@ A GPU is idle only through an unbroken series of samples at 0%. A report that is
 utilization, breaks the series.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ People put tokens and passwords on command lines. Slurm shows them to everybody,
 Without one, only a job's owner and operators see the command and the submit line of the job and its steps.
 """
 
-from __future__ import annotations
-
 from flurm.core.records.jobs import Job
 
 HIDE_COMMANDS = 1 << 16

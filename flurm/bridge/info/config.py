@@ -3,8 +3,6 @@
 `flurm.config.show` supplies the value of each field. This module converts them to the wire record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """Formatting of GRES: `gpu:a100:4(S:0-1)` for a node's devices, `gpu:a100:2(IDX:0,3)` for those in use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from flurm.core.jobs.targets import format_tasks

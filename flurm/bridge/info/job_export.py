@@ -7,8 +7,6 @@ never sent to a client.
 It consists of a marker, a `_Header` and any number of `_Batch`es, each preceded by its length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """Filtering and ordering of the jobs in a listing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import filterfalse, pairwise
 

@@ -7,8 +7,6 @@ A job's *position* in a listing is its ID, except in a job array. There, each ta
 of the pending record, which moves to the position of the task's new ID (see `job_filter.in_listing_order`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from itertools import chain, count

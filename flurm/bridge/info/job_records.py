@@ -4,8 +4,6 @@ A record stays valid while the job is the identical object and the rest of the s
 priority is written into a copy of the record, and an accounting change discards only the records that it can affect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 

@@ -8,8 +8,6 @@ Every `Job` field is part of the template key unless it is excluded here, so a n
 default. Tests compare the result with the ordinary encoding of `flurm.bridge.info.jobs`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from itertools import islice

@@ -7,8 +7,6 @@ A record depends only on the job, its partition, the configured hardware of its 
 depends on the current time, so `flurm.bridge.info.response_cache` can cache its encoding.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -6,8 +6,6 @@ clock, which may lag behind this host's. A listing is therefore also stale if it
 than the current ones.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The response for `scontrol show licenses`."""
 
-from __future__ import annotations
-
 from flurm.core.records.cluster import Cluster
 from flurm.core.select import licenses
 from protocol.messages import LicenseInfo, LicenseInfoResponse

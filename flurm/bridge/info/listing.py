@@ -3,8 +3,6 @@
 A listing only refers to the records in `job_records`, so it takes 8 bytes per job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

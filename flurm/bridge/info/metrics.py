@@ -1,7 +1,5 @@
 """The pages of Slurm 26.05's metrics/openmetrics plugin. As there, memory is in MiB even if a name ends in `_bytes`."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 

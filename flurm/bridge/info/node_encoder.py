@@ -1,7 +1,5 @@
 """Encoding a node listing in time proportional to the nodes that have changed since the last one."""
 
-from __future__ import annotations
-
 from itertools import compress, count
 from operator import is_not
 

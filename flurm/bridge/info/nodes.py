@@ -4,8 +4,6 @@ The wire state is Slurm's base state with flag bits above it. A node with runnin
 derive MIXED from its allocated CPUs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import reduce
 from itertools import compress, count

@@ -1,7 +1,5 @@
 """Conversion of partitions to `PartitionInfo` records, in configured order because sinfo does not sort."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import compress
 from operator import attrgetter, is_not

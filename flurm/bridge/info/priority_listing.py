@@ -3,8 +3,6 @@
 The factors depend only on the job and on the last periodic calculation, so they are kept until either changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from math import inf

@@ -1,7 +1,5 @@
 """A job's requested CPUs, memory, nodes and sharing mode, as reported to clients, nodes and accounting."""
 
-from __future__ import annotations
-
 from flurm.bridge.info.resources import NodeSizes, NodeSizesCache, format_tres_amounts, node_sizes_for
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster

@@ -3,8 +3,6 @@
 A TRES string lists the tracked amounts, for example `cpu=2,mem=200M,node=1,billing=2`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import groupby
 from math import prod

@@ -15,8 +15,6 @@ the caches back in time. The first of them therefore lists the latest state, and
 was authorized against its own state, so it gets a later one only if the access rules are still the same.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator

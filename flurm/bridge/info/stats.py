@@ -4,8 +4,6 @@
 scheduling cycles are in microseconds, as sdiag prints them.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core.records.cluster import Cluster

@@ -3,8 +3,6 @@
 Besides the steps created by srun, every running batch job is listed with a batch step on its first node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The responses for `scontrol show topology` and `scontrol show topoconf`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from flurm.core.records import topology as records

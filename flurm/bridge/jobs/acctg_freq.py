@@ -4,8 +4,6 @@ slurmd monitors memory by sampling tasks. A job with a memory limit may therefor
 less frequent than JobAcctGatherFrequency (see sbatch(1)).
 """
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge.context import Context

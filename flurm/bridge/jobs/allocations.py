@@ -1,7 +1,5 @@
 """Handlers for allocations without a batch script: `salloc`, and `srun` outside a job."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.info.steps import NameResolver, build_allocation_record

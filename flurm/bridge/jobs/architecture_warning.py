@@ -1,7 +1,5 @@
 """The warning about a job that may start on nodes of several architectures, although it was probably built for one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 

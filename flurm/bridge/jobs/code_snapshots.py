@@ -4,8 +4,6 @@ The leader does not look at the snapshot. The client has stored it on a majority
 which its owner does not have merely fails on its node.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 

@@ -1,7 +1,5 @@
 """Resolution of a submitted job's `--container-*` options into `JobSpec.image_options`."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge.context import Context

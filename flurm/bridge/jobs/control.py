@@ -1,7 +1,5 @@
 """Handlers that act on existing jobs: update, hold, release, cancel, signal, requeue and top."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 

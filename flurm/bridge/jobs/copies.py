@@ -1,7 +1,5 @@
 """The controller's handlers of the requests in `protocol.job_copies`."""
 
-from __future__ import annotations
-
 from flurm.bridge.authorization import may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager

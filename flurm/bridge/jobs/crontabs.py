@@ -1,7 +1,5 @@
 """Handlers for scrontab. Each entry has a job description, which is validated like any submission."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.jobs import fault_tolerance, submission

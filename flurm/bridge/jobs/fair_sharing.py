@@ -1,7 +1,5 @@
 """A submission's account and QOS under `fair_sharing`: `--preemptible`, and names that belong to other clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.core.commands import SubmitJob

@@ -4,8 +4,6 @@ The command line overrides the script's `#FLURM` lines, which override the defau
 leader logs the result, so a later change of the defaults or of the job's partition does not affect the job.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.container_images import with_image
 from flurm.bridge.jobs.fair_sharing import make_preemptible

@@ -6,8 +6,6 @@ they are needed and are listed in `SPECIAL_FIELDS`. A description field is unset
 value.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cache
 from itertools import compress

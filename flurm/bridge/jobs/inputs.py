@@ -3,8 +3,6 @@
 The leader knows nothing about a purged job. The client checks such a source, and so does the node before it copies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from flurm.bridge.context import Context

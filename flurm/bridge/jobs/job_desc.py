@@ -4,8 +4,6 @@ User-supplied strings are parsed here, once, before a command is built. Their le
 accepts or real use needs. Numbers are cheap to check and are left to the core.
 """
 
-from __future__ import annotations
-
 import re
 from operator import attrgetter, gt
 

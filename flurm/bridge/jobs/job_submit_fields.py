@@ -4,8 +4,6 @@
 Slurm's names. See `flurm.controller.job_submit` for when plugins run and how they are limited.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Selection of the job descriptions in a request that job submit plugins must see."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import crontabs, will_run
 from flurm.bridge.jobs.control import jobs_to_change

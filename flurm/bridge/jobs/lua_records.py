@@ -4,8 +4,6 @@ They are based on the info records of `flurm.bridge.jobs.job_submit_fields`. Thi
 specific to Lua.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.bridge.context import Context

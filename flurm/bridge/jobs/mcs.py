@@ -1,7 +1,5 @@
 """The MCS decisions that need the host's user and group databases. See `flurm.core.policy.mcs` for the rest."""
 
-from __future__ import annotations
-
 from flurm.core.effects import Rejected
 from flurm.core.policy.mcs import needs_label
 from flurm.core.records.cluster import Cluster

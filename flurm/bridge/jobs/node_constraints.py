@@ -1,7 +1,5 @@
 """Checks of --extra, --reboot and changeable features in job submissions and updates."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from flurm.bridge.context import Context

@@ -3,8 +3,6 @@
 Slurm may take `--gpus 2` from two nodes. The script then runs on the first, and silently trains on one GPU.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.core.commands import SubmitJob

@@ -8,8 +8,6 @@ Jobs from an older state or from slurmctld are checked before launch instead: th
 this host. Otherwise the job is requeued with an administrator hold. By releasing it, an operator approves its group.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

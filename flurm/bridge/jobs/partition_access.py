@@ -3,8 +3,6 @@
 `flurm.sched.partition_access` defines the access rule and applies it again before the job starts.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.defaults import implicit_partition, resolve_alternate

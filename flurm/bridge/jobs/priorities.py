@@ -1,7 +1,5 @@
 """The priority factors of pending jobs, for `sprio`."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from typing import Any
 

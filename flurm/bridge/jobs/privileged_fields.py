@@ -4,8 +4,6 @@ If plugins are configured, the check runs before them, so that the values they s
 the request is converted to a command.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_operator

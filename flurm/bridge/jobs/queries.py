@@ -3,8 +3,6 @@
 Each is a function of an immutable cluster snapshot. Only `read_blob`, which fetches a job's script, may block.
 """
 
-from __future__ import annotations
-
 from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RetainedJobQuery, RpcResponse

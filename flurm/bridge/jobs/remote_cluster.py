@@ -1,7 +1,5 @@
 """Addresses for an srun or salloc on another cluster, whose slurm.conf lacks our controller and nodes."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.bridge.nodes.addresses import resolve_node_address

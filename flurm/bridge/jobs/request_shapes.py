@@ -5,8 +5,6 @@ the configuration, the cluster's policy, the nodes' configuration or a name serv
 translation does not depend on the time or on other jobs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """REQUEST_RESOURCE_LAYOUT: the cores, memory and GRES that a running job has on each of its nodes."""
 
-from __future__ import annotations
-
 from itertools import groupby
 
 from flurm.bridge.context import Context

@@ -3,8 +3,6 @@
 `flurm retry` sends the submission back as a new one, which passes all plugins, permissions and limits again.
 """
 
-from __future__ import annotations
-
 import json
 
 from flurm.bridge.context import Context

@@ -3,8 +3,6 @@
 A retained job is shown and rebuilt by the same code, and with the same permissions, as one in the cluster state.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The controller's side of the run history: the reply to `flurm why`, and the comment for accounting."""
 
-from __future__ import annotations
-
 from flurm.bridge.authorization import may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse

@@ -3,8 +3,6 @@
 The client sends the file directly to the nodes. The credential lists the nodes that it may write to.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.nodes.credentials import sluid_of

@@ -6,8 +6,6 @@ SLURM_JOB_EXCLUSIVE of 26.05. A trigger's program gets its user's environment. P
 controller's PATH.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Conversion of job and step events to the messages that srun and salloc expect."""
 
-from __future__ import annotations
-
 from flurm.core.effects import SrunEvent
 from flurm.slurm import step_ids
 from protocol import messages as wire

@@ -5,8 +5,6 @@ until the run ends. Only that process knows the steps and receives their complet
 controller would reuse an ID and never end.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse
 from flurm.core.records.nodes import Node

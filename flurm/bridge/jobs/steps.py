@@ -1,7 +1,5 @@
 """Handlers for job steps: creation with a launch credential, updates, and waiting for completion."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -5,8 +5,6 @@ it. This module checks the description itself: the owner, and the presence and s
 partitions, job sizes and limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 Current clients write `cpu=2,gres/gpu:a100=1,license/a=1`. Older ones use `:` in place of `/` and `=`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

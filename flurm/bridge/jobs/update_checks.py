@@ -3,8 +3,6 @@
 It also rejects values that would otherwise be accepted but have no effect, or would end the job.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.accounts import with_account_defaults

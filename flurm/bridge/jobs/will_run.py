@@ -3,8 +3,6 @@
 For an existing job, the response also explains why it is pending (`flurm why`).
 """
 
-from __future__ import annotations
-
 from flurm.bridge import authorization
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import RpcResponse

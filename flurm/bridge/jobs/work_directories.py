@@ -3,8 +3,6 @@
 FLURM's commands say so in a note (`protocol.work_directories`). For Slurm's, the description has to show it.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from itertools import takewhile

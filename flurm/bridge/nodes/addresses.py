@@ -4,8 +4,6 @@ Up to 23.02, srun gets them from its credential (see `node_alias_list`). Later v
 response to the nodes that forward messages.
 """
 
-from __future__ import annotations
-
 import socket
 
 from flurm.bridge import authorization

@@ -3,8 +3,6 @@
 The controller sends a termination's credential directly, so it is signed only if it is a token.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.nodes.shared_job_data import get_shared_job_data
 from flurm.core.effects import ForwardStepCompletion, SignalJob

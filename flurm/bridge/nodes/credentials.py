@@ -4,8 +4,6 @@ The controller sends credentials for launches and terminations directly. A step'
 presents it to the nodes.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.info.nodes import node_alias_list
 from flurm.bridge.info.requested import SPLIT_SHARING_MODES, job_sharing_mode
 from flurm.bridge.info.resources import cpu_groups

@@ -1,7 +1,5 @@
 """GRES in node messages: the devices in a registration and the allocations in a credential."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The controller's side of the built-in node health checks (`protocol.node_health`)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.bridge.context import Context

@@ -7,8 +7,6 @@ With AuthInfo=use_client_ids, the identity comes from the token used at submissi
 know the user.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.config.records import Config

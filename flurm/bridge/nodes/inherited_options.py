@@ -3,8 +3,6 @@
 Older versions of sbatch set them; newer ones do not.
 """
 
-from __future__ import annotations
-
 from flurm.core.records.jobs import JobSpec
 from protocol.field_constants import CpuFrequency, ProfileFlag
 

@@ -4,8 +4,6 @@ A batch launch carries everything that the node needs: script, environment, CPUs
 controller sends the credential directly, so it is signed only if it is a token.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Support for jobs that span both slurmd and flurmd nodes."""
 
-from __future__ import annotations
-
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 

@@ -1,7 +1,5 @@
 """Expansion of NodeSet names in administrators' node lists. The core receives the current members."""
 
-from __future__ import annotations
-
 from flurm.bridge.context import Context
 from flurm.config.records import NodeSetConfig
 from flurm.core.nodes.partitions import SIGNS

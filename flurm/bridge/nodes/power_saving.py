@@ -4,8 +4,6 @@
 the names are not validated.
 """
 
-from __future__ import annotations
-
 import json
 
 from flurm.bridge.admin_requests import Show

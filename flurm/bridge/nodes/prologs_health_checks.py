@@ -4,8 +4,6 @@ HealthCheckNodeState follows slurm.conf(5). A round of checks sends one request 
 round over the interval.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

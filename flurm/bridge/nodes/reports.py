@@ -1,7 +1,5 @@
 """Handlers for reports from node daemons: registration, and completion of scripts, steps and epilogs."""
 
-from __future__ import annotations
-
 from flurm.bridge.configure import node_from_config
 from flurm.bridge.context import Context
 from flurm.bridge.gpus.overdraft import find_overdrawing_neighbor

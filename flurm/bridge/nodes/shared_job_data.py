@@ -1,7 +1,5 @@
 """The part of a job's prolog and termination requests that is the same for all its nodes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ With CredType=cred/none, slurmd expects no signature, and 22.05 rejects a real o
 whenever authentication is enabled, so credentials for flurmd nodes are still signed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.bridge.context import Context

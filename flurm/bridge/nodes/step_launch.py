@@ -4,8 +4,6 @@ Like job scripts, the launch data is stored in blobs: one for the environment, w
 rest.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.bridge.info.steps import build_step_layout

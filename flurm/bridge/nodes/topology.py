@@ -1,7 +1,5 @@
 """Validation of the `Topology=` settings in administrators' requests and in node registrations."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.core.commands import RegisterNode

@@ -1,7 +1,5 @@
 """`flurm audit`: show the audit log of job and cluster changes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`flurm backup`: create, verify and restore single-file backups of the cluster state."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

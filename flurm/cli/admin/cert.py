@@ -4,8 +4,6 @@ The cluster's certificate authority (CA) is a directory that the administrator k
 of three files, copied to its `<state_dir>/tls`.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from datetime import UTC, datetime

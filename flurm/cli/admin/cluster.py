@@ -1,7 +1,5 @@
 """`flurm cluster`: show and change the Raft membership and leadership of the controllers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`flurm config`: show and change the configuration of the whole cluster."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import os

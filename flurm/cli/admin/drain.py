@@ -1,7 +1,5 @@
 """`flurm drain`: stop accepting new jobs on the whole cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`flurm remote`: access from computers outside the cluster, for both its administrator and its users."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

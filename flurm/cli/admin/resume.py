@@ -1,7 +1,5 @@
 """`flurm resume`: accept new jobs again after `flurm drain`, or return nodes to service."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`flurm cluster rotate-keys`: replace the keys of a joined cluster while its jobs keep running."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

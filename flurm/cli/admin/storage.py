@@ -1,7 +1,5 @@
 """`flurm storage`: check and show the contents of a state directory, and recover from damage to it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

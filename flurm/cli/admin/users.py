@@ -1,7 +1,5 @@
 """`flurm users`: add, remove and list the users of a joined cluster."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

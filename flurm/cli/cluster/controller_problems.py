@@ -1,7 +1,5 @@
 """Descriptions of the problems that a running controller reports, for `flurm status` and `flurm doctor`."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

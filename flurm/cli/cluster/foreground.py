@@ -1,7 +1,5 @@
 """`flurm foreground`: run the controller in the foreground until a signal stops it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """`flurm status` without the control socket: on a node, on a login host, or for an ordinary user."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Iterator

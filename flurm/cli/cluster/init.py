@@ -1,7 +1,5 @@
 """`flurm init`: start a cluster that other hosts can join, or convert the single-machine cluster of this host."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

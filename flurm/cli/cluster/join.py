@@ -1,7 +1,5 @@
 """`flurm join`: add this host to a cluster as a node, a controller or a login host."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

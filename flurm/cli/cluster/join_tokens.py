@@ -1,7 +1,5 @@
 """`flurm nodes token`: manage the tokens with which new nodes join the cluster."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

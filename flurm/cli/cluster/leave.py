@@ -1,7 +1,5 @@
 """`flurm leave`: drain this host, remove it from its cluster and delete its keys."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`flurm nodes check`: run the built-in health checks on this host."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`flurm nodes`: list nodes and free resources, detect hardware and diagnose registration."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """`flurm prepare-host`: make or undo the changes that `flurm init` and `flurm join` make to a host."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

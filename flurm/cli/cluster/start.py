@@ -4,8 +4,6 @@ The command returns once the controller is serving or is waiting for other contr
 command reports why.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Messages that explain to an administrator why a controller is not serving clients yet."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

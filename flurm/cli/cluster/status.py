@@ -1,7 +1,5 @@
 """`flurm status`: show this host's role and the health of its cluster."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`flurm stop`: stop the running controller and wait for it to exit."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -4,8 +4,6 @@ In order, it loads the configuration, opens the log, detaches, takes the pid fil
 switches to SlurmUser and starts the supervision tree.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Fetching of configuration files from a controller (`SlurmctldParameters=enable_configless`)."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

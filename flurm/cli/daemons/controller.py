@@ -5,8 +5,6 @@ switches to SlurmUser and starts the supervision tree. Taking the pid file stops
 preflight check. Errors go to the caller's stderr until the controller is serving.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import signal

@@ -5,8 +5,6 @@ Detaching forks twice, so the daemon has its own session and cannot acquire a te
 caller's stderr for startup errors.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

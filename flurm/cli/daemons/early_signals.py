@@ -5,8 +5,6 @@ silently kill the process, so such signals are recorded and handled later. They 
 and child programs would inherit that. This module imports nothing else from FLURM.
 """
 
-from __future__ import annotations
-
 import signal
 
 NOOP_SIGNALS = (signal.SIGUSR1, signal.SIGALRM, signal.SIGXCPU)

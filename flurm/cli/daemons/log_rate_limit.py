@@ -3,8 +3,6 @@
 Any client can trigger most of them with a bad request, and the log must not fill the disk that holds the cluster state.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, MutableMapping
 from typing import Any

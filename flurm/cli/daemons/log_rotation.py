@@ -1,7 +1,5 @@
 """Log rotation: `flurm.log` becomes `flurm.log.1`, that becomes `flurm.log.2`, and the oldest is dropped."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -4,8 +4,6 @@ A log can block on a terminal after Ctrl-S, an unread pipe or an unreachable fil
 briefly for the writer thread, so a healthy log has each line before the daemon continues.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

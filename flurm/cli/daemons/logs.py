@@ -1,7 +1,5 @@
 """Logging setup of the daemons: one line per event, as text on a terminal and as JSON elsewhere."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -5,8 +5,6 @@ file stops the previous daemon, but not its jobs, and only after a preflight che
 until the daemon is serving.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

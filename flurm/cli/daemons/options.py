@@ -1,7 +1,5 @@
 """Command-line parsing and early error reporting for slurmctld, slurmd and slurmdbd."""
 
-from __future__ import annotations
-
 import getopt
 import sys
 import time

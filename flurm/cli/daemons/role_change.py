@@ -4,8 +4,6 @@ The process keeps its PID, so systemd or a container sees one daemon. It also ke
 commands of the host's users wait in the meantime.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

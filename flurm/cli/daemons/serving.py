@@ -1,7 +1,5 @@
 """Signal handling and readiness reporting, shared by all commands that start a controller or node daemon."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Shortens the imports of a daemon, which take most of its startup time."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """`flurm eval`: evaluate an expression in the running controller."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`flurm log-level`: show or change the log level of the running controller."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

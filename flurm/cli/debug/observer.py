@@ -1,7 +1,5 @@
 """`flurm observer`: monitor the running controller in a terminal UI."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

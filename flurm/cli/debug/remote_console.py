@@ -1,7 +1,5 @@
 """`flurm remote_console`: a Python prompt inside the running controller, with completion and history."""
 
-from __future__ import annotations
-
 import code
 import contextlib
 import os

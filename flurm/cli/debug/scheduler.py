@@ -1,7 +1,5 @@
 """`flurm scheduler`: show scheduler statistics, run a cycle or explain a pending job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`flurm simulate`: run the full supervision tree on simulated hosts with seeded fault injection."""
 
-from __future__ import annotations
-
 import gc
 import math
 import multiprocessing

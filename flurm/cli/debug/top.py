@@ -1,7 +1,5 @@
 """`flurm top`: list the controller's actors by memory, mailbox length, CPU or message rate."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

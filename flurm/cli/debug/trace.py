@@ -1,7 +1,5 @@
 """`flurm trace`: print the messages that one actor receives and sends."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import quote
 

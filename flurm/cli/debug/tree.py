@@ -1,7 +1,5 @@
 """`flurm tree`: show the supervision tree of the running controller."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

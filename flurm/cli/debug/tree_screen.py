@@ -4,8 +4,6 @@ Each process has one line. If they do not fit, pools are collapsed first, then b
 with a restarted or suspended process are collapsed last. A collapsed line shows the totals of its branch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`flurm wire`: inspect Slurm protocol messages. Each subcommand is in a `wire_*` module."""
 
-from __future__ import annotations
-
 import click
 
 from flurm.cli.group import LazyGroup

@@ -1,7 +1,5 @@
 """`flurm wire check`: decode and encode recorded messages and compare the bytes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`flurm wire decode`: print recorded messages in readable form."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable

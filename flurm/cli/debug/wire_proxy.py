@@ -1,7 +1,5 @@
 """`flurm wire proxy`: relay Slurm connections and record their messages."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

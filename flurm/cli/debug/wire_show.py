@@ -1,7 +1,5 @@
 """`flurm wire show`: show the layout of a message in a protocol version."""
 
-from __future__ import annotations
-
 import json
 from enum import Enum
 from typing import Any

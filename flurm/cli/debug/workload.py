@@ -1,7 +1,5 @@
 """`flurm simulate --workload`: replay a recorded job trace on a configured cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sys

@@ -1,7 +1,5 @@
 """The summary of an array that `flurm show` and `flurm why` print."""
 
-from __future__ import annotations
-
 import click
 
 from flurm.client import job_monitor, jobs

@@ -1,7 +1,5 @@
 """`flurm cancel`: a wrapper around scancel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

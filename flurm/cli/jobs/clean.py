@@ -1,7 +1,5 @@
 """`flurm clean`: list a user's job directories on all nodes, and delete those of finished jobs."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """`flurm cp`: copy files to and from a job's directory."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import sys

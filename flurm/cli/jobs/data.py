@@ -1,7 +1,5 @@
 """`flurm data`: store data sets on the cluster for `--data`."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

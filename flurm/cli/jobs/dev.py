@@ -1,7 +1,5 @@
 """`flurm dev`: start a job that only waits for SSH sessions and Jupyter."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

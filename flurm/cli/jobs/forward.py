@@ -1,7 +1,5 @@
 """`flurm forward`: forward a local port to a port or to Jupyter in a job."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

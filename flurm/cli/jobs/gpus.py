@@ -1,7 +1,5 @@
 """`flurm gpus`: list the GPUs with their jobs and their measured use."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

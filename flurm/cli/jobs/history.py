@@ -1,7 +1,5 @@
 """`flurm history`: list a user's recent jobs from accounting, one line for each job or array."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Hints from `flurm submit` and `flurm run`: the default time limit, and what the cluster has if a job is too large."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

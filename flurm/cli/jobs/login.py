@@ -4,8 +4,6 @@ The token is in the URL fragment, which browsers do not send to servers or proxi
 because other users could read the token in the process list.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from urllib.parse import urlsplit

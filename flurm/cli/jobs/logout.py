@@ -1,7 +1,5 @@
 """`flurm logout`: end a login that `flurm login URL` has stored."""
 
-from __future__ import annotations
-
 import click
 
 from flurm.cli import job_commands, remote_login

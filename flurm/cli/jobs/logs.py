@@ -1,7 +1,5 @@
 """`flurm logs`: print a job's output without needing its path or node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`flurm notify`: manage the destinations to which jobs with --notify report."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

@@ -1,7 +1,5 @@
 """`flurm plan`: show the schedule forecast."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`flurm queue`: a wrapper around squeue."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

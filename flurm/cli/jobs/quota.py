@@ -1,7 +1,5 @@
 """`flurm quota`: show and change how much each user and account may hold at once."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

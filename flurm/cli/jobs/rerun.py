@@ -1,7 +1,5 @@
 """`flurm rerun`: submit a finished job again with its recorded code, environment, inputs and options."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """`flurm results`: show the parameters, state and metrics of each task of a job."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`flurm retry`: submit a failed job, or the failed tasks of an array, as a new job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`flurm run`: run a batch job as if it were a local command."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

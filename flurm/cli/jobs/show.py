@@ -1,7 +1,5 @@
 """`flurm show`: a wrapper around `scontrol show job` that also knows purged jobs."""
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`flurm ssh`: open a shell or run a command in a job."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

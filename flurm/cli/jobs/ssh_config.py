@@ -1,7 +1,5 @@
 """`flurm ssh-config`: print or install the settings with which ssh reaches jobs."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

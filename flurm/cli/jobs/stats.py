@@ -1,7 +1,5 @@
 """`flurm stats`: summarize a user's recent jobs by day."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """`flurm submit`: submit a command or script as a batch job."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`flurm sweep`: submit a command once for each combination of parameters, as one job array."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

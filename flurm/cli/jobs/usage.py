@@ -1,7 +1,5 @@
 """`flurm usage`: list GPU hours and CPU hours by user or account."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

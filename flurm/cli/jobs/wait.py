@@ -1,7 +1,5 @@
 """`flurm wait`: wait for jobs to finish, for use in scripts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

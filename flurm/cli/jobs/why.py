@@ -1,7 +1,5 @@
 """`flurm why`: explain why a job is pending, and how its runs ended."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -4,8 +4,6 @@ All errors in the file and its companion files are reported together, with file,
 The exit status is 1 if there are errors, and the last line of output states their consequence.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

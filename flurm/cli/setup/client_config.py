@@ -1,7 +1,5 @@
 """`flurm client-config`: print a slurm.conf that lets Slurm's clients or slurmd reach this cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

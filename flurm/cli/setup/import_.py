@@ -3,8 +3,6 @@
 The exit status is 0 if the state was written (even with differences), 1 if nothing was written and 2 for a usage error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

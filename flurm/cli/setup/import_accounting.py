@@ -1,7 +1,5 @@
 """`flurm import --accounting`: copy slurmdbd's database to the one configured for flurmdbd."""
 
-from __future__ import annotations
-
 import json
 
 import click

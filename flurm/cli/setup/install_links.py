@@ -13,8 +13,6 @@ finds the daemon and not its stepds.
 With `--clients`, DIR instead gets small programs named `sbatch`, `squeue` and so on.
 """
 
-from __future__ import annotations
-
 import os
 import site
 import subprocess

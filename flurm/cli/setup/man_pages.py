@@ -1,7 +1,5 @@
 """`flurm man-pages`: generate man pages for `flurm` and its commands from their help texts."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

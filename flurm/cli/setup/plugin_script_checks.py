@@ -1,7 +1,5 @@
 """Static checks of the site's job_submit, burst buffer and cli_filter scripts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import find_spec

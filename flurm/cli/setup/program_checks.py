@@ -4,8 +4,6 @@ Each program is checked only on the hosts that run it, against the permissions o
 executed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """A change of the release of this host's controller, which may restart while the command waits."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

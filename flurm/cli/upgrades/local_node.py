@@ -1,7 +1,5 @@
 """The options with which `flurm upgrade` and `flurm versions` address the flurmd on this host."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator

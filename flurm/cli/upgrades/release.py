@@ -1,7 +1,5 @@
 """`flurm release`: create a release from a directory of code, or compare two releases."""
 
-from __future__ import annotations
-
 import compileall
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """`flurm reload`: reload one module in the running controller."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

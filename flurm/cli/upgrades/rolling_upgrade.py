@@ -9,8 +9,6 @@ If a member fails, the upgraded members are rolled back in reverse order. This m
 `UpgradeClient` performs the requests.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`flurm upgrade --cluster PACKAGE`: hand a package to the controllers, and watch the hosts upgrade themselves."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ It keeps reporting to the leader while a thread installs the release or switches
 tell a slow host from one that is off. Every step can be repeated. `flurm.core.nodes.rollout` describes the stages.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

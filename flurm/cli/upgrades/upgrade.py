@@ -1,7 +1,5 @@
 """`flurm upgrade`: switch one controller, all controllers or a node daemon to another release."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

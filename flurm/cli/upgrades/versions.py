@@ -1,7 +1,5 @@
 """`flurm versions`: list the running, previous and available releases."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -14,8 +14,6 @@ for the reply to COMMIT, so a change is made only after the launcher has given u
 outlast a release: any change to these messages needs a new `PROTOCOL`, here and in launcher.c.
 """
 
-from __future__ import annotations
-
 import fcntl
 import io
 import os

@@ -11,8 +11,6 @@ the audit events (`sys.audit`) that come before each effect, and assumes the wor
 The clients of FLURM's protocols announce each request with an event of their own, because they reuse connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import os

@@ -1,7 +1,5 @@
 """Detection of a change in the code that a warm process has loaded."""
 
-from __future__ import annotations
-
 import sys
 import time
 

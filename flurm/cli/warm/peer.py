@@ -4,8 +4,6 @@ Any process in the network namespace can connect to an abstract socket. The user
 process in a container, a sandbox or a job could otherwise act with the wider rights of the warm process.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -3,8 +3,6 @@
 A command may be run again in a fresh process as long as it has sent nothing but these (see `effects`).
 """
 
-from __future__ import annotations
-
 from protocol import admin_requests as admin
 from protocol import code_snapshots, data_sets, extensions, job_copies, notifications
 from protocol.codec import decode_body

@@ -5,8 +5,6 @@ connection, and the launcher uses a fresh process. A worker is dismissed after t
 the last one. Workers need no server to finish their commands.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

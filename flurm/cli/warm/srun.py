@@ -4,8 +4,6 @@ srun handles signals, leaves threads behind and may run for days, so the worker 
 copy has the caller's descriptors, directory, umask and environment, and ends with the command.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import io

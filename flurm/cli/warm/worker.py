@@ -5,8 +5,6 @@ in this process, and reads the configuration again. Whatever it learned about th
 exits if a command leaves a thread or a descriptor behind, or uses much memory. Only idle TLS connections stay open.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """The accounting commands' connection to the accounting server, and their shared argument parsers."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Prints tables as Slurm's accounting commands do: in fixed-width columns or separated by a delimiter."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence

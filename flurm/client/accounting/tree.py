@@ -1,7 +1,5 @@
 """Orders associations as a tree for display, regardless of the order in which the server sends them."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from protocol.messages.accounting import DbAssocMembers

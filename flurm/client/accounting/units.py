@@ -1,7 +1,5 @@
 """Formats sizes for sacct and sstat: in an automatic unit, the one from `--units`, or unconverted (`--noconvert`)."""
 
-from __future__ import annotations
-
 from flurm.client import formatting
 
 AUTO_UNIT = "fitting"

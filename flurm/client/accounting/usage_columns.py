@@ -1,7 +1,5 @@
 """Columns for a step's measured resource usage, shown by sstat while it runs and by sacct afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Protocol
 

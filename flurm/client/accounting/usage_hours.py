@@ -4,8 +4,6 @@ The hours are summed from the records of the jobs' runs, which accounting cuts a
 `sacct --truncate --duplicates`. The hourly sums of sreport would lack the current hour.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator

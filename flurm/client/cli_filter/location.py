@@ -1,7 +1,5 @@
 """Locates cli_filter.lua."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flurm.config.records import Config

@@ -1,7 +1,5 @@
 """A command's options as cli_filter.lua reads and writes them: strings in the formats of Slurm 26.05."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from contextlib import suppress

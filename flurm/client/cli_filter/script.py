@@ -4,8 +4,6 @@ A script that cannot be loaded or that returns a nonzero number ends the command
 prints it and continues.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping, Sequence

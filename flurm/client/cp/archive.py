@@ -1,7 +1,5 @@
 """A source of `flurm cp` as a stream in the tar format, for a download in a browser."""
 
-from __future__ import annotations
-
 import tarfile
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the files of many array tasks ahead (`flurm.client.read_ahead`), from their nodes or else from copies."""
 
-from __future__ import annotations
-
 import contextlib
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence

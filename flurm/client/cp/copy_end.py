@@ -1,7 +1,5 @@
 """The copy of a job's directory as a source for `flurm cp`, for when its node is off."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterator
 

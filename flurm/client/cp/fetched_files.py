@@ -3,8 +3,6 @@
 If the record is lost or cannot be used, a fetched file counts as edited, so nothing is overwritten by mistake.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Files come from the first node that has them, starting with the latest run. They go to all nodes of the latest run.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import posixpath

@@ -4,8 +4,6 @@ Without --force, `flurm cp` replaces only a file that it could bring back. It co
 local one, and the original in the job's snapshot. `ACTIONS` is the table in the manual.
 """
 
-from __future__ import annotations
-
 import enum
 import hashlib
 import os

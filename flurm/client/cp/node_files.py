@@ -1,7 +1,5 @@
 """The connection to a node for requests that work on a user's files."""
 
-from __future__ import annotations
-
 import errno
 import time
 from functools import partial

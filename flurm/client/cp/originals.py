@@ -1,7 +1,5 @@
 """The files of a job's snapshot as they were sent, from the manifest that the job's directory keeps."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """One copy, from a source on one end to a destination on another (`flurm.util.file_copy`)."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Callable

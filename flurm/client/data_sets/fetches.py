@@ -1,7 +1,5 @@
 """How far the nodes of a job that has started are with its data sets, for `flurm why`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.client.connection import ControllerClient

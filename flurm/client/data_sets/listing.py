@@ -1,7 +1,5 @@
 """The order and wording that `flurm data list` and the web UI share."""
 
-from __future__ import annotations
-
 from protocol import hostlist
 from protocol.data_sets import DataListing, VersionInfo
 

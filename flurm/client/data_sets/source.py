@@ -1,7 +1,5 @@
 """The file or directory that becomes a data set. Whatever would not arrive whole is refused before the upload."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

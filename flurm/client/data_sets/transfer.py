@@ -1,7 +1,5 @@
 """Uploads and downloads of data sets. Repeating an interrupted one sends only what is missing."""
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

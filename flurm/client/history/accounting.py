@@ -1,7 +1,5 @@
 """Reconstructs the runs of jobs from their accounting records."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Draws conclusions from the runs of a job or an array. These functions are pure."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence

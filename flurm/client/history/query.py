@@ -1,7 +1,5 @@
 """The history query. The controller knows a job's latest runs at once, and accounting keeps all of them for longer."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Sequence
 from datetime import UTC, datetime

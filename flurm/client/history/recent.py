@@ -1,7 +1,5 @@
 """The query for a user's recent jobs, which `flurm history`, `flurm stats` and the history page share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from protocol.dbd_constants import JobCondFlag

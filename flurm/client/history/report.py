@@ -1,7 +1,5 @@
 """The result of a history query, and its text form."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The requests that a history query makes, and their implementation for commands and the Python API."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import Protocol

@@ -7,8 +7,6 @@ job` are derived from it. Rows are grouped by subject, in the order of `scontrol
 The import rules of `flurm.client` apply here too.
 """
 
-from __future__ import annotations
-
 from flurm.client.job_fields import execution, identity, mail, placement, sizes, task_layout, times, tres
 
 __all__ = ["JOB_FIELDS"]

@@ -1,7 +1,5 @@
 """The per-node CPUs, memory and GRES that `scontrol -d show job` prints."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.client.job_fields.schema import FormatContext

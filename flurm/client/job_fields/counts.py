@@ -1,7 +1,5 @@
 """Derivation of a submission's node, task and CPU counts from sbatch's interdependent options."""
 
-from __future__ import annotations
-
 import re
 import sys
 from math import prod

@@ -1,7 +1,5 @@
 """Export of submission options to the job's environment."""
 
-from __future__ import annotations
-
 from protocol.messages.job_submit import JobDescription
 
 

@@ -1,7 +1,5 @@
 """Job fields for the command, working directory, standard streams, comments and behaviour flags."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

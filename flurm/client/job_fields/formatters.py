@@ -1,7 +1,5 @@
 """Formatters that convert wire values to text for squeue and scontrol."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.client.formatting import format_time

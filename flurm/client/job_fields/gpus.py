@@ -1,7 +1,5 @@
 """Parsing and validation of GPU options, and the task counts that they imply."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 

@@ -1,7 +1,5 @@
 """Job fields for IDs, owner, account, priority, state, dependencies and federation siblings."""
 
-from __future__ import annotations
-
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.formatting import group_name, nice_value, user_name

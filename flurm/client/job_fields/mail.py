@@ -1,7 +1,5 @@
 """Job fields for the recipient and events of mail notifications."""
 
-from __future__ import annotations
-
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.schema import JobField, Update, new_line, same_line
 from flurm.client.options import with_arg

@@ -4,8 +4,6 @@ Each takes the text and the current time. A result of None leaves the field unch
 which each command reports in its own wording.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

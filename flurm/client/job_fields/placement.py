@@ -1,7 +1,5 @@
 """Job fields for the partition and the required, excluded and allocated nodes."""
 
-from __future__ import annotations
-
 from flurm.client import jobs
 from flurm.client.hostfiles import read_hostfile
 from flurm.client.job_fields.formatters import or_empty, or_none, str_or_null

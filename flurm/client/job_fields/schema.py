@@ -5,8 +5,6 @@ that reads or writes it. Most rows need only a conversion (`parse`, `fmt`). A ro
 `apply` function for requests or a `text` function for display.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Job fields for nodes, CPUs, tasks, memory, features, licenses and node sharing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.client import jobs

@@ -1,7 +1,5 @@
 """Job fields for task distribution, hints, memory binding, CPU frequency and profiling."""
 
-from __future__ import annotations
-
 import re
 from itertools import dropwhile
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Job fields for times, time limits, requeueing and exit codes."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal as signals

@@ -1,7 +1,5 @@
 """Job fields for GPUs and other TRES requested per job, node, socket or task."""
 
-from __future__ import annotations
-
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.environment import add_job_env
 from flurm.client.job_fields.formatters import or_na

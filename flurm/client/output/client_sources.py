@@ -3,8 +3,6 @@
 Slurm's slurmd cannot serve output, so its jobs need a shared file system. Root reads that as the job's owner.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import pwd

@@ -1,7 +1,5 @@
 """The second copy of a job's output, which another node holds (`flurm.node.copies.output_store`)."""
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The messages of commands about job output that cannot be read."""
 
-from __future__ import annotations
-
 import errno
 import os
 

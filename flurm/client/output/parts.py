@@ -6,8 +6,6 @@ one, each node has its own file of that name. Nothing in the configuration tells
 for the status of the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path

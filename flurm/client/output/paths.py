@@ -1,7 +1,5 @@
 """Client-side expansion of the filename patterns of a job's standard streams."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flurm.client.formatting import user_name

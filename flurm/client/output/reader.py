@@ -5,8 +5,6 @@ plans a `Span` for each part that it has not read. If all runs share a file, one
 runs are read once, and those of the latest run at every poll.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -1,7 +1,5 @@
 """The lines that mark where each run of a retried job begins in its output, and say why there is another run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ returns uses the first that answers, or else raises the first one's error. Calle
 source is added in `Sources.open`.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import time

@@ -1,7 +1,5 @@
 """A range of an output file that is read incrementally, and starts over when the file is truncated."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The last lines of a job's output, for `flurm logs --tail`, `flurm why`, the web UI and notifications."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

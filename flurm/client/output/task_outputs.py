@@ -1,7 +1,5 @@
 """Reads the output of many array tasks ahead (`flurm.client.read_ahead`), from their nodes or else from copies."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 

@@ -4,8 +4,6 @@ A code is the fingerprint of the cluster's CA followed by a secret, in base 32. 
 recognize the cluster before it reveals the secret, although no public CA has certified the gateway.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -4,8 +4,6 @@ The client first asks the gateway for the cluster's CA without trusting the conn
 second connection, whose certificate is from the CA that the code pins.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 import socket

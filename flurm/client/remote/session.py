@@ -4,8 +4,6 @@ Each request to the controller has a random ID. The cluster executes it once, so
 the next gateway when a controller fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import http.client

@@ -4,8 +4,6 @@ The gateways' addresses change as controllers fail or join. They are in a second
 rewrites a credential.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

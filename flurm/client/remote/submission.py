@@ -4,8 +4,6 @@ This computer's uid, directory, variables and resource limits mean nothing on a 
 home directory and login environment there instead.
 """
 
-from __future__ import annotations
-
 import os
 import posixpath
 import re

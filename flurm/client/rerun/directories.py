@@ -4,8 +4,6 @@ The job may have changed any file there, so each chunk is checked against the sn
 lacks may be intact in that of another task or node, or in the current directory.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import posixpath

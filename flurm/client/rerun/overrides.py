@@ -4,8 +4,6 @@ The options are turned into a description of their own, as for a new job. Every 
 description without options replaces the earlier job's, so an option needs no code here unless it interacts with others.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """A job's submission as `flurm.bridge.jobs.resubmission` reports it, and the form that its node keeps."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

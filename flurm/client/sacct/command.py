@@ -1,7 +1,5 @@
 """The sacct command: shows current and past jobs and steps from the accounting history."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

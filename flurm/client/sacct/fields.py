@@ -1,7 +1,5 @@
 """The columns that sacct can show for jobs and steps."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple

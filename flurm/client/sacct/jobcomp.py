@@ -3,8 +3,6 @@
 Slurm's sacct ignores most filters in this mode. Here, every filter is either applied or rejected.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping

@@ -4,8 +4,6 @@ Provisioning scripts repeat the same command and parse its output to see whether
 do, or failed. The headings therefore match Slurm 22.05, and a no-op is not printed as an error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -3,8 +3,6 @@
 It covers accounts, users, coordinators, QOS, clusters and federations, and dumps and loads a cluster's account tree.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable

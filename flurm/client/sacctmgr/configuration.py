@@ -1,7 +1,5 @@
 """`sacctmgr show config`: this host's accounting settings and the accounting server's configuration."""
 
-from __future__ import annotations
-
 import time
 
 from flurm.client import formatting

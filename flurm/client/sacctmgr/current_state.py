@@ -1,7 +1,5 @@
 """Fetches a cluster's current accounts, users and associations, without inherited limits, for dump and load."""
 
-from __future__ import annotations
-
 from flurm.client.accounting.connection import AccountingClient
 from flurm.client.sacctmgr.parser import ParsedCommand
 from flurm.core.records.name_case import ascii_lower

@@ -1,7 +1,5 @@
 """`sacctmgr dump CLUSTER [file=PATH]`: writes a cluster's account tree in a form that every Slurm release loads."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import defaultdict

@@ -3,8 +3,6 @@
 With `tree`, each federation has its own row above those of its clusters.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.client.accounting import table

@@ -1,7 +1,5 @@
 """The fields that sacctmgr can set and list, each with its keyword, parser and formatter."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -10,8 +10,6 @@ A file describes one cluster's account tree. A `Parent` line sets the parent acc
 lines may appear among them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`sacctmgr modify job`: edits the comments and similar fields of job records, even long after the job ended."""
 
-from __future__ import annotations
-
 from flurm.client.accounting.connection import AccountingClient, split_commas, strip_quotes
 from flurm.client.accounting.table import match_keyword
 from flurm.client.sacctmgr.fields import COUNT

@@ -1,7 +1,5 @@
 """`sacctmgr list` for read-only entities: TRES, events, problems, reservations, transactions and wckeys."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Each row is a pair of an entity and one of its associations, or None.
 """
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Any
 

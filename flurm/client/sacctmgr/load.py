@@ -4,8 +4,6 @@ Missing records are added and differing ones are changed. Anything that the file
 removes the cluster's other associations, limits and wckeys. The whole load is one transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validates the desired state in a `sacctmgr load` file before any change, and compares it with existing records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import copy
 from typing import Any

@@ -1,7 +1,5 @@
 """Parses the part of a sacctmgr command after the verb: the entity type, the filters and the values to set."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Any, NamedTuple, cast

@@ -4,8 +4,6 @@ Controllers hold this usage. The accounting server only resolves the accounts, u
 address.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from flurm.client.accounting.connection import AccountingClient, strip_quotes

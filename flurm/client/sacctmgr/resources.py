@@ -1,7 +1,5 @@
 """`sacctmgr ... resource`: a license server's licenses and each cluster's share of them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

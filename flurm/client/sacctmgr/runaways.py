@@ -3,8 +3,6 @@
 They result from lost controller state, and count as running in every report until they are fixed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Formats the settings that `sacctmgr add` shows for review before the commit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`sacctmgr show stats`: the accounting server's rollup and RPC statistics."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 

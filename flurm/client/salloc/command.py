@@ -1,7 +1,5 @@
 """salloc: hold an allocation while a local command runs, by default a shell."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import signal

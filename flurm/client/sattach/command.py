@@ -1,7 +1,5 @@
 """sattach: attach to the input and output of a running step. Detaching does not end the step."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

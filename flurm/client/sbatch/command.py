@@ -1,7 +1,5 @@
 """sbatch: submit a batch script."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

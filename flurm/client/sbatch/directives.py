@@ -4,8 +4,6 @@ Directives precede the first command, and each line is parsed separately. As in 
 is rejected. Otherwise text with a word processor's long dashes and curly quotes would be only partly applied.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator
 

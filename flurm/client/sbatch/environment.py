@@ -4,8 +4,6 @@ sbatch's variables record where the job was submitted and what it requested. Res
 SLURM_RLIMIT_*.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import socket

@@ -3,8 +3,6 @@
 This happens before precedence is resolved, so the same option wins however it is spelled.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

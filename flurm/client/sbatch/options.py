@@ -4,8 +4,6 @@ The command line overrides the environment, which overrides the script (`directi
 defined in the job field table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping, Sequence
 from itertools import combinations
 

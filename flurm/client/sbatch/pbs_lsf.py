@@ -1,7 +1,5 @@
 """Translation of PBS and LSF script directives into sbatch options."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from flurm.client.errors import CommandError

@@ -1,7 +1,5 @@
 """Construction of a job description from sbatch's options, driven by the job field table."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import NamedTuple

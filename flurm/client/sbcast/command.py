@@ -1,7 +1,5 @@
 """sbcast: copy a file to the nodes of a job."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

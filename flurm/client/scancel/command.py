@@ -1,7 +1,5 @@
 """scancel: cancel or signal jobs, array tasks and steps, selected by ID or by filters."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal as signals

@@ -3,8 +3,6 @@
 This module dispatches subcommands. Output formats and update parsing are in the neighbouring modules.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """`scontrol completing`: jobs that have ended, and the nodes that are still cleaning up after them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

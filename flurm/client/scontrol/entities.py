@@ -1,7 +1,5 @@
 """The `scontrol create`, `update` and `delete` subcommands."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """scontrol's job subcommands: hold, release, requeue, suspend, top, notify, wait_job and write."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

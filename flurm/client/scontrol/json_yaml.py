@@ -1,7 +1,5 @@
 """`scontrol --json` and `--yaml`, which map subcommands to REST resources."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from flurm.client.abbreviations import Keyword, lookup_keyword

@@ -4,8 +4,6 @@
 `show aliases` and `show daemons` use only the configuration, so scripts can run them before any daemon starts.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -3,8 +3,6 @@
 They apply to the controller, or to node daemons if `nodes=` is given.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.client.connection import ControllerClient

@@ -1,7 +1,5 @@
 """The `name=value` arguments of `scontrol update`, and the setters that validate and store them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """`scontrol power up|down [asap|force] NODES [reason=TEXT]`, the newer form of `update state=power_...`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.client.connection import ControllerClient

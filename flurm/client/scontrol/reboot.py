@@ -1,7 +1,5 @@
 """`scontrol reboot [ASAP] [nextstate=resume|down] [reason=TEXT] [action=NAME] ALL|NODES`, and `cancel_reboot NODES`."""
 
-from __future__ import annotations
-
 from flurm.client.abbreviations import lookup_keyword
 from flurm.client.errors import CommandError
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag, RebootFlag

@@ -1,7 +1,5 @@
 """Parsing and display of reservations for `scontrol create`, `update`, `show` and `sinfo -T`."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence

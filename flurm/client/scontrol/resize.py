@@ -3,8 +3,6 @@
 Without them, every later `srun` would request the job's original number of nodes and tasks.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

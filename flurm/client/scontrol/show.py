@@ -1,7 +1,5 @@
 """`scontrol show`: jobs, steps, nodes, partitions, the configuration and hostlists."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -3,8 +3,6 @@
 `4(1)` is a limit of 4 of which 1 is used. `N` means no limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

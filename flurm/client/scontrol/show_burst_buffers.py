@@ -1,7 +1,5 @@
 """`scontrol show burst` and `show bbstat`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """`scontrol show config`: the controller's configuration, one setting per line."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 

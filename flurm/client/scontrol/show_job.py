@@ -1,7 +1,5 @@
 """The output of `scontrol show job` and `scontrol show step`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from flurm.client.formatting import format_time, or_null

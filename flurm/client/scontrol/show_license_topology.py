@@ -1,7 +1,5 @@
 """`scontrol show licenses`, `show topology` and `show topoconf`."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

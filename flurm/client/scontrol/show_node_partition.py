@@ -1,7 +1,5 @@
 """The output of `scontrol show node` and `scontrol show partition`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from flurm.client.formatting import format_oversubscribe, format_quantity, format_time, or_null, user_name

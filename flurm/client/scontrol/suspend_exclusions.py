@@ -1,7 +1,5 @@
 """`scontrol update` of the power saving exclusions: SuspendExcNodes, SuspendExcParts and SuspendExcStates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flurm.client.abbreviations import lookup_keyword

@@ -4,8 +4,6 @@ The argument that names the entity may appear anywhere, and entity types take pr
 Slurm, keys are case-insensitive and may be abbreviated.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

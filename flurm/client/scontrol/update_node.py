@@ -1,7 +1,5 @@
 """Parsing of `scontrol update nodename=...`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flurm.client.errors import CommandError

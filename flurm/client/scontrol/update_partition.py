@@ -1,7 +1,5 @@
 """Parsing of `scontrol update partitionname=...`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """scrontab: list, edit, replace or remove a user's recurring jobs."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess

@@ -4,8 +4,6 @@
 is five time fields, or an alias such as `@daily`, followed by a command.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import time

@@ -1,7 +1,5 @@
 """sdiag: show the controller's job, scheduler and RPC statistics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from flurm.client import cluster_selection, formatting

@@ -1,7 +1,5 @@
 """sinfo: list partitions and the state of their nodes."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """sinfo's output fields, by `-o` letter and by `-O` name."""
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """sinfo's node, partition and state filters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 They share a line if they agree in every displayed field that cannot be summarized.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

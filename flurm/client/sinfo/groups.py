@@ -1,7 +1,5 @@
 """Grouping and sorting of sinfo's lines. A partition's nodes share a line if they display alike."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

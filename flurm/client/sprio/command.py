@@ -1,7 +1,5 @@
 """sprio: show the priority factors of pending jobs."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

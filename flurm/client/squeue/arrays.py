@@ -4,8 +4,6 @@ The controller sends all tasks that have never run as one record. A requeued or 
 record, which is merged with the rest of the array if the partition and name match.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """squeue: list the jobs and steps in the queue."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

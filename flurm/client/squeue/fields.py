@@ -3,8 +3,6 @@
 The job fields are derived from the job field table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """squeue's job and step filters."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence

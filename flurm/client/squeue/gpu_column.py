@@ -1,7 +1,5 @@
 """The GPUS column that `flurm queue` adds to squeue's formats on a terminal."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.client.format_strings import Column, FormatField

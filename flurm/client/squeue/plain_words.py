@@ -1,7 +1,5 @@
 """The reasons in plain words and the unknown start times that `flurm queue` gives squeue's formats."""
 
-from __future__ import annotations
-
 from flurm.client import jobs
 from flurm.client.format_strings import Column, FormatField
 from flurm.client.job_fields.schema import FormatContext

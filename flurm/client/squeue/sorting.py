@@ -1,7 +1,5 @@
 """Sorting of squeue's jobs and steps (`-S`)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from typing import Any

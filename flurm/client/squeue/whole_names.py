@@ -1,7 +1,5 @@
 """The wider name columns that `flurm queue` gives squeue's formats on a terminal."""
 
-from __future__ import annotations
-
 from flurm.client.format_strings import Column, FormatField
 from flurm.client.job_fields.schema import FormatContext
 from protocol.messages.job_info import JobInfo

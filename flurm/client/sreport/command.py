@@ -1,7 +1,5 @@
 """The sreport command: reports cluster utilization and usage by account, user, wckey and job size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import itemgetter
 from typing import NamedTuple

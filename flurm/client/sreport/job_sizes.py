@@ -1,7 +1,5 @@
 """`sreport job`: the usage or number of jobs, grouped by CPU count and by account or wckey."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable

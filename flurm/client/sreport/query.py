@@ -1,7 +1,5 @@
 """Parses a report's parameters: its period, clusters, TRES, unit and filters."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """sreport's display units: a time, a percentage of the cluster's total, or both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

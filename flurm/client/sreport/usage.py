@@ -1,7 +1,5 @@
 """sreport's usage reports for clusters, accounts, users, wckeys and reservations."""
 
-from __future__ import annotations
-
 import contextlib
 import pwd
 from collections import defaultdict

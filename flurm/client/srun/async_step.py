@@ -1,7 +1,5 @@
 """`srun --async`: a step that the controller queues and launches, so that srun can exit at once."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import protocol.messages.interactive as wire

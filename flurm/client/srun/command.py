@@ -4,8 +4,6 @@ srun parses the step's components (`het_components`), gets an allocation (`steps
 `het_layout`), launches it on each node (`launch`, `launcher`) and waits for it to end (`monitor`).
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import signal

@@ -5,8 +5,6 @@ with one component each. In a heterogeneous job, each runs in the job component 
 selects others. In an ordinary job, they run on separate nodes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

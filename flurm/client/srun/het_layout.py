@@ -4,8 +4,6 @@ The controller and node messages number each component's tasks and nodes from 0.
 consecutively through all components.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate
 

@@ -1,7 +1,5 @@
 """Construction of the launch request that srun sends to nodes: the tasks' program and bindings."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Mapping

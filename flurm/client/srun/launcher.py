@@ -1,7 +1,5 @@
 """Local preparation of a created step component, and its launch on the nodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

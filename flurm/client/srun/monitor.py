@@ -4,8 +4,6 @@ A step is complete when all tasks of all components have exited and their output
 at most KillWait plus two seconds for unresponsive nodes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import time

@@ -4,8 +4,6 @@ With PMI-2, srun collects each node's key-value pairs at a fence and broadcasts 
 (`flurm.node.stepd.pmi`). With PMIx, the nodes exchange them directly.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

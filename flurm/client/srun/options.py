@@ -1,7 +1,5 @@
 """srun's options and their environment variables, including those inherited from an enclosing job."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping, Sequence

@@ -7,8 +7,6 @@ out.%t            a file on each node (also with %n and %N)
 any other name    one local file for all tasks
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import NamedTuple

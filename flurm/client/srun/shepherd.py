@@ -1,7 +1,5 @@
 """A process that outlives a killed srun and ends its job, or its step in an existing job."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Step creation: building the request from srun's options, and retrying until resources are free."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """sshare: show shares and usage across the account hierarchy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

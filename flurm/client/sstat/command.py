@@ -3,8 +3,6 @@
 The controller lists the steps, and their nodes supply the measurements.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Requesting, waiting for and releasing an allocation, and the variables that describe it."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import time

@@ -1,7 +1,5 @@
 """A command's own messages on stderr, as distinct from the output of its tasks."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The environment of a heterogeneous job, in which component n has SLURM_X as SLURM_X_HET_GROUP_n."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from protocol.job_ids import HET_ENV_KEYWORDS

@@ -3,8 +3,6 @@
 Messages are accepted only if they are authenticated as coming from the cluster's daemons or the current user.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import queue

@@ -1,7 +1,5 @@
 """The job options of srun and salloc, which come from the same job field table as sbatch's."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable

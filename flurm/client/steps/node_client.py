@@ -1,7 +1,5 @@
 """RPCs to node daemons, with address lookup, version selection and concurrent fan-out."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import time

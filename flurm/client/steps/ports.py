@@ -4,8 +4,6 @@ They listen on all addresses, because the address by which a node reaches this h
 cluster uses TLS, they also accept that, with a certificate that the command makes for itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Parsing and formatting of step IDs such as `12`, `12.3`, `12.3+1` and `12.interactive`."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.slurm.launch import spec

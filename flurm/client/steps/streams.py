@@ -3,8 +3,6 @@
 Each thread writes before it reads more, so a slow reader blocks the tasks and nothing accumulates here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

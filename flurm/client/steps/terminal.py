@@ -1,7 +1,5 @@
 """Support for `--pty`: raw mode on the local terminal, and forwarding of its window size."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

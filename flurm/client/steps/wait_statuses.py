@@ -1,7 +1,5 @@
 """Conversion of task wait statuses to exit statuses and messages."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

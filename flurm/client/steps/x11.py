@@ -1,7 +1,5 @@
 """Support for `--x11`, which forwards connections from the job's nodes to the user's display."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """strigger: set, list and clear triggers, which run a program on a job, node or controller event."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -4,8 +4,6 @@ The command says which columns it needs. The header is the first row that has th
 splits that row into them, so neither is guessed. What precedes the header is a title.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

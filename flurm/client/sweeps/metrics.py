@@ -1,7 +1,5 @@
 """The values in the `metrics.json` of many tasks, read with one request to each of their nodes or else from copies."""
 
-from __future__ import annotations
-
 import errno
 import json
 import math

@@ -1,7 +1,5 @@
 """The parameters of a sweep. Its tasks are all combinations of one row from each axis, numbered from 1."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The table of a job's tasks with their parameters, states and metrics."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -14,8 +14,6 @@ shell never parses a value. Stored jobs outlive releases: `parse_sweep` must kee
     exec python train.py --lr ${FLURM_SWEEP_0+"$FLURM_SWEEP_0"}
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

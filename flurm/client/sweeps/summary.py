@@ -3,8 +3,6 @@
 `flurm show`, `flurm why` and the array's web page all present an `ArraySummary`. Sets of tasks are bitmasks.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

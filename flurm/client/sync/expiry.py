@@ -1,7 +1,5 @@
 """The directory of a job with a code snapshot, and its expiry if `job_directory_days` is set, for `flurm show`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.client import jobs

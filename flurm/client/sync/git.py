@@ -3,8 +3,6 @@
 If git cannot answer, no snapshot is taken: any guess could upload a secret that only git knows to be ignored.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 pathspec interprets the patterns. The last one that matches, in the innermost file, decides.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Recording the commit from which a job is submitted (`flurm.slurm.provenance`)."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -3,8 +3,6 @@
 Symbolic links are never followed. Only the digests stay in memory; the chunks to upload are read again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

@@ -10,8 +10,6 @@ The directory is walked, because git lists no empty directories and would search
 Untracked entries are collected, so that git is asked about many at once.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator

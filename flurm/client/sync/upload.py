@@ -1,7 +1,5 @@
 """Taking a snapshot at submission, storing it on a majority of the controllers, and making a job refer to it."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Container, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The choice of the file in a snapshot from which a job's nodes build its Python environment (`protocol.venvs`)."""
 
-from __future__ import annotations
-
 import os
 import posixpath
 from pathlib import Path, PurePosixPath

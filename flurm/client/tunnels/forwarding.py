@@ -1,7 +1,5 @@
 """A local port whose connections each get their own tunnel, so that it outlasts a failover or a closed laptop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ It exits with status 0 if the job's GPUs have been idle for as long, after putti
 Its last line of output is for the user.
 """
 
-from __future__ import annotations
-
 import sys
 
 import msgspec

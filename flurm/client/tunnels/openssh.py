@@ -4,8 +4,6 @@ Each tunnel carries the user's public key to the job and the job's host key back
 passes on the server's first byte, so ssh finds it without a prompt.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

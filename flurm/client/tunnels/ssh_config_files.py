@@ -4,8 +4,6 @@ Each entry has a file of its own, which is replaced as a whole. The first line o
 because ssh keeps the first value of each setting. ssh refuses every host if others can write to any of these files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """The job that a tunnel leads to."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 

@@ -1,7 +1,5 @@
 """Tunnels as WebSockets to a cluster's gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

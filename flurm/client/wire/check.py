@@ -4,8 +4,6 @@ A message is exact, differs, failed (it cannot be decoded or encoded) or uncheck
 unknown). `stream` data, which the recorder did not split into messages, is counted separately as raw.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path

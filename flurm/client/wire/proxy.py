@@ -5,8 +5,6 @@ parsing fails. Each message is recorded when it is complete. Any remainder at th
 stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import getpass

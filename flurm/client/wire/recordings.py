@@ -6,8 +6,6 @@ service, kind (see `protocol.recorded_messages`), name, type and version. Only o
 are inferred from the bytes. A file without `meta.json` is read as length-prefixed messages.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

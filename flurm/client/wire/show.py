@@ -4,8 +4,6 @@ Messages are looked up by name or number, and records by class name. A field's b
 that position. A field without bounds is in every release.
 """
 
-from __future__ import annotations
-
 import difflib
 import linecache
 from collections.abc import Iterator

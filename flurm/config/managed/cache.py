@@ -1,7 +1,5 @@
 """A host's copy of the cluster settings and the controller list, from which it starts without a controller."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

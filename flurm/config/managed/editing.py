@@ -4,8 +4,6 @@ A key is a key of [flurm], a slurm.conf or cgroup.conf key, or a dotted path suc
 result is not validated here.
 """
 
-from __future__ import annotations
-
 import re
 from functools import reduce
 from operator import getitem

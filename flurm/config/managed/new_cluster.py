@@ -3,8 +3,6 @@
 They decide who runs when and where, so they are not built in: an upgraded cluster keeps its policy.
 """
 
-from __future__ import annotations
-
 from flurm.config.managed.editing import has_key, set_key
 
 DEFAULTS = {

@@ -1,7 +1,5 @@
 """The keys that the cluster settings may contain, given that every user of every host can read them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The keys that can hold a secret, and how to tell whether a value does."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 

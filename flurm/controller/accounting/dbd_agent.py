@@ -7,8 +7,6 @@ After a backup restore, the daemon receives the events queued before the restore
 new events. Slurm has no message for the audit trail, so that stays in each controller's local store.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 import zlib

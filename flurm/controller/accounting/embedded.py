@@ -4,8 +4,6 @@
 local store cannot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator, Sequence

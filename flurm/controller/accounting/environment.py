@@ -1,7 +1,5 @@
 """The environment interface that the accounting actors depend on."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from flurm.accounting.backend import AccountingBackend

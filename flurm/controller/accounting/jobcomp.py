@@ -4,8 +4,6 @@ One background thread sends them in order and retries failures. The queue is onl
 history it can lose records.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable, Sequence

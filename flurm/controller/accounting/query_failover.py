@@ -5,8 +5,6 @@ authenticated peer connection. A result can take minutes and exceed a peer frame
 (START) and then polls for chunks of the result (FETCH). A forwarded query is never forwarded again.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import secrets
 import threading

@@ -3,8 +3,6 @@
 `flurm.accounting.gaps` decides which source to use. All functions here block, and run in helper threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Sequence

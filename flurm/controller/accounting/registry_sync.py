@@ -5,8 +5,6 @@ daemon gets its reply. The worker has its own connection, so a backlog of job re
 registry is read only at registration and periodically, in case an announcement was lost.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

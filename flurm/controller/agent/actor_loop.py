@@ -1,7 +1,5 @@
 """An event loop whose callbacks are the messages of an actor on the dispatcher."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Messages between the node manager and the actors under `flurm_node_sup`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import msgspec

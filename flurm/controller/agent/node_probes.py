@@ -3,8 +3,6 @@
 The node manager drives both ends of the call. `flurm.core.nodes.reachability` makes the decision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Annotated

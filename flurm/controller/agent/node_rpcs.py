@@ -5,8 +5,6 @@ machine. A `TaskRun` drives one generator. `AgentPool` runs many concurrently, a
 Node daemons handle every task idempotently.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ The directory name can contain the job ID, which the submitter has only just rec
 create the directory, but an older slurmd fails the job.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

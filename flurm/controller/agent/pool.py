@@ -9,8 +9,6 @@ requests, retries and any one user's clients cannot crowd out launches. Launches
 node. If hundreds were queued on a node, they and every srun behind them would time out and be resent.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence

@@ -1,7 +1,5 @@
 """Delivers a job's signals to each node in order. A SIGCONT that overtook its SIGSTOP would leave it stopped."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.controller.agent.tasks import AgentTask

@@ -1,7 +1,5 @@
 """RPCs from the controller to srun and salloc: allocation grants, pings, and job and step notifications."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Generator

@@ -4,8 +4,6 @@
 task yields `AgentRpc` requests and returns a `TaskResult`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Generator
 from typing import Any, NamedTuple

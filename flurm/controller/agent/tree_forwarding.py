@@ -5,8 +5,6 @@ tree is only a shortcut: every node that does not confirm the request in time th
 the tree never counts against a node.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The gateway's queries of the replicated state. These functions run on threads of the controller."""
 
-from __future__ import annotations
-
 import socket
 from itertools import chain
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Copying snapshots from this controller's store to the other controllers, and the periodic maintenance."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import threading

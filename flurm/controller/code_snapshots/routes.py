@@ -3,8 +3,6 @@
 Status 404 means that this controller lacks the snapshot, and 409 that it lacks the manifest of uploaded chunks.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The gateway's routes for logging in, and those that describe the cluster's users."""
 
-from __future__ import annotations
-
 from starlette.requests import Request
 from starlette.responses import Response
 

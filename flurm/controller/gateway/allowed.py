@@ -4,8 +4,6 @@ Missing on purpose: whatever needs a connection back to the client (`srun`, `sal
 administers the cluster.
 """
 
-from __future__ import annotations
-
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import MessageType
 from protocol.extensions import TO_CONTROLLER, TO_NODE

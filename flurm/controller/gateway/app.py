@@ -1,7 +1,5 @@
 """The gateway's ASGI application, which authenticates each request and limits each user before a handler runs."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import AsyncIterator

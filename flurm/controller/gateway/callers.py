@@ -1,7 +1,5 @@
 """The functions that identify the gateway's callers. They run in the controller, which has the keys and the state."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 from typing import TYPE_CHECKING

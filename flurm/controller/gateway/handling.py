@@ -1,7 +1,5 @@
 """Functions for the gateway's handlers to read a request, to reach the controller and to respond."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The functions that find a job for a tunnel and add its step. They run in the controller, as the caller."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.controller.gateway import on_behalf

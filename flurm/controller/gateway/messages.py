@@ -1,7 +1,5 @@
 """The names of the gateway's actors, and the values that pass between its process and the controller."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any

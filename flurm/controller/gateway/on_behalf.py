@@ -1,7 +1,5 @@
 """The functions that make Slurm requests for the gateway's callers. They run in the controller."""
 
-from __future__ import annotations
-
 import queue
 from typing import TYPE_CHECKING, Any, NamedTuple
 

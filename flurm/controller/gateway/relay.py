@@ -4,8 +4,6 @@ A request and a response are each one Slurm frame without length prefix or crede
 forwarding list are dropped, and no credential of the cluster reaches the client.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

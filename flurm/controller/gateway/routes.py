@@ -1,7 +1,5 @@
 """The gateway's routes. A handler takes the request and the verified `Caller`, and returns a response."""
 
-from __future__ import annotations
-
 from enum import Enum
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """TLS for the gateway's tunnels to nodes. Unlike anyio's own stream, it can end one direction only."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The controller only signs the request for the node and, if the job has no tunnel
 through this process alone.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

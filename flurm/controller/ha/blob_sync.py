@@ -5,8 +5,6 @@ snapshot, a controller requests its jobs' blobs from the leader and then from th
 launches of those jobs fail and are retried. A blob that a launch finds corrupt or missing is fetched as well.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Set
 from typing import Any

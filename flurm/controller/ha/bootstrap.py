@@ -5,8 +5,6 @@ Until then the membership exists only in the configuration files, and a controll
 addresses, so a mistake in a file can still be fixed by editing that file.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

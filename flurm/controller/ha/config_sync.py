@@ -5,8 +5,6 @@ it rereads its own files and adopts them if they match. Otherwise it reports the
 configuration, and it does not impose its files if it becomes the leader (`is_config_stale`).
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ of that time. The leader may not be among them. Any peer that accepts the connec
 is used until the local log catches up with the peer's, after which the log is authoritative.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

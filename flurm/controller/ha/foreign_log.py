@@ -8,8 +8,6 @@ A controller is therefore added only after it has shown the tail of its log. A l
 cannot be compared, but a snapshot replaces it anyway.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

@@ -6,8 +6,6 @@ just when a member has died. If no key has a majority, any controller may lead, 
 at a time.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -3,8 +3,6 @@
 Any controller accepts these requests and forwards them to the leader over the peer connection if necessary.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A leader of this release activates `OLDEST_LIVE_VERSION` as soon as a majority s
 and stays at an older version, that leader or most of its followers run a release before 0.4.0.
 """
 
-from __future__ import annotations
-
 import structlog
 
 from flurm.controller.base_environment import BaseEnvironment

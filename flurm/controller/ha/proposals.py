@@ -3,8 +3,6 @@
 Each command gets a request ID, so it can safely be resent to the next leader (`flurm.core.request_dedup`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 import uuid

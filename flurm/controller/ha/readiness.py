@@ -6,8 +6,6 @@ accepting clients when it is removed or has had no quorum for a while, since the
 tries the next controller.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

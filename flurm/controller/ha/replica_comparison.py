@@ -1,7 +1,5 @@
 """Pure decisions: at which log indexes controllers compute digests, and what a set of digests means."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Asks whether a controller has the data that Raft does not replicate: accounting history and code snapshots."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flurm.controller.accounting.embedded import EmbeddedBackend

@@ -5,8 +5,6 @@ fetches the current state of a peer, waits until it has applied the same log ind
 snapshot. The state manager then reloads the snapshot and replays the entries that follow it.
 """
 
-from __future__ import annotations
-
 import threading
 import zlib
 from pathlib import Path

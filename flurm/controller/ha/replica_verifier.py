@@ -9,8 +9,6 @@ another digest at the same index, the controller stops serving, gives up leaders
 again only after a later comparison, so an ineffective repair is noticed too.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

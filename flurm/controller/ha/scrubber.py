@@ -7,8 +7,6 @@ copied from other controllers. `flurm.storage.rejoin` handles damage that is fou
 No step remembers anything: a repair that cannot finish yet finds the same damage in the next round.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Sends Raft snapshots, chunk by chunk in the background, to members that are too far behind for the log."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import structlog

@@ -5,8 +5,6 @@ stopped, suspended or partitioned, or that cannot write its log, is stale: it wo
 newer jobs exist.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

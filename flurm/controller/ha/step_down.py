@@ -1,7 +1,5 @@
 """Conditions under which a leader steps down: an essential task keeps failing, or its disk stalls."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.raft.records import Role, Status

@@ -4,8 +4,6 @@ Each automatic host asks the leader's join server whether it must run a controll
 question also offers it as a voter. Offers are not replicated, so a new leader first waits for them.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 

@@ -11,8 +11,6 @@ The queue is bounded so that a slow script cannot occupy all handlers. If it is 
 `QUEUE_TIMEOUT_S`, the request has no effect and the client is asked to retry.
 """
 
-from __future__ import annotations
-
 import ctypes
 import threading
 import time

@@ -5,8 +5,6 @@ script that lacks slurm_job_submit or slurm_job_modify is rejected. Scripts run 
 5.4 if 5.1 cannot load them, unless the site sets `lua_version`. Requires lupa (the `lua` extra).
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Mapping

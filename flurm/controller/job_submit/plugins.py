@@ -4,8 +4,6 @@ A plugin receives a `SubmitRequest`, may modify the job or add messages for the 
 error code to reject it.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 import msgspec

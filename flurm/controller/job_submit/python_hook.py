@@ -8,8 +8,6 @@ None to accept the request, or `raise Refused(code, message)` to reject it. `slu
 `Refused` are available without an import. Any other exception is logged and rejects the request.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Script-based job submit plugins, reloaded on change. A version that fails to load is ignored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol

@@ -3,8 +3,6 @@
 The MUNGE key proves nothing here, so a plain node can neither offer itself as a voter nor administer the cluster.
 """
 
-from __future__ import annotations
-
 import queue
 import secrets
 import ssl

@@ -1,7 +1,5 @@
 """Keeps the certificates of a joined cluster from expiring: a controller's own, and those that other hosts ask for."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

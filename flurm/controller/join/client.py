@@ -1,7 +1,5 @@
 """The host's side of a join: presents the token to each controller in it until the leader answers."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import socket

@@ -4,8 +4,6 @@ It is an Ed25519 key, with which the host signs its requests for new keys, and a
 encrypted with HPKE (RFC 9180). The private halves never leave the host.
 """
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

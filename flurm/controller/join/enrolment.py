@@ -1,7 +1,5 @@
 """The leader's side of `flurm join`. `messages.Step` describes the steps."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

@@ -4,8 +4,6 @@
 each `Step`.
 """
 
-from __future__ import annotations
-
 import enum
 import ssl
 import time

@@ -1,7 +1,5 @@
 """The cluster's side of `flurm init --advertise` on a controller whose address has changed."""
 
-from __future__ import annotations
-
 from flurm.config.records import bracket_ipv6
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.membership import TIMEOUT_S

@@ -4,8 +4,6 @@ A host takes its orders and the package only from the join server, whose certifi
 The MUNGE key, which every host has, therefore cannot make another host run a release.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable

@@ -9,8 +9,6 @@
 The leader can change at any point, because the procedure has no other state.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterable

@@ -8,8 +8,6 @@ Anyone can connect, so one deadline covers everything up to the token, and slots
 when there are too many.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

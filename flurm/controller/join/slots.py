@@ -5,8 +5,6 @@ a short grace period. Idle or slow clients therefore cannot block others, and a 
 A connection that has presented a valid token is never evicted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

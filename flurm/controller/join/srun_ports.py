@@ -3,8 +3,6 @@
 Only a listening port tells an open firewall from one that rejects connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

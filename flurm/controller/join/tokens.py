@@ -8,8 +8,6 @@ Every host holds the MUNGE key, so a token for the CA key is signed with a key d
 is a prefix of the token's ID, which binds it to the token's record in the cluster state as well as to the signature.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 import ssl

@@ -7,8 +7,6 @@ Apprise's own URLs can name files and other hosts, so none is parsed here: each 
 An audit hook refuses every host and port other than the destination's, whatever the library attempts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import html
 import json

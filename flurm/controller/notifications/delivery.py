@@ -8,8 +8,6 @@ A mail server may take minutes to answer, so mail and HTTP each have a few threa
 kind, and the destination that has waited longest is next.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Derives notifications from the states before and after a command, so every controller derives the same ones."""
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The controller does not import Apprise. A separate process keeps that work off t
 can end it whatever the server does. It gets the secret on standard input, and no proxy settings.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import ssl

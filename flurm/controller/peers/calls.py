@@ -1,7 +1,5 @@
 """Request/response calls between controllers, multiplexed by ID on one connection."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable

@@ -9,8 +9,6 @@ its frame in the outbox, which the current user checks again afterwards.
 Both sides send `Keepalive` frames when idle, and close the connection after a long silence.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -7,8 +7,6 @@ Tags and field order are part of the wire format. A new field goes at the end wi
 a new `VERSION`. A controller supports every version that the previous release supports.
 """
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

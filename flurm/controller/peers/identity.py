@@ -4,8 +4,6 @@ The files are reloaded when they change, so a renewed certificate applies to the
 for example half updated, an error is logged and the previous ones stay in use.
 """
 
-from __future__ import annotations
-
 import ssl
 import threading
 from pathlib import Path

@@ -4,8 +4,6 @@ Each controller sends messages only on connections that it opened, so it needs t
 calls return on the same connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

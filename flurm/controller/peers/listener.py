@@ -6,8 +6,6 @@ its certificate is verified, and then only one small frame. A rejected connectio
 at most once a minute.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

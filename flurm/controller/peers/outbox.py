@@ -4,8 +4,6 @@ Raft retransmits, so its lanes drop the oldest frames when full. A call is never
 instead.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The entry point for exchanging Raft messages and calls with the cluster's other controllers."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 import time

@@ -1,7 +1,5 @@
 """Logs recurring warnings at most once a minute, because remote hosts can trigger them at any rate."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Lane limits, socket options and handshake I/O shared by both ends of a peer connection."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The controller's access to its read replica, for any actor or thread that may block."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 A replica doubles the memory of the state and applies every entry again, which pays only for a large or busy cluster.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core.records.cluster import Cluster

@@ -8,8 +8,6 @@ The outbox stays in the controller, which saves it before the log is compacted. 
 batch. The database records the log index in the same transaction, so the controller can repeat any doubtful write.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ client's socket, so the body never passes through the controller. Until then, th
 A TLS session cannot leave its process, so the controller encrypts such a reply as the replica writes it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """The messages of the read replica and its feeder."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

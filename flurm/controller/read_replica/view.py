@@ -4,8 +4,6 @@ The view has the shape of the controller's `system`, so the same function also r
 attributes that are declared here.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from operator import attrgetter

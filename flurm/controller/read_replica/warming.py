@@ -1,7 +1,5 @@
 """Encoding listings in the idle read replica, so that a request finds only the latest changes left to encode."""
 
-from __future__ import annotations
-
 from flurm.bridge import queries, shares
 from flurm.bridge.jobs import priorities
 from flurm.controller.read_replica.view import ReplicaView

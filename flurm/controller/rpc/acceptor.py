@@ -5,8 +5,6 @@ takes the frame itself, so that no request is lost in the mailbox of a handler t
 for a handler, new clients stay in the kernel's backlog.
 """
 
-from __future__ import annotations
-
 import threading
 from functools import partial as bound
 from typing import Any

@@ -8,8 +8,6 @@ client gets a Slurm error that makes it retry.
 A reserve beyond the limit stays available to other users when one user holds all slots.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ script runner process and a time limit, and the connection handler waits for it.
 rejected.
 """
 
-from __future__ import annotations
-
 from queue import Empty, SimpleQueue
 
 import structlog

@@ -4,8 +4,6 @@ Most jobs fit on the submitting machine. They are accepted at once, and `flurm_d
 if they have to wait. For any other job, the nodes are asked first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 

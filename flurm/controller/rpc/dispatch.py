@@ -6,8 +6,6 @@ cluster state. A write becomes a call to the manager that owns it, and the handl
 retry.
 """
 
-from __future__ import annotations
-
 import errno
 from contextlib import AbstractContextManager
 from functools import partial

@@ -4,8 +4,6 @@ A client error raises `RequestRefusedError`. As with Slurm's daemons, an invalid
 error, and other errors close the connection.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

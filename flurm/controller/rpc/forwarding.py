@@ -11,8 +11,6 @@ unreachable, the other members are asked to relay the request, because two parti
 third.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import queue

@@ -3,8 +3,6 @@
 CPU-bound handlers do not cause growth, because the interpreter runs only one at a time.
 """
 
-from __future__ import annotations
-
 import threading
 
 import msgspec

@@ -5,8 +5,6 @@ Handlers share one thread (`flurm.otp.Dispatcher`), so code that calls a manager
 must first hand the dispatcher off to another thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any, NamedTuple
 

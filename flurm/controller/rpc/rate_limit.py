@@ -3,8 +3,6 @@
 A request is charged once, by the controller that the client contacts. The buckets are not replicated.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections import OrderedDict

@@ -4,8 +4,6 @@ A request beyond its user's share of handlers is not rejected, because older cli
 user's queue without occupying a handler, and goes back to the listener when a handler is granted to it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 

@@ -1,7 +1,5 @@
 """Answers requests about purged jobs from the accounting history (`flurm.bridge.jobs.retained_jobs`)."""
 
-from __future__ import annotations
-
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.errors import AccountingUnavailableError
 from flurm.accounting.registry.transaction import RegistryTransaction

@@ -1,7 +1,5 @@
 """Decides which requests a follower serves itself and which it forwards to the active leader."""
 
-from __future__ import annotations
-
 from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.core.records.cluster import Cluster
 from flurm.raft.effects import RejectReason

@@ -3,8 +3,6 @@
 Only the active leader accepts them. The caller must be root or SlurmUser and name a member of the federation.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

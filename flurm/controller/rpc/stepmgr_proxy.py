@@ -1,7 +1,5 @@
 """Proxies a request to the stepmgr node of an imported job (`flurm.bridge.jobs.stepmgr`)."""
 
-from __future__ import annotations
-
 from flurm.bridge.handler_results import RpcResponse
 from flurm.bridge.replies import rc_response
 from flurm.controller.base_environment import BaseEnvironment

@@ -4,8 +4,6 @@ Such requests cannot be authenticated, so anyone who reaches the port can send t
 controller's health, and both the record and the log rate are bounded by the number of releases that have a name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.controller.peers.rate_limited_log import RateLimitedLog

@@ -1,7 +1,5 @@
 """Detects backup controllers that fail or resume, for the corresponding strigger events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.config.records import Config

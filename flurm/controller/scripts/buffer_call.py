@@ -11,8 +11,6 @@ The process starts without site-packages, so it may import only the standard lib
 `lua_runtime` and `lua_serializers`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

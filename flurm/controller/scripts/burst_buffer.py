@@ -1,7 +1,5 @@
 """Builds script runner requests for burst_buffer.lua calls, and parses the results of `buffer_call.py`."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

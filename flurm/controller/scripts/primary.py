@@ -4,8 +4,6 @@ Sites use them to move the SlurmctldAddr address. They concern only this host, s
 state. One runs at a time in a background thread, and a role change that is reverted in the meantime is skipped.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

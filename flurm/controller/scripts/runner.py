@@ -9,8 +9,6 @@ The programs are children of the script runner process (`flurm.controller.script
 If it dies, `ScriptdExited` is reported and a new one restarts them.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

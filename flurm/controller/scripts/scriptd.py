@@ -26,8 +26,6 @@ start or death, since either can hang on a disk.
 The process starts without site-packages, so it may import only the standard library.
 """
 
-from __future__ import annotations
-
 import ctypes
 import grp
 import json

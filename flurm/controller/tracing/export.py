@@ -4,8 +4,6 @@ Job spans and other spans have separate bounded queues that drop the oldest. A f
 displace job traces, and an unreachable collector costs only bounded memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import structlog

@@ -1,7 +1,5 @@
 """Derives a tracing span for each stage of a job from the state changes that commands make."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from typing import NamedTuple

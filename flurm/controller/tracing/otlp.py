@@ -1,7 +1,5 @@
 """Sends spans to an OpenTelemetry collector as OTLP protobufs over HTTP. Requires `flurm[otel]`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus

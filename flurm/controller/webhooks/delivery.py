@@ -4,8 +4,6 @@ Only the active leader sends. A follower cannot know what the leader has deliver
 STANDBY_S seconds and sends them if it takes over. Receivers discard the duplicates by their IDs.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """Derives webhook events from the states before and after a command, so every controller derives the same ones."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Signs webhook requests in the Standard Webhooks format and posts them, using neither redirects nor proxies."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hmac

@@ -5,8 +5,6 @@ then and while the job waits (`flurm.controller.directory_checks`). Only the res
 thousands of directories are still scheduled as one group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.core.commands import RecordDirectoryNodes

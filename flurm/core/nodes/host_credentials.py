@@ -4,8 +4,6 @@ The state holds only public keys, and new secrets encrypted to them. `flurm.cont
 procedure. Only controllers create these commands.
 """
 
-from __future__ import annotations
-
 from immutables import Map
 
 from flurm.core.commands import DeliverKeys, EnrolHost, ForgetHost, RetireHost, RotateKeys

@@ -4,8 +4,6 @@ A token is signed with the cluster key, so it cannot be forged. Its use count an
 controllers reject the same tokens.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core import rejection_texts

@@ -7,8 +7,6 @@ Every new leader starts to count missed heartbeats from zero. So that a flapping
 ever, each controller has a budget of transfers that only a long period under one leader refills.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 import msgspec

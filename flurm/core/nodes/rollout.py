@@ -11,8 +11,6 @@ the leader, and then all other hosts. The first failure replaces the upgrade wit
 steps with the controllers last. A host that is off holds up nobody, and takes the steps alone when it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Index of a job array's records and task outcomes, which avoids a scan when one task changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from immutables import Map

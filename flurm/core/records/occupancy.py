@@ -3,8 +3,6 @@
 Oversubscribed cores are counted once. A node keeps its owner until its last user-exclusive job has left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import reduce
 from operator import or_

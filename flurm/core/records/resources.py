@@ -4,8 +4,6 @@ Amounts can be summed over nodes, jobs and users, multiplied, and compared with 
 separately, in `NodeShare.cores`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from operator import add, sub

@@ -4,8 +4,6 @@ Such a job starts only in base blocks without other jobs. Until it has left a bl
 there. `flurm.sched.block_use` plans with the same rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from flurm.core.records.cluster import Cluster

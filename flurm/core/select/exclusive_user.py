@@ -3,8 +3,6 @@
 Such a job runs only on nodes without other users' jobs, and keeps other users off them until it ends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ time. Masks of the nodes with a minimum of free cores or memory are cached, so r
 only a few integer operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from copy import copy
 from functools import lru_cache

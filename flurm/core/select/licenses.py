@@ -8,8 +8,6 @@ A job may instead list alternatives, as in `a:2|b`. They are tried in order, and
 possible. `JobSpec.license_choice` keeps the full list for the next run.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

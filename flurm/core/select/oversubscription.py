@@ -5,8 +5,6 @@ non-sharing job is unavailable to all. Under FORCE no job can opt out: a whole-n
 still shares the cores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.core.records.jobs import Allocation

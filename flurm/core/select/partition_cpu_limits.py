@@ -1,7 +1,5 @@
 """Limits on the CPUs that a partition's jobs may use together (MaxCPUsPerNode and MaxCPUsPerSocket)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

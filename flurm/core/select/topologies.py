@@ -1,7 +1,5 @@
 """The topologies in effect: the configured ones, with nodes moved to the units that their `Topology=` names."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from flurm.core.records.cluster import Cluster

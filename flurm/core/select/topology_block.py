@@ -8,8 +8,6 @@ Among the allowed choices, low node weight comes first and then the tightest fit
 go to the last block, as in Slurm. This module works on node masks; `packing` checks CPUs, memory and GRES.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import reduce
 from operator import or_

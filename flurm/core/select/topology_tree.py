@@ -8,8 +8,6 @@ Jobs in a block topology follow `topology_block`. For advance reservations, and 
 blocks are treated as strict switches: only the fewest blocks that could hold the request will do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple

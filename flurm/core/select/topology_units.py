@@ -5,8 +5,6 @@ no unit of a topology that the setting omits. A switch path starts at an existin
 below it. Such a switch exists for as long as a node's setting names it. Blocks are never created.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Mapping
 from functools import lru_cache

@@ -4,8 +4,6 @@ A version begins as an upload to one node. Publishing gives it a number and make
 then has a second node copy it. A removed version stays until no unfinished job uses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from immutables import Map

@@ -8,8 +8,6 @@ A node whose spool is full can start no job at all. It is drained, as in Slurm. 
 when it reports room.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from flurm.core.commands import EndShortages, RecordFullDisk

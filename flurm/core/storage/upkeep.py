@@ -5,8 +5,6 @@ follow from the records. It deletes a complete copy only if the record says so, 
 cluster's state may come from an older backup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Import of a job's allocation: its nodes, and the cores, CPUs, memory and GRES on each."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Import of job arrays: the tasks that each record covers and the tasks originally submitted."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.core.jobs.targets import parse_array

@@ -1,7 +1,5 @@
 """The mutable state of an import in progress."""
 
-from __future__ import annotations
-
 import hashlib
 
 from flurm.core.records.cluster import Cluster

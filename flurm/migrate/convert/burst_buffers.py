@@ -3,8 +3,6 @@
 The staged-in buffer of a pending job is torn down and set up again. A stage-out starts over.
 """
 
-from __future__ import annotations
-
 from flurm.bridge.burst_buffer.directives import parse_buffer_request
 from flurm.core.effects import Rejected
 from flurm.core.records.burst_buffer import BufferFunction, BufferStage, BurstBuffer

@@ -4,8 +4,6 @@ Anything that cannot be converted is noted per job and does not stop the import.
 handles state that spans several jobs; `job_import` handles a single job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Import of crontabs and triggers."""
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge.jobs.crontabs import parse_cron_entry

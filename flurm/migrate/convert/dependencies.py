@@ -4,8 +4,6 @@ The core treats a dependency on an unknown job as fulfilled unless it has alread
 instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 A job that would not start as its user intended (unknown arguments, missing reservation) gets an administrator hold.
 """
 
-from __future__ import annotations
-
 import re
 
 from flurm.bridge.jobs import node_constraints

@@ -5,8 +5,6 @@ version, job records in the stepmgr format follow until the end. Earlier version
 supported.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Container, Mapping
 

@@ -4,8 +4,6 @@ The `JobSpec` can be filled in only as far as clients see the original request. 
 few added fields, so one table serves all.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 For a job's QOS, time limit and each TRES, `job_state` records whether the user, a limit or an operator set it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.core.policy import admin_overrides

@@ -4,8 +4,6 @@ slurm.conf is the baseline. Any other value that slurmctld reports is a run-time
 represent it. Values are compared in their wire form, so that defaults compare by their effective value.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Import of slurmctld's reservations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.bridge.reservations import LIST_FIELDS, SCALAR_FIELDS, flags_from_wire

@@ -1,7 +1,5 @@
 """The raw data fetched from slurmctld, and the notes of the import report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Clients see only a step's nodes and task count. Its cores, memory and srun addre
 file, an imported step withholds no resources from later steps.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from immutables import Map

@@ -3,8 +3,6 @@
 The affected jobs, nodes and partitions are imported without these options.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.bridge.nodes.topology import resolve_node_topology

@@ -1,7 +1,5 @@
 """Import of association and QOS usage, from which fair share and TRES-minutes limits continue."""
 
-from __future__ import annotations
-
 from immutables import Map
 
 from flurm.core.policy.tres import FRACTION, WALL

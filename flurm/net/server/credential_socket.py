@@ -8,8 +8,6 @@ Like the `Listener`, the socket belongs to the application, so restarts within t
 clients.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

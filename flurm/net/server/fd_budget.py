@@ -4,8 +4,6 @@ Any client can consume descriptors, and a process that has none left can neither
 limit is raised to fit the configured connections. If the hard limit prevents that, fewer connections are allowed.
 """
 
-from __future__ import annotations
-
 import resource
 
 RESERVED_FDS = 512

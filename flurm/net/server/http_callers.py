@@ -10,8 +10,6 @@ A caller is a path of ever smaller groups, and resources are divided equally at 
 X-Forwarded-For only divides the share of the peer that sends it, so a forged one takes nothing from other peers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

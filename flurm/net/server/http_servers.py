@@ -4,8 +4,6 @@ Overloading one server does not affect the others. A request's claims about its 
 sockets the kernel identifies the client.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

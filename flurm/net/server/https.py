@@ -5,8 +5,6 @@ redirected; the application decides what it serves. Connections that have not fi
 limit, so they never displace established ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -12,8 +12,6 @@ The listener belongs to the application. When handlers crash or the protocol sup
 open and clients wait in the backlog.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

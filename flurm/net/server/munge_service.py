@@ -5,8 +5,6 @@ server exits. Both must use the same key. A munged with a different key is logge
 rejected.
 """
 
-from __future__ import annotations
-
 import threading
 
 import structlog

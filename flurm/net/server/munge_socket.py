@@ -1,7 +1,5 @@
 """A munged-compatible socket for libmunge clients."""
 
-from __future__ import annotations
-
 import socket
 import time
 

@@ -4,8 +4,6 @@ One thread polls them all and has the listener read what arrives, so a slow or i
 Their number and age are limited, and the oldest are evicted first.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

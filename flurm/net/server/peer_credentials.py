@@ -1,7 +1,5 @@
 """The identity of a Unix socket's peer, as recorded by the kernel at connect time."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from flurm.portable.sockets import UnixSocket, get_peer_ids

@@ -5,8 +5,6 @@ The cache covers only this process. State changes are also deduplicated across c
 change, this cache is the only protection.
 """
 
-from __future__ import annotations
-
 import threading
 
 from protocol.auth import Credential, ReplayCache

@@ -5,8 +5,6 @@ a client cannot reserve memory with a length prefix alone. Over the limit, the c
 dropped, which never affects requests of ordinary size.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ An HTTP method, read as a frame length, exceeds Slurm's limit of 1 GiB, so the t
 listener reads a request's head under the same limits as a frame. A connection carries one request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Socket operations for listeners and handlers, written to use few system calls."""
 
-from __future__ import annotations
-
 import select
 import socket
 import time

@@ -4,8 +4,6 @@ Handlers treat a `ServerConnection` like any socket, and close it after their re
 frame, closing gives the connection back to the listener, which waits for the client's next request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """An in-memory resource pool that users share according to the rules in `flurm.core.pools`."""
 
-from __future__ import annotations
-
 import threading
 
 from flurm.core import pools

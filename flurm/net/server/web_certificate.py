@@ -1,7 +1,5 @@
 """The HTTPS certificate of the web UI and REST API, from the site's files or from the cluster's CA."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import tempfile

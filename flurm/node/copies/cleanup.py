@@ -3,8 +3,6 @@
 A copy is deleted only after the leader has confirmed that its job has finished.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """One round of copying a job's directory. It runs on a thread of flurmd, and `watcher` reads the files."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -4,8 +4,6 @@ The spool has a record of each copy, which outlives the job so that a lost holde
 the wall clock. `Ledger` does no I/O except on these records, and belongs to one thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections import Counter

@@ -1,7 +1,5 @@
 """Reads what a user's jobs have added to their output, in a process that runs as that user."""
 
-from __future__ import annotations
-
 import json
 import os
 import zlib

@@ -5,8 +5,6 @@ that would slow down a stream of short jobs, and their own node has them too. Th
 `CHUNK_BYTES` of the file, so a reader gets neither damage nor what a power failure has left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """One round of copying the output of one user's jobs: one process reads it, and one request sends it."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

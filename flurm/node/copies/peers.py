@@ -1,7 +1,5 @@
 """Requests from this node's daemon to the daemons that hold its copies, and to the controller about them."""
 
-from __future__ import annotations
-
 import errno
 import threading
 import time

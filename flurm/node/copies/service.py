@@ -4,8 +4,6 @@ The store is private to the daemon's user. A copy's owner is a name, so a holder
 read the copy, and only daemons may change it.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import threading

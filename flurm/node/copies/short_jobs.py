@@ -4,8 +4,6 @@ This is for first runs that have succeeded before they got a watcher, as the tas
 is large or in any way unusual is left to `directories`.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator, Sequence

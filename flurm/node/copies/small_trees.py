@@ -1,7 +1,5 @@
 """Reads the directories of several ended jobs, in one process that runs as their user."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -9,8 +9,6 @@ It has no credentials, and talks only to flurmd, which passes its calls on to th
     to flurmd     {"do": "reply", "generation": 3}, with 0 if it is not whole, and without any if a file has changed
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

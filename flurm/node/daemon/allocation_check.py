@@ -5,8 +5,6 @@ launch older than `MAX_LAUNCH_AGE_S` is therefore confirmed with a controller fi
 only. Tasks launched by srun need no check, because they cannot start without their srun.
 """
 
-from __future__ import annotations
-
 import enum
 import time
 from collections.abc import Collection

@@ -4,8 +4,6 @@ Root, SlurmUser and flurmd's own user may make any request; a controller runs as
 with the error codes observed from slurmd 22.05 and 24.11.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Collection, Mapping
 from typing import Any

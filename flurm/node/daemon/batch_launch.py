@@ -1,7 +1,5 @@
 """Handlers for the controller's prolog and batch launch requests, and verification of their credentials."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

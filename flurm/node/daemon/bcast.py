@@ -4,8 +4,6 @@ A credential signed by a controller names the file's owner and the nodes. The us
 ignored.
 """
 
-from __future__ import annotations
-
 import errno
 import time
 

@@ -4,8 +4,6 @@ Everything after the reply travels over connections that the node opens. If a fi
 wait forever without a message.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

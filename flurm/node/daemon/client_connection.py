@@ -4,8 +4,6 @@ A handler replies in its own thread if nothing blocks. Slow work moves to `run_i
 connection instead of the handler.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ The version applies to all controllers, since a report may reach a backup before
 checks it again, because slurmctld and FLURM's controller may replace each other while flurmd runs.
 """
 
-from __future__ import annotations
-
 import errno
 import threading
 import time

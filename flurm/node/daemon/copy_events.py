@@ -1,7 +1,5 @@
 """The messages from the steps actor to the actor that copies jobs' files (`actors.flurmd.copies`)."""
 
-from __future__ import annotations
-
 import posixpath
 
 from flurm.node.daemon import messages as m

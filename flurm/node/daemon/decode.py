@@ -4,8 +4,6 @@ slurmctld 26.05 encodes a step's credential in the version with which the job's 
 those bytes but labels them with its own version. The signature later confirms that they were decoded correctly.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.node.daemon.settings import PREFERRED_VERSION

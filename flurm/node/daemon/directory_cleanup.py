@@ -5,8 +5,6 @@ before a deletion, the leader must confirm that the job has finished: it may be 
 another node in the same directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

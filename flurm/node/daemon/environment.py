@@ -1,7 +1,5 @@
 """The dependencies shared by flurmd's actors, available as `self.system.env`."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

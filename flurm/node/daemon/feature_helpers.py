@@ -1,7 +1,5 @@
 """Execution of the programs of helpers.conf, which report and activate this node's changeable features."""
 
-from __future__ import annotations
-
 import os
 
 import structlog

@@ -7,8 +7,6 @@ A sender names nodes, never hosts. Requests go only to addresses that are config
 slurmctld 24.11 signs the addresses of dynamic nodes, which are in no configuration.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence

@@ -3,8 +3,6 @@
 They apply to NVIDIA GPUs on a cluster without a slurm.conf.
 """
 
-from __future__ import annotations
-
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.job_state import NodeJob, StepsActor, current_settings
 from flurm.node.step_events import StepEnded

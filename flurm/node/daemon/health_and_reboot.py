@@ -1,7 +1,5 @@
 """Execution of HealthCheckProgram, the built-in health checks and RebootProgram, each in its own thread."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The configuration of private job directories: JobContainerType or NamespaceType, and job_container.conf."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

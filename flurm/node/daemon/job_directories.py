@@ -5,8 +5,6 @@ waiting for a retry, or be running elsewhere in the same directory on shared sto
 keeps asking until the job has been purged.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -4,8 +4,6 @@ The job's owner may make them while the spool has a record of the job's director
 not the request, determines the directory and the user as whom the files are read and written.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The job's owner may make them. A request names no path, and the file is read with the owner's permissions.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The state that the steps actor keeps about the jobs on this node."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import msgspec

@@ -4,8 +4,6 @@ The rest of the node daemon, the spool and the stepds thus know only local ids. 
 directory of its user's account here. Root and system accounts are not translated.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

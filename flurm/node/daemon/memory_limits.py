@@ -3,8 +3,6 @@
 With a slurm.conf, flurmd behaves like slurmd: many sites configure no enforcement, and their jobs rely on that.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The messages that flurmd's actors send to each other."""
 
-from __future__ import annotations
-
 import enum
 import math
 import socket

@@ -3,8 +3,6 @@
 The request names a socket in slurmd's spool. The name only identifies the step and is never opened.
 """
 
-from __future__ import annotations
-
 import re
 
 from flurm.node.daemon import messages as m

@@ -7,8 +7,6 @@ Events normally come from the stepd. If it never started or has died, they are s
 wait forever.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Collection
 from pathlib import Path

@@ -3,8 +3,6 @@
 pam_slurm_adopt on another node asks about the connection when a login's user has several jobs there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from flurm.net.ports import socket_inode

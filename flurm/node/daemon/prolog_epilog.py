@@ -5,8 +5,6 @@ result but not the script. A run is identified by job ID and restart count. A st
 After a restart, an unfinished script runs again, as in slurmd, but a successful prolog does not (see `prolog_state`).
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import OrderedDict

@@ -4,8 +4,6 @@ Each item passes the access check and the handler of a request of its own. The f
 then performed together, in one process for each user and set of groups.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -4,8 +4,6 @@ Configured values override the detected hardware so that several nodes can share
 SlurmdParameters=config_overrides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.config.debug_levels import to_slurm_level

@@ -1,7 +1,5 @@
 """Builders for the reports that flurmd sends to its controller through the reporter."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.node.daemon import messages as m

@@ -6,8 +6,6 @@ FLURM's own requests are in the table of `protocol.extensions`, and their handle
 system and returns a `Response`, or None where Slurm closes the connection without a reply.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """An authenticated, decoded request to flurmd, and the forms that its response can take."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 The stepd connects to sattach for I/O. The address on which sattach listens for task exits is stored in the spool.
 """
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """flurmd's settings, derived from the configuration as one immutable value."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import socket

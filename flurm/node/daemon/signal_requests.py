@@ -1,7 +1,5 @@
 """Handlers for the RPCs that signal, terminate, suspend or notify a job on this node."""
 
-from __future__ import annotations
-
 import msgspec
 import structlog
 

@@ -4,8 +4,6 @@ There are few handlers, so each slow request gets its own thread. The threads an
 limited. Controllers have a separate quota, and no single user can exhaust the quota for users.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Loading of the site's SPANK plugins into flurmd's settings, at startup and on reconfigure."""
 
-from __future__ import annotations
-
 import msgspec
 import structlog
 

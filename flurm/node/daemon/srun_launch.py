@@ -4,8 +4,6 @@ srun connects as its user with a credential that a controller signed for one ste
 job, nodes and resources. The request chooses only what the step runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -8,8 +8,6 @@ that was the whole job is too, if its completion informed FLURM's controller tha
 request and one commit.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -5,8 +5,6 @@ this node therefore reports to its parent, as slurmd does, and forwards its chil
 job's stepmgr node, if there is one. The tree is learned from the launch and lost when flurmd restarts.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import OrderedDict

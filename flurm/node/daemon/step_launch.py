@@ -1,7 +1,5 @@
 """The steps actor's logic for starting steps: at most once, after the prolog, and never after termination."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import time

@@ -1,7 +1,5 @@
 """The relay between the controller and the stepds that enforce time limits (`flurm.node.stepd.time_limit`)."""
 
-from __future__ import annotations
-
 import structlog
 
 from flurm.net import rpc

@@ -3,8 +3,6 @@
 flurmd keeps no part of the tunnel, so it can restart meanwhile.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

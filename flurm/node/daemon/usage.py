@@ -4,8 +4,6 @@ For sstat, usage is read on demand from the spool and the process table. Only th
 adopted logins.
 """
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """flurmd's side of `flurm.node.user_file_ops`, which reads and writes files in a child running as the user."""
 
-from __future__ import annotations
-
 import errno
 import json
 import socket

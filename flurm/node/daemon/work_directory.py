@@ -3,8 +3,6 @@
 It looks as the sender, in a process with a short time limit, so the answer shows nothing that the sender could not see.
 """
 
-from __future__ import annotations
-
 import errno
 
 from flurm.node.daemon.environment import NodeSystem

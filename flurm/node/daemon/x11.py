@@ -5,8 +5,6 @@ job's user is forwarded through salloc to the user's X server, which checks the 
 with flurmd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

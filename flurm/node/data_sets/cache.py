@@ -9,8 +9,6 @@ Only the leader knows which jobs have this node, so it is asked before each evic
 has marked its version as used by the time it gets the path.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

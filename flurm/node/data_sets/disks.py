@@ -1,7 +1,5 @@
 """Measures the disks that have had no room for a user's job, so that the leader learns when they do."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """The copies of data sets in this node's store, and the way to those on other nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A node's requests to the leader about its data sets and disks."""
 
-from __future__ import annotations
-
 import errno
 
 from flurm.net import rpc

@@ -4,8 +4,6 @@ Everybody may read a shared version, and only its owner a private one. The owner
 leader confirms the upload until its only commit, after which it never changes.
 """
 
-from __future__ import annotations
-
 import errno
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ If the other devices are hidden, drivers number a step's devices from 0, and so 
 SLURM_STEP_GPUS always use the node's own numbering.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Assignment of a step's GRES devices to its tasks on a node: srun's --gpu-bind, --tres-bind and --accel-bind."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -5,8 +5,6 @@ without a file are spread over the GPUs. Any other declared GRES is assumed to e
 AutoDetect=off or if they are not declared in a slurm.conf.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence

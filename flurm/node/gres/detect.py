@@ -1,7 +1,5 @@
 """GPU detection from NVML, /proc and /sys, in PCI bus order as in the vendors' tools."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 

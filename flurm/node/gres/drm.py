@@ -4,8 +4,6 @@ AMD GPUs come from the topology of the compute driver (KFD), which ROCm reads to
 as the MI300X, although only the first partition's render node belongs to the PCI device.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

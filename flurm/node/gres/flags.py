@@ -1,7 +1,5 @@
 """The Flags setting of gres.conf: its values, their inheritance, and the cases in which they have no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

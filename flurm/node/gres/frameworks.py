@@ -4,8 +4,6 @@ Without them, JAX takes three quarters of a GPU at its first operation and Tenso
 keeps what it has once used until the GPU is full.
 """
 
-from __future__ import annotations
-
 from flurm.slurm.gres_device import GresDevice
 from flurm.slurm.launch.spec import DefaultVariable
 

@@ -1,7 +1,5 @@
 """The health check of a node's scheduled GPUs: their presence, and the errors that their drivers report."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path

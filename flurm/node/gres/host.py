@@ -1,7 +1,5 @@
 """The host on which GPUs are detected, and the helpers that all vendors' detectors share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Detection of NVIDIA GPUs. NVML is asked first, and /proc supplies what NVML does not know."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ A job that waits is COMPLETING, so no other job can get its GPUs. After KillWait
 until it is released, and the leader withholds only that GPU. The job's CPUs and its other GPUs are then free.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 

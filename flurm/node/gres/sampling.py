@@ -6,8 +6,6 @@ Memory is unreleased if the driver lists it for a process that has ended, or if 
 more memory than it did before its last job.
 """
 
-from __future__ import annotations
-
 import contextlib
 import pwd
 import re

@@ -4,8 +4,6 @@ NVML delivers events only to a process that keeps the GPUs open, which would pre
 the driver. The kernel log also outlasts a restart of flurmd, and is empty after a reboot.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

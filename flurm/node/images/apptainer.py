@@ -1,7 +1,5 @@
 """Apptainer in a user namespace. Images are unpacked into directories, which need neither FUSE nor loop devices."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -11,8 +11,6 @@ An entry is written after its content and deleted before it, so an interrupted c
 entry, which the next eviction removes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

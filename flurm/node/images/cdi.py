@@ -5,8 +5,6 @@ Podman that is years older than NVIDIA's toolkit. What later versions add, such 
 container's first process. Tasks only join its mount namespace, so the copies lose nothing, whatever Podman's version.
 """
 
-from __future__ import annotations
-
 import json
 from functools import lru_cache
 from typing import Any

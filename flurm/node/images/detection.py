@@ -1,7 +1,5 @@
 """Which container runtime a node can use, and what it lacks. The checks only read files, so flurmd can repeat them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The keeper's interface to a container runtime, and the code that the runtimes share."""
 
-from __future__ import annotations
-
 import abc
 import os
 import re

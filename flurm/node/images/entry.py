@@ -8,8 +8,6 @@ It connects to the keeper's socket and reads JSON lines:
     {"environment": ...}    the container is ready; the line carries the namespaces to join
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

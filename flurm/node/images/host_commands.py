@@ -5,8 +5,6 @@ the same user and in the same step, with the script's arguments, environment and
 the signals that it gets, and SIGURG tells it that the exit status is ready.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

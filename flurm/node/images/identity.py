@@ -4,8 +4,6 @@ Rootless Podman maps the user to root. Its way of keeping the user's ID would co
 namespace maps root back to the user instead. Either way, the host sees only the user.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -5,8 +5,6 @@ for the first task (see `entry`), pulls the image unless the cache has it, start
 namespaces to each task. Signals for the step spare the keeper and its descendants, except for the final SIGKILL.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Which of the host's directories a step's container has, and where its tasks start."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -6,8 +6,6 @@ container store, and reads the user's image store as an additional one. Once the
 namespaces, conmon and the pause process have nothing left to do and are killed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Conversion of REQUEST_LAUNCH_PROLOG into the plan for a job's extern step on this node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from flurm.node import scratch

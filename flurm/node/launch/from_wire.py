@@ -4,8 +4,6 @@ The allocated cores and memory come from the credential, and the job name from t
 alone determines the user that the job runs as.
 """
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Sequence
 

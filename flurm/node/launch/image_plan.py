@@ -1,7 +1,5 @@
 """The "image" section of a step's plan: the container options of the job and the step, and the node's runtime."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

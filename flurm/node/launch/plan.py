@@ -4,8 +4,6 @@ A plan is a plain dictionary stored in the spool as JSON, so the stepd and its t
 `plan_types` documents its keys.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

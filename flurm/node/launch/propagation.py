@@ -1,7 +1,5 @@
 """The site's rules for passing a submitter's resource limits and priority on to a step."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ The user, the job and step IDs and the allocated resources come from the credent
 that its sender may choose: the placement of the tasks and the details of their programs.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Mapping, Sequence

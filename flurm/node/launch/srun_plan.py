@@ -3,8 +3,6 @@
 srun sends most of the environment. This module adds the variables that slurmstepd was observed to add.
 """
 
-from __future__ import annotations
-
 import base64
 
 import msgspec

@@ -1,7 +1,5 @@
 """Records that describe this node's part of an srun step."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding

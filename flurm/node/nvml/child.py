@@ -4,8 +4,6 @@ The kernel kills the process at its timeout, even if its parent is gone. One tha
 so a query is refused while the same user has too many others of its kind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

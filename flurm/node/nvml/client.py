@@ -1,7 +1,5 @@
 """Starting an NVML query as a new program, for callers that have threads and therefore cannot fork."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

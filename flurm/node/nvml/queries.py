@@ -3,8 +3,6 @@
 Many GPUs and drivers lack some calls, as do WSL2 and the DGX Spark. The value of such a call is None.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import Any

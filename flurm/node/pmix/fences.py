@@ -9,8 +9,6 @@ It determines the hub's candidate ports and authenticates both ends of a connect
 If the cluster uses TLS, the hub also serves that on a port of its own, with a certificate derived from the secret.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import hmac

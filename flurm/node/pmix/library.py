@@ -3,8 +3,6 @@
 Names and numbers follow the PMIx standard.
 """
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import os

@@ -3,8 +3,6 @@
 A request is framed and authenticated like a fence. Each node listens under its own secret, derived from the step's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import socket

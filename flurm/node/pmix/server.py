@@ -7,8 +7,6 @@ The server is killed with the rest of the step. It sends JSON messages to the st
     {"fault": "..."}                   the step cannot start, or must be terminated on all nodes
 """
 
-from __future__ import annotations
-
 import contextlib
 import encodings.idna  # noqa: F401  # socket imports it lazily, when the user may be unable to read it.
 import json

@@ -4,8 +4,6 @@ As in Slurm, a hook that returns a failure indicates a fault of the node. A hook
 `PluginCrashError`, which affects only its own job.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

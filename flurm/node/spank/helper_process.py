@@ -9,8 +9,6 @@ hook. Plugin output goes to stderr, which is flurmd's log. It replies with JSON 
 In the slurmd context it then waits for EOF on its input and calls slurmd_exit. With "only_loads" it calls no hook.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

@@ -20,8 +20,6 @@ a host only if it needs either. The host exits with its step. The two exchange J
 Plugin messages for the user go through a pipe, which the stepd forwards.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import json

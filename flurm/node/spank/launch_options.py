@@ -4,8 +4,6 @@ It holds the site's plugin stack, the options sent by srun, and the spank_get_it
 lacks (see `callbacks`).
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 
 from flurm.node.launch.from_wire import allocated_cores

@@ -6,8 +6,6 @@ children of the stepd, and a step that has not started fails. Calls into the PAM
 host is killed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

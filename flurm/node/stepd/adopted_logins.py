@@ -5,8 +5,6 @@ cgroup, was found by the previous poll, or descends from such a process. Without
 two polls is recognised by its user and environment.
 """
 
-from __future__ import annotations
-
 import contextlib
 import operator
 import os

@@ -5,8 +5,6 @@ the step's directory. Every client receives all events, including earlier ones, 
 use one JSON object per line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ job's X11 display and private directories. Logins are suspended, memory-limited 
 outlives them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Freezing, thawing and killing all processes of a fenced step."""
 
-from __future__ import annotations
-
 import os
 import signal
 from typing import TYPE_CHECKING

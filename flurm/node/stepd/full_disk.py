@@ -1,7 +1,5 @@
 """Finds out whether a failed job has filled a disk. Its error message may not have reached its output, then."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import TYPE_CHECKING, Any

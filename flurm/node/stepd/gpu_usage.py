@@ -4,8 +4,6 @@ NVML reports both per process, so jobs that share a GPU are told apart. A task's
 and GPUs. Only the stepd of a job with GPUs imports this module, and only its probes load the library.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

@@ -4,8 +4,6 @@ They run task epilogs and UnkillableStepProgram, write messages to the job's out
 stepd itself never touches the user's files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """A step's I/O connection to its srun or to an sattach (see `protocol.stdio`)."""
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

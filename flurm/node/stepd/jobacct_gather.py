@@ -4,8 +4,6 @@ The kernel totals CPU time, page faults and I/O for a process and its reaped chi
 peak among them, so these values are complete. The combined memory of several processes is sampled periodically.
 """
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A process running as the user sits between the task and its files and prefixes e
 child of the task, blocks every signal it can, and exits after the task.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -4,8 +4,6 @@ The step is already spooled, and the next flurmd starts it, but srun gives up if
 zygote therefore also holds the connection, with a prepared success reply.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

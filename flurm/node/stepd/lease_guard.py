@@ -9,8 +9,6 @@ no command or timer, so nothing that it does can thaw or start a process. If the
 stepd freezes the step itself: a hung spool disk blocks both the renewals and the guard's reads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -9,8 +9,6 @@ behind, the stepd reports that it is idle and waits up to `IDLE_TIMEOUT_S` for a
 A stepd serves only one user, because its memory may still hold data of earlier steps and tasks are forked from it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import gc

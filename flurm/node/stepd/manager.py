@@ -13,8 +13,6 @@ flurmd and the zygote, and a restarted flurmd reconnects (see `control_socket`).
 A stepd has only one thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -8,8 +8,6 @@ The directory is never created, since the next job would then run in it. Output 
 in the home directory instead.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, NamedTuple
 

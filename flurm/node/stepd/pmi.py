@@ -10,8 +10,6 @@ length | u16 0 | u32 node | name | u32 1 | u32 fence | key, value ...`. srun ret
 flurmd, as `u16 1 | u32 fence | key, value ...`. This matches the observed behaviour of mpi/pmi2 in slurmd 22.05.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

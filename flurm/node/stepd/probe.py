@@ -1,7 +1,5 @@
 """Measurements that may block, such as those of a file server or a GPU driver."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -8,8 +8,6 @@ It adds these messages to the control connection:
                   {"do": "time limit", "run": 0, "left_s": 60}    the limit has changed
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

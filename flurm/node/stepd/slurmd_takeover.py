@@ -5,8 +5,6 @@ lost. slurmd is then asked to terminate the job and contacts every step in the s
 slurmd waiting until the step is gone, so that the job's next run cannot overlap with it.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 

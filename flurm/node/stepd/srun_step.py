@@ -10,8 +10,6 @@ numbered from 0 and go through flurmd, which holds the cluster's key:
 delivers PMI data from srun, and {"do": "attach", "host": ..., "port": ..., "opening": ...} connects an sattach.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import os

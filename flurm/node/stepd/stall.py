@@ -4,8 +4,6 @@ A probe periodically describes the watched files, and any change in that descrip
 only compared with each other, so the file server's clock does not matter. All other times are on the `RunClock`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -5,8 +5,6 @@ their access levels; any other request closes the connection. The stepd never bl
 per iteration, and the next only after sending the reply.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import os

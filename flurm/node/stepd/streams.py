@@ -5,8 +5,6 @@ task blocks if srun does not read, and srun blocks if a task does not. If srun i
 Each sattach gets the same output on its own connection but never slows the tasks.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import sys

@@ -17,8 +17,6 @@ If the native `starter` is built, it performs these steps for plain batch script
 other children are in `helper_processes`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -4,8 +4,6 @@ An open can block, for example on a named pipe, a serial line or a file server. 
 job: it is running and can be cancelled, and its script starts when the file opens.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The stepd's view of a task: its process, setup messages and exit status."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -4,8 +4,6 @@ A TaskProlog prints directives for the task (slurm.conf(5)): `export NAME=value`
 line in the job's output. A directive must start its line. Other lines and stderr are ignored.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Mapping
 from typing import NamedTuple

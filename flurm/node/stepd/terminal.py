@@ -1,7 +1,5 @@
 """Pseudo-terminals for srun tasks, used for unbuffered output and for --pty."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -1,7 +1,5 @@
 """Termination, suspension and memory enforcement for a step's processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -5,8 +5,6 @@ controller about the job's GPUs, whose samples it has (`flurm.client.tunnels.idl
 is never idle.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

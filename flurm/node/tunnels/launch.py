@@ -1,7 +1,5 @@
 """The launch of a step whose task is the tunnel server: the batch step of `flurm dev`, or an added step of any job."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ cannot read the shadow file. PAM is no way out, since its modules would move the
 that sshd sees a stand-in for the shadow file, in a mount namespace of its own, until the session starts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -4,8 +4,6 @@ It is a child subreaper, so it knows what its sessions have left running, such a
 it has had no child for `LINGER_S`. As the batch step of `flurm dev` it stays until the job is idle.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The services that a tunnel can reach. Each keeps its files in the step's scratch directory, which has mode 0700."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 `exec_in_job` is the only place that does so. sshd reaches it through its ForceCommand, which is `main`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

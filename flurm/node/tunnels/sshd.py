@@ -1,7 +1,5 @@
 """The locations of OpenSSH's server programs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -3,8 +3,6 @@
 sshd ends a session if it cannot give its terminal to the group tty. Most hosts mount devpts so that this is already so.
 """
 
-from __future__ import annotations
-
 import ctypes
 import grp
 import os

@@ -5,8 +5,6 @@ zygote therefore takes over the gateway's connection after flurmd's reply, with 
 proves itself with the token that it sent to flurmd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import os

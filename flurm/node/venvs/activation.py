@@ -1,7 +1,5 @@
 """The step of a task's setup that puts the job's Python environment first on PATH."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -7,8 +7,6 @@ wait, and an interrupted build starts again. If the shared layer exists, the pro
 Array tasks first try `build_without_uv`, which saves the start of the program.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

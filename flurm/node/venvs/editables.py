@@ -5,8 +5,6 @@ name the job's directory. Those are kept in the shared layer. A build that compi
 directory runs for every job.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ A layer's key is a digest of everything that uv reads for it. It leaves out the 
 tools, so that editing those needs no new layer. Packages that lie in the snapshot never stay in a shared layer.
 """
 
-from __future__ import annotations
-
 import abc
 import hashlib
 import json

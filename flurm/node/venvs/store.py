@@ -9,8 +9,6 @@
 A job's layer lasts as long as its directory, and a shared layer as long as any job's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

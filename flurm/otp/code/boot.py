@@ -8,8 +8,6 @@ object with the checksum of each module that the parent runs, and the child exit
 Later releases must keep the format of these variables and of the argument, which is `module:function`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Starting a child Python process with the code that this process runs, even after a hot upgrade."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

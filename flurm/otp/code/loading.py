@@ -5,8 +5,6 @@
 `AppliedChanges.undo` restores every object.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import importlib.util

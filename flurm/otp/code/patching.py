@@ -4,8 +4,6 @@ A patched function keeps its identity, so references in tables, imports and clos
 instances of a patched class get the new methods. Each patch returns a function that reverts it.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from types import CellType, FunctionType
@@ -16,7 +14,7 @@ from flurm.otp.code.errors import NotReplaceableError
 __all__ = ["Undo", "patch_class", "patch_function"]
 
 Undo = Callable[[], None]
-_FUNCTION_ATTRS = ("__code__", "__defaults__", "__kwdefaults__", "__doc__", "__annotations__", "__dict__")
+_FUNCTION_ATTRS = ("__code__", "__defaults__", "__kwdefaults__", "__doc__", "__annotate__", "__dict__")
 _UNPATCHED_CLASS_ATTRS = frozenset({"__dict__", "__weakref__", "__module__", "__qualname__", "__slots__", "_abc_impl"})
 
 

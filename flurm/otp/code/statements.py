@@ -4,8 +4,6 @@ Statements are identified by the names that they bind. Comments and formatting d
 always executed. Other statements that bind no name are executed only if they are new.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Values are copied, with two exceptions. A socket arrives as a duplicate of its d
 close. An object of the parent's runtime, such as a pid or a call's sender, arrives in the child as a reference.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import socket

@@ -1,7 +1,5 @@
 """The program that runs in an isolated actor's OS process. It holds the state and runs the callbacks."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

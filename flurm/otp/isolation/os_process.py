@@ -1,7 +1,5 @@
 """The parent's handle on the OS process of an isolated actor."""
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import signal

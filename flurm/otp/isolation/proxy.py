@@ -5,8 +5,6 @@ actor's state to a new one. If the actor has a `code_change`, that happens while
 stays until it resumes, so that a failed upgrade changes nothing. Otherwise it happens afterwards, beside the others.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from typing import Any

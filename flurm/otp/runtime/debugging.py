@@ -5,8 +5,6 @@ suspended. A `DebugState` exists only while a debug option is enabled, so other 
 message.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ that a threaded process may: if it blocks or runs for long, it keeps the current
 another. That is as expensive as using threads, so processes that mostly wait or compute should not be dispatched.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -4,8 +4,6 @@ The fork has all of the parent's memory but only the calling thread, so nothing 
 files and sockets, so it can neither write to them nor keep them open.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

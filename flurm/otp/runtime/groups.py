@@ -4,8 +4,6 @@ A process may join a group several times. It remains a member until it has left 
 monitors are notified of every change. Changes take the system lock, which message delivery does not need.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.otp.errors import NoProcess

@@ -5,8 +5,6 @@ A link is mutual and propagates the exit, unless the other process traps exits. 
 system lock, which message delivery does not need.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.otp.messages import Down, MonitorRef, Pid

@@ -13,8 +13,6 @@ calls `finish` from outside. A thread cannot be stopped, so it is only marked `e
 `ProcessExit`, its handler's result is dropped, and its loop ends.
 """
 
-from __future__ import annotations
-
 import queue
 import sys
 import threading

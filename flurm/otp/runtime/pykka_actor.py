@@ -10,12 +10,11 @@ becomes a pending call, which the process's exit completes even if the process i
 This is the only module that uses pykka's underscored names.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import traceback
 import weakref
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -225,7 +224,7 @@ def _run_hook(actor: pykka.Actor, name: str, *args: Any) -> None:
     hook = getattr(actor, name)
     if isinstance(actor, Behaviour) and getattr(hook, "__func__", None) is not getattr(pykka.Actor, name):
         try:
-            inspect.signature(hook).bind(*args)
+            inspect.signature(hook, annotation_format=Format.FORWARDREF).bind(*args)
         except TypeError:
             return
     hook(*args)

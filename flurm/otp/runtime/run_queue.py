@@ -9,8 +9,6 @@ a spare. Two threads may briefly take work from the queue, so callers must ensur
 twice.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

@@ -5,8 +5,6 @@ because `list.append` is atomic and the first entry wins. A reply, the callee's 
 caller can therefore race safely without a mutex per message.
 """
 
-from __future__ import annotations
-
 import _thread
 from typing import Any, Final
 

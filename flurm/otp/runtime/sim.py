@@ -11,8 +11,6 @@ Several systems can share one `Scheduler` to simulate several hosts, each with i
 `Simulation.lose_power` ends all tasks of one host at any step, without notifying them.
 """
 
-from __future__ import annotations
-
 import heapq
 import queue
 import random

@@ -4,8 +4,6 @@ While new code is loaded but may still be rolled back, a spawn (such as a superv
 blocks. It then starts whichever version remains.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

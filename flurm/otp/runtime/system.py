@@ -5,8 +5,6 @@ lock guards spawns, exits and links, and sending a message takes no lock. thread
 runs and waits, which process is current, and the clock.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The threaded runtime: one thread and one `SimpleQueue` per process, in real time."""
 
-from __future__ import annotations
-
 import queue
 import sys
 import threading

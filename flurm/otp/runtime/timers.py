@@ -3,8 +3,6 @@
 Cancelled timers stay in the heap until they expire or make up more than half of it.
 """
 
-from __future__ import annotations
-
 import heapq
 import threading
 import time

@@ -3,8 +3,6 @@
 The import rules of `flurm.portable` apply here too.
 """
 
-from __future__ import annotations
-
 from flurm.portable import IS_LINUX
 from flurm.portable.processes.records import ProcessInfo, ProcessUsage
 

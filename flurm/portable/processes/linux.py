@@ -1,7 +1,5 @@
 """The process table from /proc. Signals use a pidfd where available, which is safe against PID reuse."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

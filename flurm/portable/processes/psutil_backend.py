@@ -3,8 +3,6 @@
 Each function behaves like its counterpart in `linux` unless its docstring says otherwise.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

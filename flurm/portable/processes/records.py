@@ -1,7 +1,5 @@
 """Records that describe a process."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -6,8 +6,6 @@ a table of its operations.
 The import rules of `flurm.rest` apply here too.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The read-only /slurmdb operations, which query job history and the registry."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import attrgetter
 from typing import Any, NamedTuple

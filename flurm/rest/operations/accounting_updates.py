@@ -3,8 +3,6 @@
 A POST creates missing records and updates existing ones in a single transaction.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 from typing import Any

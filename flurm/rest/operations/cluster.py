@@ -1,7 +1,5 @@
 """The /slurm operations for controller status, nodes, partitions, reservations, licenses and shares."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

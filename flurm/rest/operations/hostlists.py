@@ -1,7 +1,5 @@
 """The /util operations, which compress and expand host lists."""
 
-from __future__ import annotations
-
 from flurm.rest.calls import ApiCall, Operation, Result, with_defaults
 from flurm.rest.codecs import TEXT, TEXTS
 from flurm.rest.record_codec import RecordCodec, Row

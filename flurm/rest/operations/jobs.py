@@ -1,7 +1,5 @@
 """The /slurm operations that list, submit, update, signal and requeue jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any

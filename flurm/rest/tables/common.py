@@ -1,7 +1,5 @@
 """Codecs shared by several tables: exit codes, job and step IDs, TRES counts and QOS."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from types import SimpleNamespace

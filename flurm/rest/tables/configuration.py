@@ -1,7 +1,5 @@
 """JSON tables for the controller's and accounting daemon's settings, by slurm.conf and slurmdbd.conf key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from enum import Enum

@@ -1,7 +1,5 @@
 """The JSON names of Slurm's states and flags in each API version."""
 
-from __future__ import annotations
-
 from flurm.rest.record_codec import Flag, FlagSet, enum_flags
 from protocol import constants as c
 from protocol import dbd_constants as dbd

@@ -3,8 +3,6 @@
 Some parameters have different names in different API versions. Every version accepts all names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

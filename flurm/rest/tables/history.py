@@ -1,7 +1,5 @@
 """JSON tables for job and step accounting records, updates to them, and cloud instances."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from operator import attrgetter

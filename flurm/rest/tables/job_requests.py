@@ -1,7 +1,5 @@
 """JSON tables for requests that submit, update or signal jobs."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """JSON tables for the cores, memory and GRES allocated to a job on each node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core.jobs.targets import format_tasks

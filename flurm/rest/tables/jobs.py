@@ -1,7 +1,5 @@
 """The JSON table for jobs as reported by the controller."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

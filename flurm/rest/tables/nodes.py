@@ -1,7 +1,5 @@
 """JSON tables for nodes, node updates and partitions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The JSON table for creating or updating a partition. It has a response's keys and sets those given."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """JSON tables for accounts, users, associations, QOS, clusters and wckeys, in responses and requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """JSON tables for reservations, reservation updates and licenses."""
 
-from __future__ import annotations
-
 from flurm.rest.codecs import BOOL, CSV, EMPTY_OBJECT, HOSTS, LIMIT32, TEXT, TIMESTAMP, U32, UNIX_TIME
 from flurm.rest.record_codec import ListOf, RecordCodec, Row, whole_record
 from flurm.rest.tables import enums

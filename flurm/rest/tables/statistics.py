@@ -1,7 +1,5 @@
 """JSON tables for scheduler statistics (sdiag), fair-share data (sshare) and accounting statistics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 from operator import attrgetter, itemgetter

@@ -4,8 +4,6 @@ The REST API does not serve this version. Values come from the rows of the later
 keys and the differences. Numbers are written bare, not as {set, infinite, number} objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

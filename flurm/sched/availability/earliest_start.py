@@ -8,8 +8,6 @@ unusable times, the search falls back to probing. Without backfill reservations 
 a lower bound. A bounded number of times from that bound on are then tried.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from heapq import heappop, heappush

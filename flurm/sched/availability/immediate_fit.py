@@ -5,8 +5,6 @@ profile is read only if the node has enough resources now and is partly reserved
 shrink within a cycle, so a shortage found there is remembered, and rules the node out for later jobs.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Job ends raise the function and backfill reservations lower it for an interval. 
 for its whole run, so it can use the intersection of the steps that its run covers.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
 from functools import lru_cache

@@ -9,8 +9,6 @@ them, sorted by start. A search reads these in order and never visits the nodes 
 profiles are not even built, because a full node cannot become free before its first job ends.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator

@@ -3,8 +3,6 @@
 The cache saves work but never affects a decision. It is updated from the jobs and nodes that have changed.
 """
 
-from __future__ import annotations
-
 from operator import attrgetter, is_
 from typing import NamedTuple
 

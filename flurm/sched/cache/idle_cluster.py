@@ -4,8 +4,6 @@ Every blocked job is tested in this way, to tell whether waiting can help it. Th
 configuration and availability, so they are kept between cycles.
 """
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from flurm.core.records.jobs import Allocation

@@ -1,7 +1,5 @@
 """The pending reason of each queued job, and the updates that write these reasons to the job records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from flurm.core.commands import PendingUpdate

@@ -3,8 +3,6 @@
 An entry refers to its group by key, so that no reference cycle keeps a discarded queue alive.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Hashable
 from itertools import filterfalse

@@ -4,8 +4,6 @@ In the standard order, an entry's key depends only on its job, so an update cost
 jobs. In an order that a plugin has chosen, the keys are positions, and every update reads the whole order.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence

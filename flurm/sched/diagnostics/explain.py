@@ -1,7 +1,5 @@
 """Detailed explanation of why a job is pending (`flurm scheduler debug-job ID`)."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core.federation.command_wrappers import can_start_locally

@@ -3,8 +3,6 @@
 They are meant for the job's owner and never name another user's job.
 """
 
-from __future__ import annotations
-
 import heapq
 import time
 from collections.abc import Mapping

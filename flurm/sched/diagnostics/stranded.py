@@ -1,7 +1,5 @@
 """The queued jobs and the users that a change of the configuration or of a quota would leave unable to run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cache
 

@@ -4,8 +4,6 @@ Nodes execute requests and power up instantly, programs succeed instantly, and f
 this cluster. Jobs that already exist run until their time limits.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple

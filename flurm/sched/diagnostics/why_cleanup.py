@@ -3,8 +3,6 @@
 The controller knows only that a node has not reported the end of its cleanup, not which part of it is still running.
 """
 
-from __future__ import annotations
-
 from flurm.core.fencing.lost_runs import unconfirmed_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag

@@ -1,7 +1,5 @@
 """The part of `flurm why` that names the quota that holds a job."""
 
-from __future__ import annotations
-
 from flurm.core.policy import quotas
 from flurm.core.policy.assoc_qos_limits import tres_name_of
 from flurm.core.policy.limit_usage import LimitViolation

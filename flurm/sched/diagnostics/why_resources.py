@@ -1,7 +1,5 @@
 """Explanations for reason Resources: what a partition's first job needs, and why idle resources fall short."""
 
-from __future__ import annotations
-
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.policy import tres
 from flurm.core.policy.mcs import label_for_nodes, node_label

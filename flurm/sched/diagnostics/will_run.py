@@ -4,8 +4,6 @@ As in slurmctld, the request is treated as first in the queue. It uses the nodes
 running jobs and backfill reservations or preempts jobs. Partition states and time limits are ignored.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial

@@ -6,8 +6,6 @@ until a later sweep reaches them. A sweep also passes over the reservations that
 searched for.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container
 from functools import cached_property

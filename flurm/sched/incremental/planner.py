@@ -10,8 +10,6 @@ Every start is decided on the latest state, and respects the reservations of all
 not assume that its plans are applied. Nothing here is replicated: a new leader begins with a sweep.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ change, the partitions that contain them are scanned, to a bounded depth, for gr
 set of partitions has its own time budget, so a flood of work in one does not delay jobs on other nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import reduce
 from operator import or_

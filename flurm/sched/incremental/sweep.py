@@ -4,8 +4,6 @@ A sweep runs in slices, each on the latest cluster state, and no event restarts 
 quick passes have missed, and keeps pending reasons and expected starts current.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from flurm.core.records.scheduling import BackfillSettings

@@ -5,8 +5,6 @@ fixed rate. While it is used up, the owner's jobs are deferred: they keep their 
 jobs no longer wait for their evaluation.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.sched.cache.queue_entries import JobGroup

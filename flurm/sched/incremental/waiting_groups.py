@@ -4,8 +4,6 @@ A group waits for nodes, or for a *counted resource*: usage under an association
 throttled array. Any other obstacle is left to the sweep.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Hashable, Iterable, Iterator
 from functools import lru_cache

@@ -4,8 +4,6 @@ If the work of some partitions has to stop, no lower-ranked job on their nodes i
 could take resources that a job ahead of it should get. The exception is a user without credit (`user_time`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from heapq import heappop, heappush

@@ -1,7 +1,5 @@
 """A priority queue of job groups that await evaluation."""
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush
 from typing import Any
 

@@ -4,8 +4,6 @@ The leader runs it every PriorityCalcPeriod, and immediately after a change of p
 records that priorities depend on. Jobs are updated in batches so that other commands are not delayed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from heapq import nsmallest

@@ -5,8 +5,6 @@
 - DEPTH_OBLIVIOUS: the same formula, using the parent's ratio times the association's ratio among its siblings.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator

@@ -13,8 +13,6 @@ partition tier and then by factor. The sort is stable, so it keeps the order of 
 there is no usage.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from flurm.core.records.cluster import Cluster

@@ -1,7 +1,5 @@
 """Simulated users who submit, hold, release, cancel and list jobs, and record each timed response."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

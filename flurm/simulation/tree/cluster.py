@@ -1,7 +1,5 @@
 """Assembly of the basic simulated cluster, and the phases of a run: faults, recovery and final checks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial

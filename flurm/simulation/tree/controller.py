@@ -4,8 +4,6 @@ The actors (except the HTTP server) and the storage code are real. The disk, clo
 Checkpoints are omitted because their duration depends on real time.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from pathlib import Path

@@ -7,8 +7,6 @@ A sync takes virtual time. The plan can make it fail, which leaves the unsynced 
 real log writer runs as a simulation task instead of a thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterable

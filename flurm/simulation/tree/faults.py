@@ -1,7 +1,5 @@
 """Functions that inject each kind of fault into a simulated cluster and schedule its end."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -4,8 +4,6 @@ The controllers run their real lease code, and the nodes decide with the real `L
 to the permitted drift. An administrator adds to the plan's faults by setting nodes DOWN, which ends their runs at once.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ They are checked whenever a controller publishes a value, a job starts or a clie
 recorded in a list, because an actor could swallow an exception. The driver ends the run as soon as it sees one.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core import snapshot

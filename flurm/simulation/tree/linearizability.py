@@ -10,8 +10,6 @@ state between requests: a pending job starts, and a running job finishes or is r
 running). The search therefore tracks a set of possible states.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.simulation.tree.clients import Operation

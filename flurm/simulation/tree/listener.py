@@ -3,8 +3,6 @@
 A connection ends when its handler replies or exits, or when the host loses power.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

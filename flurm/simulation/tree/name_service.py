@@ -4,8 +4,6 @@ The real host's users would make a seed's run differ between machines, and its r
 simulated addresses. Simulated lookups take no time, so they need neither a cache nor threads.
 """
 
-from __future__ import annotations
-
 import grp
 import pwd
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Every message has a random delay, so messages can be reordered. A plan can also 
 link between two hosts in one or both directions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ ignored. Jobs keep running when the daemon crashes. A power loss kills them, and
 `SpooledJob` holds the state that a real node keeps on disk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ A plan lists faults with their start time, target and duration. It is plain data
 saved and repeated. `shrink.shrink` removes the faults that a failure does not depend on.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ During the fault phase, ResumeProgram sometimes hangs, or reports success after 
 As at many sites, ResumeFailProgram recovers failed nodes by requesting a power-down.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

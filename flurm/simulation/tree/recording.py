@@ -6,8 +6,6 @@ replayed state must equal that controller's state. Each record also lists the jo
 moment.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from typing import Any

@@ -1,7 +1,5 @@
 """Simulated controller scripts, such as PrologSlurmctld, which take a random time and can fail."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.controller.scripts.runner import EventCallback, ProgramResult

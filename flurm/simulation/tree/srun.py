@@ -3,8 +3,6 @@
 Like a real srun, a client that gets no response does not know whether its step exists. Such a step ends with its job.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

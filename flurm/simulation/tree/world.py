@@ -5,8 +5,6 @@
 which `flurm simulate` sets.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import tempfile

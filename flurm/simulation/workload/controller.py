@@ -1,7 +1,5 @@
 """A controller in virtual time: the real state machine, queue and incremental planner, with instant nodes."""
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 

@@ -3,8 +3,6 @@
 The controller therefore applies PrivateData as it does for those commands, and takes no part in the replay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from flurm.accounting.registry.fetch import fetch_registry_rows

@@ -1,7 +1,5 @@
 """Scheduling quality metrics: wait time, slowdown, utilisation and fairness."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from statistics import fmean

@@ -1,7 +1,5 @@
 """Replay of a workload trace on an idle cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 

@@ -4,8 +4,6 @@ Accounting records what a job got, and not which parts of that were defaults. A 
 other defaults, so a value that equals the recording cluster's default counts as not requested.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The cluster on which a workload is replayed: its configuration, nodes, users and limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

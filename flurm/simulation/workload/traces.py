@@ -1,7 +1,5 @@
 """Parser for job traces in the Standard Workload Format (SWF) or sacct output, optionally gzipped."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import re

@@ -10,8 +10,6 @@ SLURM_OPEN_MODE. The controller sets SLURM_ARRAY_TASK_COUNT, _MIN, _MAX and _STE
 and SLURM_JOB_LICENSES. This module sets the rest.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence

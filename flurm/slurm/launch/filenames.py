@@ -9,8 +9,6 @@ are not. `%%` is a percent sign, and an unknown letter is left unchanged.
     %r restart count (not expanded by 24.11)
 """
 
-from __future__ import annotations
-
 import re
 
 from flurm.slurm.launch.spec import BATCH_STEP, NO_VAL, LaunchSpec

@@ -1,7 +1,5 @@
 """The parts of REQUEST_LAUNCH_TASKS that derive from a step's layout, for srun and the controller."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import protocol.messages.interactive as wire

@@ -8,8 +8,6 @@ A task uses the first line that lists it, and * matches all tasks. A backslash c
 inside single quotes or after a backslash. The task parses the text itself, because it comes from the user.
 """
 
-from __future__ import annotations
-
 import re
 
 _TOKEN = re.compile(r"""(?:[^\s"'\\]|\\.|"[^"]*"|'[^']*')+""", re.DOTALL)

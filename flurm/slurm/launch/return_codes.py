@@ -1,7 +1,5 @@
 """Interpretation of a node daemon's response to a launch or termination request."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from flurm.core.records.storage import SPOOL_FULL_REASON

@@ -1,7 +1,5 @@
 """The types of the run options and of the SPANK data that a step is launched with."""
 
-from __future__ import annotations
-
 from typing import NotRequired, TypedDict
 
 from flurm.config.plugstack import PluginLine

@@ -5,8 +5,6 @@ and controllers build one to expand file name patterns. A `StepKey` identifies a
 key twice.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from typing import NamedTuple

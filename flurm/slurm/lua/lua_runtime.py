@@ -3,8 +3,6 @@
 Imports only the standard library and lupa, because the burst buffer call process has nothing else.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -3,8 +3,6 @@
 Imports nothing from FLURM, because the burst buffer call process cannot.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import count

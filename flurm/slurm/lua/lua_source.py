@@ -1,7 +1,5 @@
 """Inspection of a Lua script's text."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

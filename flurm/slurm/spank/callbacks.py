@@ -1,7 +1,5 @@
 """The implementation of the `spank_*` functions that plugins call, with Slurm's error codes."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import traceback

@@ -1,7 +1,5 @@
 """Loading of the SPANK interface library (`interface.c`) and of plugins."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import enum

@@ -1,7 +1,5 @@
 """The SPANK plugins of one process, in plugstack.conf order, with their hooks, options and state."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

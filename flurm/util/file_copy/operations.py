@@ -3,8 +3,6 @@
 The paths in a request are relative to a root directory. A reply with the key "error" reports a failure.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """The entries of a page. The page's data is the concatenation of its files' pieces."""
 
-from __future__ import annotations
-
 import fnmatch
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The source of a copy. Its entries are visited in sorted order, so a page can start after any of them."""
 
-from __future__ import annotations
-
 import binascii
 import os
 import stat

@@ -4,8 +4,6 @@ No symbolic link below the destination directory is followed, so a page cannot w
 name until its last piece has arrived.
 """
 
-from __future__ import annotations
-
 import binascii
 import contextlib
 import errno

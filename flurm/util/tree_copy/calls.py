@@ -1,7 +1,5 @@
 """Requests to the holder of a copy. They have the format of `flurm.util.file_copy.operations`."""
 
-from __future__ import annotations
-
 import errno
 from collections import deque
 from collections.abc import Callable

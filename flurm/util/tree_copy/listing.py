@@ -1,7 +1,5 @@
 """The entries of a tree in sorted order, from the disk or from the pages of a generation."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -12,8 +12,6 @@ does, for up to `MAX_SAVE_S`.
 `PauseFinder` is pure. `look` reads the disk for it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Container, Iterable
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ skips the files that are complete.
 # Making a Path costs more than most of the calls here.
 # ruff: noqa: PTH101, PTH102, PTH108, PTH211
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Continues an interrupted restore of a generation that never changes, even in the middle of a large file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 

@@ -6,8 +6,6 @@ pages follow them, because a page names its blobs by their content. If a file ch
 no generation, and the next attempt finds the blobs of this one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

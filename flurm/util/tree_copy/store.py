@@ -16,8 +16,6 @@
 | remove | | Deletes the copy |
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

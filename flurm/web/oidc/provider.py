@@ -3,8 +3,6 @@
 The provider's signing keys are fetched for each login, so a new key works and a withdrawn key fails at once.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import ssl

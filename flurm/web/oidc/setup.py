@@ -1,7 +1,5 @@
 """The prerequisites of OpenID Connect login: the optional packages and the client secret."""
 
-from __future__ import annotations
-
 import re
 import stat
 from importlib.util import find_spec

@@ -1,7 +1,5 @@
 """Maps the verified claims of an identity provider to a local user."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import PurePosixPath

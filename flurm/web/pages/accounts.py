@@ -1,7 +1,5 @@
 """The accounts page, which shows the account tree or, with `?account=NAME`, one account and its users."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The cancel, hold, release and requeue actions, sent as the user with the RPCs of scancel and scontrol."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Callable, Iterator

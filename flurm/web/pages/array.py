@@ -1,7 +1,5 @@
 """The page of an array or a sweep. Only its owner and root see the parameters and metrics, or retry its tasks."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any, NamedTuple
 

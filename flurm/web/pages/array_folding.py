@@ -1,7 +1,5 @@
 """Folding of a job array's tasks into one row per state in job lists."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Hashable

@@ -1,7 +1,5 @@
 """The tasks of an array for its page: those that the controller has, and the purged ones from accounting."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Each chart fills a 100 by 100 box, scaled to the available amount or to the peak use if that is higher.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Only the leader tracks replication progress, so the page asks each controller for its applied index instead.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import anyio.to_thread

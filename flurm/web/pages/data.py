@@ -1,7 +1,5 @@
 """The data page, which shows the listing of `flurm data list`. An administrator sees that of all users."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.bridge.data_sets import list_data, refuse_if_unsupported

@@ -1,7 +1,5 @@
 """Jinja filters that format values. Each name in `__all__` is a filter. Times are in the controller's zone."""
 
-from __future__ import annotations
-
 import time
 
 from flurm.client.formatting import format_duration

@@ -5,8 +5,6 @@ as long as it took. With a long queue, even one simulated scheduling cycle would
 then shows only the running jobs and the real scheduler's backfill reservations.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Iterator

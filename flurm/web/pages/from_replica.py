@@ -5,8 +5,6 @@ replica runs the same view and template for that user. The functions here block,
 `PageRequest.compute`.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, NamedTuple, cast

@@ -1,7 +1,5 @@
 """The GPU page, which shows the listing of `flurm gpus`. A follower asks the leader, which alone has the samples."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Request handlers for the web UI's pages, event streams, files and forms. Errors are rendered as pages."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from urllib.parse import parse_qsl
 

@@ -1,7 +1,5 @@
 """The history page, which lists the user's recently finished jobs from accounting."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.client.history.recent import select_last

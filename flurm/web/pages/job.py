@@ -1,7 +1,5 @@
 """The job page. Only users who may fetch the batch script see the script, paths, output and usage."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import AsyncIterator

@@ -3,8 +3,6 @@
 Nodes are asked as the job's owner, with the requests of `flurm show` and `flurm cp`.
 """
 
-from __future__ import annotations
-
 import errno
 import posixpath
 from collections.abc import AsyncIterator, Iterator

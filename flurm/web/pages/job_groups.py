@@ -5,8 +5,6 @@ most filters and all counts then examine the groups instead of every job. Each g
 page of the queue is a short merge.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect_left, insort
 from collections import defaultdict

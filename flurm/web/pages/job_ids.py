@@ -1,7 +1,5 @@
 """Parsing of the job IDs in URLs, at a cost that is bounded by the cluster's array size."""
 
-from __future__ import annotations
-
 from flurm.core.jobs.arrays import task_id_limit
 from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.records.cluster import Cluster

@@ -1,7 +1,5 @@
 """The front page, which shows the cluster's utilization and job queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.web.pages import queue, safety

@@ -5,8 +5,6 @@ disconnected. The pause grows with the rendering cost and the number of streams,
 most `MAX_CPU_SHARE` of a CPU.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The login page and logout. Users log in with a token or as the local owner of the connection."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The node page, which shows one node's hardware, reported load, jobs and recent failures."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.bridge.authorization import is_hidden_from_caller, nodes_hidden_from_caller

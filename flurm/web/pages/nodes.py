@@ -1,7 +1,5 @@
 """The node map, which shows each node as a card, or as a small square in a large cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

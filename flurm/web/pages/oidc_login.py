@@ -5,8 +5,6 @@ any controller finish it, and costs the controllers no memory. The result is an 
 code for `flurm login URL`. Only a fresh sign-on gives a code, because its credential outlasts any session.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The partitions page, which shows each partition's utilization, job counts and limits."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

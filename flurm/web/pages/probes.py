@@ -4,8 +4,6 @@ Results are fetched in the background and shared by all viewers. Pages use the l
 the queries sent to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import time

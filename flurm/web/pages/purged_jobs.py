@@ -3,8 +3,6 @@
 The queries are sacct's, made as the logged-in user. The results are converted to ordinary job records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple

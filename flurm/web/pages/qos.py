@@ -1,7 +1,5 @@
 """The QOS page, which lists each QOS with its limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.client.accounting.connection import AccountingClient

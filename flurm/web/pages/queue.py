@@ -4,8 +4,6 @@ Most filters and all counts examine one job per group (see `job_groups`). A sort
 sorted in small chunks, which are merged only as far as the requested page.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping

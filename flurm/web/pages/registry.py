@@ -1,7 +1,5 @@
 """Queries for accounts, associations and QOS. They are sacctmgr's, made as the logged-in user."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any

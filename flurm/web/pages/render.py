@@ -1,7 +1,5 @@
 """Template rendering and static files. All values are HTML-escaped and have control characters replaced."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 from functools import lru_cache

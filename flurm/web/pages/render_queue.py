@@ -6,8 +6,6 @@ logged-in user by only one page. A caller may use the whole long-term share, but
 the rest to the others.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

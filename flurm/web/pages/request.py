@@ -1,7 +1,5 @@
 """The per-request state of the web UI, and the exception that produces an error page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode

@@ -1,7 +1,5 @@
 """The reservations page, ordered by start time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core.select.node_names import compress

@@ -1,7 +1,5 @@
 """Display values that the web UI derives from a job record."""
 
-from __future__ import annotations
-
 from functools import cached_property
 
 from flurm.bridge.context import Context

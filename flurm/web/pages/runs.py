@@ -1,7 +1,5 @@
 """The run history on the job page, which is the query of `flurm why` made as the logged-in user."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import anyio.from_thread

@@ -1,7 +1,5 @@
 """The front page's notes on the safety of work: the "failover" and "copies" lines of `flurm status`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from itertools import islice

@@ -6,8 +6,6 @@ with a key that all controllers have. A cookie issued over the loopback is valid
 local user.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import os

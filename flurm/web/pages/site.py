@@ -1,7 +1,5 @@
 """State shared by all web UI requests of one HTTP server."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import anyio

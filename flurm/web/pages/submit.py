@@ -4,8 +4,6 @@ That code runs in the controller here, so it must not read files or leak the con
 job starts in its owner's home directory, with the owner's login environment on the node.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The schedule page, which shows running jobs, planned jobs and reservations on a timeline."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from itertools import islice, takewhile

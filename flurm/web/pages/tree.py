@@ -1,7 +1,5 @@
 """The processes page, which shows this controller's supervision tree and health."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The usage page, which shows the hours of `flurm usage`, each account's current jobs, and its fair-share usage."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ sstat's RPC, at increasing intervals, until the job ends. That RPC has only a me
 fetched again instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """The client of the commands for a logged-in user, so that a page can run the same code as a command."""
 
-from __future__ import annotations
-
 from flurm.client.connection import VERSION, ControllerClient
 from flurm.client.errors import RpcError
 from flurm.web.auth import HttpUser, PersistentRpcError

@@ -1,7 +1,5 @@
 """The users page, which shows operators the listing of `flurm users list`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.console.refused import CallRefusedError

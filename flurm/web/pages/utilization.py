@@ -1,7 +1,5 @@
 """The page with the cluster's allocated GPUs, CPUs and memory over time, from the hourly sums that sreport uses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

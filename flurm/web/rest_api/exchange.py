@@ -1,7 +1,5 @@
 """The blocking work of one REST request: parsing it, making its RPCs and deciding where to convert the replies."""
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Execution of a REST request up to its encoded response, shared by the controller and its REST worker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """RPC replies that are still in Slurm's wire format, so that they can be measured and passed on before decoding."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import msgspec

@@ -10,8 +10,6 @@ script or the disk does not use the few threads that build listings. Large listi
 separate process (`flurm.web.rest_api.worker`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

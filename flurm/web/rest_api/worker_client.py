@@ -5,8 +5,6 @@ requests get a new worker, with the new code and no cached user names, while the
 Everything here runs on the server's event loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

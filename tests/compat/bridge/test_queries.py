@@ -1,7 +1,5 @@
 """Responses to queries must match those of a real slurmctld to the same requests."""
 
-from __future__ import annotations
-
 import threading
 from copy import deepcopy
 

@@ -1,7 +1,5 @@
 """The reported configuration must match that of each slurmctld release for the same slurm.conf."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.bridge.info.config import build_info

@@ -1,7 +1,5 @@
 """Every field of every kind of job must match the job info that a real slurmctld sent."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.accounting.jobcomp import collect_jobcomp_fields

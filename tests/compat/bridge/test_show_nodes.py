@@ -1,7 +1,5 @@
 """Node and partition info must match the responses of a real slurmctld."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.bridge.info.node_encoder import NodeEncoder

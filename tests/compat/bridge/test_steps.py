@@ -1,7 +1,5 @@
 """Tests of srun's step requests; layouts and credentials are compared with those of a real slurmctld."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Burst buffer jobs look the same under FLURM as under slurmctld, to Debian's clients and to the Lua script."""
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 

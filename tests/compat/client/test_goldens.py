@@ -4,8 +4,6 @@ Each runs with fresh processes and through the native launcher. The default run 
 `make thorough` runs all of them.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

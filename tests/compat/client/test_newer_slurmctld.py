@@ -1,7 +1,5 @@
 """FLURM's commands against a real slurmctld 24.11 and 26.05, compared with that release's commands."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -4,8 +4,6 @@ The output, the state-changing requests and the errors must be identical. A norm
 which is fixed in CI and random elsewhere; `make thorough PART=clients` runs all of them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

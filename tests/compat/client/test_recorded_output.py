@@ -1,7 +1,5 @@
 """Given the same recorded controller responses, FLURM's commands print exactly what Slurm's printed."""
 
-from __future__ import annotations
-
 import functools
 import grp
 import itertools

@@ -1,7 +1,5 @@
 """For the same command line, FLURM's and Debian's sbatch send the same request or give the same error."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

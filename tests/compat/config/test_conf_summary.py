@@ -1,7 +1,5 @@
 """Tests that FLURM reports typical slurm.conf files as slurmctld 22.05 and 24.11 do."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import random

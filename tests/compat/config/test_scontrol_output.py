@@ -1,7 +1,5 @@
 """Tests that Slurm's `scontrol show config|nodes|partitions` prints the same under FLURM as under slurmctld."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """srun during a leader failover and on a lagging follower, with three controllers and real slurmd."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

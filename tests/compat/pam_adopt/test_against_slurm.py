@@ -3,8 +3,6 @@
 Slurm runs without cgroups here, so it neither lists nor kills adopted sessions. test_sessions.py covers that for FLURM.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor

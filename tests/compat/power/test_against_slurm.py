@@ -1,7 +1,5 @@
 """With 100 cloud nodes, Debian's clients and slurmd see the same behaviour from FLURM as from slurmctld."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 

@@ -5,8 +5,6 @@ with default values. The library rejects implausible values, so records are draw
 disagree if an accepted body is not fully consumed, or if no record of a type is accepted.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

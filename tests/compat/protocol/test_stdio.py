@@ -1,7 +1,5 @@
 """Tests of both ends of a step's I/O connection, with recorded traffic and with malformed input."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocol import versions

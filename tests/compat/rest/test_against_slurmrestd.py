@@ -1,7 +1,5 @@
 """Field-by-field comparison of FLURM's REST responses with those of a real slurmrestd on the same controller."""
 
-from __future__ import annotations
-
 import json
 import re
 

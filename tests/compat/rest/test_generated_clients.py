@@ -1,7 +1,5 @@
 """Tests of clients generated from the OpenAPI specifications of slurmrestd and of FLURM."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests that replay the recorded requests of Slurm-web's agent on one connection, as the agent sends them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

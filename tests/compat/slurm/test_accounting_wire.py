@@ -1,7 +1,5 @@
 """Wire compatibility of the slurmdbd protocol with Slurm's accounting clients, in both directions."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """auth/slurm on a site that has no Slurm daemon left to issue tokens for its users."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

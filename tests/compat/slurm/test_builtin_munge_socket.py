@@ -1,7 +1,5 @@
 """Slurm's clients on a host without munged, which get credentials from FLURM's MUNGE socket."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

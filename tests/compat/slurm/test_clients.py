@@ -5,8 +5,6 @@ scenario gets stuck. Real Slurm's output is in `golden/` (see record_goldens.py)
 are in accepted_differences.py. The host's clients are 22.05; newer ones come from Debian chroots.
 """
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Configless mode: FLURM serves slurm.conf to slurmd 22.05 and clients, and resends it on changes."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Clients reach the controller on any port of a range, over IPv6, and after trying a standby."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The expected environments and mail subjects were observed with slurmctld 22.05, and for three variables with 24.11.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import time

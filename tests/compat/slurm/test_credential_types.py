@@ -1,7 +1,5 @@
 """Steps and sbcast under the non-default combinations of AuthType and CredType that sites use."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.slurm.auth_sandboxes import sandbox_for

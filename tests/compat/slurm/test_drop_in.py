@@ -5,8 +5,6 @@ The scripts know nothing about FLURM. They use only the programs slurmctld and s
 controller 50 times instead of 3.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

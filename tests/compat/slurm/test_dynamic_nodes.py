@@ -1,7 +1,5 @@
 """Dynamic nodes with Debian's `slurmd -Z` 22.05: joining, running jobs, deletion and rejoining."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

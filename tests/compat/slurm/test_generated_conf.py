@@ -1,7 +1,5 @@
 """Whatever `flurm config set` accepts, the clients of every Slurm release can use the generated slurm.conf."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

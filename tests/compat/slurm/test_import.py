@@ -4,8 +4,6 @@ The tests compare the output of Debian's clients before and after. They share on
 use their own jobs.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

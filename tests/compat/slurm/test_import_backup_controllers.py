@@ -1,7 +1,5 @@
 """Migration of a site with a backup controller, as in docs/administration/migrating-from-slurm.md."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -4,8 +4,6 @@ The tests that use `site` expect the same results from FLURM and from Debian's s
 supplementary group `project`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

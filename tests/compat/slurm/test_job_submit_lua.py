@@ -1,7 +1,5 @@
 """A job_submit.lua behaves under FLURM as recorded under slurmctld 22.05 (see job_submit_scenario.py)."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

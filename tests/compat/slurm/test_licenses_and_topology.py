@@ -3,8 +3,6 @@
 The expected output comes from slurmctld 22.05 and 24.11, which agree for this configuration.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Steps that span slurmd and flurmd nodes, as during a node-by-node migration."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.slurm.auth_sandboxes import sandbox_for

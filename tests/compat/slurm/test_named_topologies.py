@@ -1,7 +1,5 @@
 """topology.yaml with Slurm's and FLURM's clients and node daemons. The output formats are those of Slurm 26.05."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Prologs, epilogs and health checks on flurmd, compared with Debian's slurmd under the same controller."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

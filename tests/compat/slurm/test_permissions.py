@@ -1,7 +1,5 @@
 """User permissions and visibility match those recorded from slurmctld 22.05 (see permissions_scenario.py)."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Debian's slurmd 22.05 under a FLURM controller, alone and in one partition with flurmd nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Real slurmd under FLURM when a node daemon or the controller dies, a script fails or a job times out."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections.abc import Iterator

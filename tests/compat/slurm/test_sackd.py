@@ -3,8 +3,6 @@
 FLURM serves their config files and resends them when they change.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

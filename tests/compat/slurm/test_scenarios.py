@@ -1,7 +1,5 @@
 """Tests of the scenario framework: parsing, output normalisation and completeness of the golden files."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

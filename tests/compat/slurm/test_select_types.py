@@ -1,7 +1,5 @@
 """SelectType with slurmd 22.05, which loads only its own plugin and cannot decode messages that name another."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """LaunchParameters that control which group information the controller sends to nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.slurm.auth_sandboxes import sandbox_for

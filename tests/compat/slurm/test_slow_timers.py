@@ -3,8 +3,6 @@
 `tests.unit.core.test_slurm_conf_options` checks FLURM's side in the default test run, using virtual time.
 """
 
-from __future__ import annotations
-
 import time
 
 import pytest

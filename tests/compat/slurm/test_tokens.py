@@ -1,7 +1,5 @@
 """Slurm's programs with token authentication: auth/slurm in 24.11, and `SLURM_JWT` in 24.11 and 22.05."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 It runs with Debian's clients on Slurm, on FLURM and on FLURM with slurmd nodes, and then with FLURM's commands.
 """
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import ThreadPoolExecutor
 

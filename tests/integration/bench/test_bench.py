@@ -1,7 +1,5 @@
 """Benchmark reports and profiles and, if Slurm is installed, short runs of slurmctld and FLURM."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -1,7 +1,5 @@
 """The million-job benchmark, run with a small number of jobs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The example in docs/administration/burst-buffers.md, run verbatim with FLURM's daemons and commands."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

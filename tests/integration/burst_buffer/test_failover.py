@@ -1,7 +1,5 @@
 """Burst buffers across failovers: one leader is killed during stage-in, and the next during stage-out."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.burst_buffer.sandbox_cluster import SCRIPT

@@ -1,7 +1,5 @@
 """Real burst_buffer.lua calls in subprocesses: their arguments, and the handling of each possible outcome."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 The tests share both machines and run in the order of the manual: first the cluster alone, then opened to workers.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

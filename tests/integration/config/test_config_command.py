@@ -1,7 +1,5 @@
 """`flurm config` against a running controller."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

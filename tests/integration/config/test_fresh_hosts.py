@@ -1,7 +1,5 @@
 """The managed configuration and DNS discovery on freshly installed hosts in a private network."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Settings and the controller list reach the real daemons of controllers, nodes and login hosts."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from pathlib import Path

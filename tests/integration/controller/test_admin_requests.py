@@ -1,7 +1,5 @@
 """The administrative requests on the control socket. The cases come from their table, so new ones are covered."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import inspect

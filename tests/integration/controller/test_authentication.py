@@ -1,7 +1,5 @@
 """Stolen, replayed and missing credentials, sent to a controller that the test starts."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

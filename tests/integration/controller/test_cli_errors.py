@@ -1,7 +1,5 @@
 """Invalid arguments, files and directories produce a clear one-line error and no traceback."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

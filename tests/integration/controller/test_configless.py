@@ -1,7 +1,5 @@
 """Access control in configless mode: file requests, update notifications and credential restrictions."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

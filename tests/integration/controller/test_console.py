@@ -1,7 +1,5 @@
 """The console of a running controller: documented calls, the commands built on them, and robustness."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """A complete in-process controller: supervision tree, HTTP endpoints, startup and reconfiguration."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

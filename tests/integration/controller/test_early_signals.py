@@ -1,7 +1,5 @@
 """Signals during daemon startup or shutdown, such as an immediate reload or logrotate at boot."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

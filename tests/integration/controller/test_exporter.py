@@ -3,8 +3,6 @@
 After an exception on any kind of message, only the exporter restarts, and it serves again.
 """
 
-from __future__ import annotations
-
 import threading
 
 import pytest

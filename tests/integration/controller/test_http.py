@@ -1,7 +1,5 @@
 """HTTP access control: read-only on the TCP port, and full access on the control socket."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Joining with a token: which nodes receive the cluster's MUNGE key, and which are rejected."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

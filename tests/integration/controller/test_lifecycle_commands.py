@@ -1,7 +1,5 @@
 """The `flurm` commands that start, inspect and stop a controller, and their error messages."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """FLURM's MUNGE socket, tested with Debian's munge and unmunge, a real munged, and misbehaving peers."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import itertools

@@ -1,7 +1,5 @@
 """Adding a controller: when it starts serving, which members can add it, and what the commands report."""
 
-from __future__ import annotations
-
 import threading
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Timeouts and isolation of controller RPCs to nodes that are unreachable, silent or slow to resolve."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import pwd

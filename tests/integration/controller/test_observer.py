@@ -1,7 +1,5 @@
 """`flurm observer` driven through tmux, and `flurm top` and `flurm trace`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """PrivateData also applies to the HTTP port, while the control socket shows everything."""
 
-from __future__ import annotations
-
 import contextlib
 import urllib.error
 import urllib.request

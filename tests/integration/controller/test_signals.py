@@ -1,7 +1,5 @@
 """Signal handling and log reopening in the daemons launched by `flurm start`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

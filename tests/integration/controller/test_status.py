@@ -1,7 +1,5 @@
 """`flurm status` and `flurm versions` report current information."""
 
-from __future__ import annotations
-
 import json
 import urllib.request
 

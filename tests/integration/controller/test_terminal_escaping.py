@@ -1,7 +1,5 @@
 """Control characters in user input are masked on terminals, and passed unchanged to files and pipes."""
 
-from __future__ import annotations
-
 import io
 import os
 import pty

@@ -1,7 +1,5 @@
 """A single-host cluster in containers and CI, or whose files are removed while it runs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

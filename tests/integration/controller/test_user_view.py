@@ -1,7 +1,5 @@
 """`flurm status`, `nodes list` and `plan` show an ordinary user no more than squeue and sinfo do."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 

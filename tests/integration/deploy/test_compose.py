@@ -1,7 +1,5 @@
 """The Compose cluster, run from its files and image by `tests.support.deploy.fake_docker`."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

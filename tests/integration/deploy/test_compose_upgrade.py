@@ -1,7 +1,5 @@
 """A Compose deployment that was configured with slurm.conf and key volumes is refused, and keeps its state."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The rules in deploy/firewall on a sandboxed host, probed from each kind of source address."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

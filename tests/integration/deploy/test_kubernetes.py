@@ -1,7 +1,5 @@
 """The Kubernetes manifests match the schemas, and their containers, run as processes, can run a job."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator

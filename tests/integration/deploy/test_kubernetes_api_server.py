@@ -3,8 +3,6 @@
 There is no kubelet, so the pods stay pending. test_kubernetes.py runs their containers.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Rotation of FLURM's logs, either built in or by logrotate."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 test_compose.py runs the queries against a real Prometheus.
 """
 
-from __future__ import annotations
-
 import configparser
 import copy
 import enum

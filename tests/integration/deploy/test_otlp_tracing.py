@@ -1,7 +1,5 @@
 """OTLP export of spans, with one trace per job. An unavailable collector does not affect the cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The systemd units and example flurm.toml files, checked statically and on hosts booted by real systemd."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Which files change owner when a daemon switches to another user."""
 
-from __future__ import annotations
-
 import os
 import pwd
 

@@ -1,7 +1,5 @@
 """Permissions, symbolic links and rotation of daemon log files."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """End-to-end tests of the run history in `flurm why`, the Python API and the web UI."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

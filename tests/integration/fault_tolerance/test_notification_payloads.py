@@ -1,7 +1,5 @@
 """What each service receives from the process that sends a notification, and what that process refuses to do."""
 
-from __future__ import annotations
-
 import base64
 import json
 import socket

@@ -1,7 +1,5 @@
 """Notifications of real controllers and jobs, received by mocks on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Webhooks of real controllers, received by an HTTP server that verifies them with the Standard Webhooks library."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

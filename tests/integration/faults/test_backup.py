@@ -1,7 +1,5 @@
 """Online backup of a running cluster and restore to another one, with real processes."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 Each gets a Slurm error or a closed connection, is counted and logged, and does not affect other clients.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

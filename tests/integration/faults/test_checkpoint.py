@@ -1,7 +1,5 @@
 """Recovery from a corrupt log using only the automatic checkpoint, with real processes."""
 
-from __future__ import annotations
-
 from flurm.storage import backup
 from tests.support.faults.daemons import Daemons, last_segment, used_bytes
 from tests.thorough import thorough_only

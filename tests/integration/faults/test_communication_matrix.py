@@ -1,7 +1,5 @@
 """Compare the actor messages of a busy controller with the documented communication matrix."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

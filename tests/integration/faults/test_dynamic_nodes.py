@@ -1,7 +1,5 @@
 """A dynamic node joins three controllers with the cluster's key and survives a failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.faults.ha_cluster import BIN_DIR, HaCluster, ha_skip_reason

@@ -1,7 +1,5 @@
 """Repeated `kill -9` of the leader while clients submit through Debian's libslurm."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import statistics

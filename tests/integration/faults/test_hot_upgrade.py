@@ -1,7 +1,5 @@
 """`flurm upgrade` and rollback while clients submit and jobs run."""
 
-from __future__ import annotations
-
 import pytest
 
 import flurm

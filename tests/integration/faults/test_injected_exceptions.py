@@ -1,7 +1,5 @@
 """Inject an exception into each actor of a real cluster while clients submit through Debian's libslurm."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Strings that no Slurm client would send must not crash the controller, in any RPC from any user."""
 
-from __future__ import annotations
-
 import contextlib
 import typing
 

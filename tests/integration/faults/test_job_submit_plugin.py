@@ -1,7 +1,5 @@
 """A site's job_submit plugin: a rejection cannot be bypassed, and an exception fails only that request."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocol.auth import Signer

@@ -1,7 +1,5 @@
 """`kill -9` of the controller, the node daemon or both, with running and pending jobs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Kill each process of the supervision tree in turn, one per second, while clients submit."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import re

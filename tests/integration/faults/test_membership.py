@@ -1,7 +1,5 @@
 """Three controllers: cluster commands, jobs across a failover, and membership changes."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

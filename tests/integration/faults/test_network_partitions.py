@@ -1,7 +1,5 @@
 """Network partitions between controllers: the majority keeps serving, and no term has two leaders."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import time

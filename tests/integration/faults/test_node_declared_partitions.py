@@ -1,7 +1,5 @@
 """Nodes that declare their partitions in their own flurm.toml: the embedded node and a dynamic node."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

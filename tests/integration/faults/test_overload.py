@@ -1,7 +1,5 @@
 """Behaviour under overload: all queues are bounded, clients are asked to retry, and reads still work."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket

@@ -3,8 +3,6 @@
 The prolog dies with the leader and the new leader reruns it. Triggers for the controller failure fire.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.faults.ha_cluster import HaCluster, ha_skip_reason

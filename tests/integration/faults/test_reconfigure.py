@@ -1,7 +1,5 @@
 """Reconfiguration of three controllers: all switch together, and one with a stale file reports it."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Actor restarts inside the controller should be almost invisible to clients."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

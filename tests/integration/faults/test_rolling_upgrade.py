@@ -1,7 +1,5 @@
 """Rolling upgrades of three controllers under continuous submission load."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

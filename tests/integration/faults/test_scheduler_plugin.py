@@ -1,7 +1,5 @@
 """A site scheduler plugin that is installed, replaced and broken while the cluster runs."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Restarts of the state manager and the consensus actor while commands are being committed."""
 
-from __future__ import annotations
-
 import threading
 import time
 

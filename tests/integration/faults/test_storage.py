@@ -1,7 +1,5 @@
 """Faults in the state directory: a full disk, a torn log and two competing controllers."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

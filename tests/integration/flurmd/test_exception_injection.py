@@ -3,8 +3,6 @@
 Only that actor may restart, and no job completion may be lost.
 """
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 

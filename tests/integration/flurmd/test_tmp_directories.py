@@ -1,7 +1,5 @@
 """Tests of the settings for TmpFS, whose size is a node's TmpDisk, and for per-job private directories."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.config import show

@@ -1,7 +1,5 @@
 """`flurm upgrade --cluster WHEEL` on a lab whose hosts each have their own installation."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`flurm status` and `flurm doctor` know each host's role, and give advice that fits it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

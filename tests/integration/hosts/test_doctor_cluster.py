@@ -1,7 +1,5 @@
 """`flurm doctor --cluster` finds the differences between hosts, and leaves nothing behind."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

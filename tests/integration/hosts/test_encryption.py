@@ -1,7 +1,5 @@
 """The traffic between the hosts of a joined cluster, as captured on their own interfaces."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """SrunPortRange and gateway_port behind a firewall: `flurm join` warns, and srun fails instead of hanging."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -1,7 +1,5 @@
 """The GPU health check and the GPU jobs of `flurm doctor --cluster`, on a joined node with simulated GPUs."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pynvml

@@ -1,7 +1,5 @@
 """Seeing who uses the GPUs, and idle and occupied GPUs, in a lab with default settings but for `idle_gpu_timeout`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

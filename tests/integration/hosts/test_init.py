@@ -1,7 +1,5 @@
 """`flurm init` on a host that already has a cluster, in containers, without root and after an upgrade."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

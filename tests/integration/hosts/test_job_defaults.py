@@ -1,7 +1,5 @@
 """Default resources of jobs on a new cluster with unequal GPU nodes, through FLURM's commands and through Slurm's."""
 
-from __future__ import annotations
-
 import resource
 
 import pytest

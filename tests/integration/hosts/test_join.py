@@ -1,7 +1,5 @@
 """`flurm join` and `flurm leave` for each role, their errors, and what the MUNGE key does not give access to."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import re

@@ -1,7 +1,5 @@
 """Replacing the keys of a joined cluster, and controllers that were removed or have a new address."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.hosts.network import JoinCommands, Network, needs_hosts, patched

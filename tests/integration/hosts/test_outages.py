@@ -1,7 +1,5 @@
 """Hosts that are lost, or that return after the cluster has changed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.hosts.network import Network, needs_hosts

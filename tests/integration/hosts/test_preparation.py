@@ -1,7 +1,5 @@
 """The changes that `flurm init` and `flurm join` make to a host: commands, host names and logind's setting."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`--preview` and `flurm simulate --workload` on the recorded history of a lab with default settings."""
 
-from __future__ import annotations
-
 import json
 import re
 

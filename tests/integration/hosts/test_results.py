@@ -1,7 +1,5 @@
 """The output and results of jobs, and the everyday commands, in a lab whose nodes share no working directory."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Fair share, quotas and preemptible jobs in a lab with default settings, and the manual's commands for them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

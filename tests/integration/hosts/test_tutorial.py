@@ -1,7 +1,5 @@
 """The cluster tutorial runs as written on unequal machines, and a cluster outlives its first controller."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """An ordinary user of a joined cluster learns from `flurm status` and `flurm why` what is wrong with a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

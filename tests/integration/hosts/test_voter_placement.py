@@ -1,7 +1,5 @@
 """Labs in which every machine runs jobs, and the voters place themselves."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

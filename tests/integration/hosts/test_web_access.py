@@ -1,7 +1,5 @@
 """Tokens, web logins and HTTPS work on every controller of a cluster made by `flurm init` and `flurm join`."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

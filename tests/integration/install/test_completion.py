@@ -1,7 +1,5 @@
 """Shell completion, in this process and in three real shells, and the man pages."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

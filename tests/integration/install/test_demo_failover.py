@@ -1,7 +1,5 @@
 """`make demo-failover` survives a failover, detects lost and repeated jobs, and always cleans up."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The commands of the README and the tutorial run as written, and print the output that those pages show."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """`flurm doctor` detects setup problems and gives advice for each."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """The error messages and help that a new user sees after a mistake."""
 
-from __future__ import annotations
-
 import re
 import stat
 import sys

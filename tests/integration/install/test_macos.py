@@ -1,7 +1,5 @@
 """A single-host cluster with all Linux-only APIs removed (`fake_macos`). Never run on a real Mac."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Commands do what a new user expects of them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

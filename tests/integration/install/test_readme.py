@@ -1,7 +1,5 @@
 """The README quick start, run verbatim by an ordinary user on minimal systems; `make demo`; `uv tool`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import platform

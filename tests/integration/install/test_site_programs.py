@@ -1,7 +1,5 @@
 """Configured programs that cannot be executed are reported in advance, on the host that runs them."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """`flurm observer` and `flurm tree --watch` in an 80x24 terminal."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

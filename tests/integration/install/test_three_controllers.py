@@ -1,7 +1,5 @@
 """Three controllers with hand-written files and keys, on one machine and without root, outlive their leader."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of the Lua, Python and built-in job_submit plugins, and of their time and queue limits."""
 
-from __future__ import annotations
-
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Run the example of docs/administration/access.md with sshd, and check how sessions are handled."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """The stepd sockets: responses, permissions and isolation between clients."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A client that is not a controller of this cluster is disconnected without data and delays no member."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

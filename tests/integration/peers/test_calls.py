@@ -1,7 +1,5 @@
 """Tests of calls between controllers and of their failure modes."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

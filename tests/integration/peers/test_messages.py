@@ -1,7 +1,5 @@
 """Tests of Raft messages between controllers: ordering, channels, reconnection and queue bounds."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """TLS on a daemon's Slurm port, between real listeners and clients on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -3,8 +3,6 @@
 No container engine is involved: `docker` is the fake script beside this file, and no image is built.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

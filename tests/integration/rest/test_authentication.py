@@ -1,7 +1,5 @@
 """Tests that HTTP requests are authenticated, and are authorized in the same way as Slurm RPCs."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import time

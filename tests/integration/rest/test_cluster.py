@@ -1,7 +1,5 @@
 """Tests of changing nodes, reservations and accounts over REST, and of matching `--json` output."""
 
-from __future__ import annotations
-
 import json
 import re
 

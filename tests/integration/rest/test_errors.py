@@ -1,7 +1,5 @@
 """Tests that rejected REST requests get an explanation and change nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

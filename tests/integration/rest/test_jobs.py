@@ -1,7 +1,5 @@
 """Tests of the job life cycle over REST, and of who may see and change jobs."""
 
-from __future__ import annotations
-
 import pwd
 import sys
 from pathlib import Path

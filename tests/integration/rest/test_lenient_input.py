@@ -1,7 +1,5 @@
 """Tests of input that portals and workflow tools send to slurmrestd, although its specification does not allow it."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import time

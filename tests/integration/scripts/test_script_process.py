@@ -1,7 +1,5 @@
 """The helper process that runs scripts for the controller, tested with real programs."""
 
-from __future__ import annotations
-
 import os
 import queue
 import signal

@@ -1,7 +1,5 @@
 """Only root and the controller's own user may use the control socket, regardless of file permissions."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`flurm doctor` and daemon startup on hosts that share slurm.conf but have separate users and files."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """FLURM's srun follows the step settings in slurm.conf."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.slurm.flurm_cluster import PROGRAMS, FlurmCluster

@@ -1,7 +1,5 @@
 """A cluster that root starts without a config file: all users find it, and only root administers it."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

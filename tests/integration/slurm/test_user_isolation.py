@@ -1,7 +1,5 @@
 """Root daemons neither run nor block on a user's profile, output file, processes or allocations."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

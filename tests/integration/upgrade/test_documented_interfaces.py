@@ -1,7 +1,5 @@
 """The commands, imports and endpoints documented by earlier releases still work. Data files list them."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

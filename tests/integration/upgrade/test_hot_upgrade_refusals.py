@@ -1,7 +1,5 @@
 """A running controller does not hot-load releases for which that is unsafe, and keeps launching jobs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A loaded cluster of the real release 0.4.0 or 0.3.0 is upgraded as the manual says, and its features keep working."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The launcher returns to the old release in every way that a new one can fail, without any of FLURM's other code."""
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Running jobs survive when a controller and a node are upgraded in turn, or are both stopped for it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

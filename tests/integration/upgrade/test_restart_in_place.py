@@ -1,7 +1,5 @@
 """A controller with an embedded node changes its release, and returns from releases that do not come up."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import psutil

@@ -1,7 +1,5 @@
 """Controllers and node daemons restart in place while Slurm's own commands and HTTP clients use the cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

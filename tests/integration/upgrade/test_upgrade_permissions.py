@@ -1,7 +1,5 @@
 """Permission checks on upgrade requests to flurmd and on release directories."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from types import SimpleNamespace

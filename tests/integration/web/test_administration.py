@@ -1,7 +1,5 @@
 """Tests of the administration forms' guards and editing rules, with a real controller."""
 
-from __future__ import annotations
-
 import html
 import re
 

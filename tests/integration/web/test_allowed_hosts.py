@@ -1,7 +1,5 @@
 """Tests of which `Host` headers the HTTP port accepts."""
 
-from __future__ import annotations
-
 import socket
 
 import msgspec

@@ -1,7 +1,5 @@
 """No route shows an anonymous visitor the accounts, QOS, data sets or past usage."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 

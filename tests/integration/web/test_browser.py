@@ -1,7 +1,5 @@
 """Tests of everyday web UI tasks in Chromium, with a real controller and node."""
 
-from __future__ import annotations
-
 import http.server
 import os
 import re

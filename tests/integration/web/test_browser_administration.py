@@ -1,7 +1,5 @@
 """Tests of each administrative action in Chromium, refused and then allowed, on a follower of three controllers."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 

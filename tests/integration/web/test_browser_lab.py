@@ -1,7 +1,5 @@
 """A lab's pages in Chromium, against a running cluster with mock GPUs. Screenshots stay in pytest's directory."""
 
-from __future__ import annotations
-
 import csv
 import json
 import re

@@ -1,7 +1,5 @@
 """The page of data sets, and a job's inputs on its page."""
 
-from __future__ import annotations
-
 from immutables import Map
 
 from flurm.core.commands import UpdateNode

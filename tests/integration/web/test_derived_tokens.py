@@ -1,7 +1,5 @@
 """Tests that a token issued with another token expires no later than its parent."""
 
-from __future__ import annotations
-
 import os
 import pwd
 

@@ -1,7 +1,5 @@
 """The GPU page and the page of usage over time, as HTML and in Chromium."""
 
-from __future__ import annotations
-
 import re
 import time
 

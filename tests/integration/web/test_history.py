@@ -1,7 +1,5 @@
 """Tests of the pages that read purged jobs and usage from accounting."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

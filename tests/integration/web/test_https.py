@@ -1,7 +1,5 @@
 """HTTPS on the controller's port, and the settings and files of HTTPS and OpenID Connect."""
 
-from __future__ import annotations
-
 import contextlib
 import getpass
 import json

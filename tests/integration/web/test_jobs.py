@@ -1,7 +1,5 @@
 """Tests of submitting, viewing and changing jobs through the web UI, with a real controller and node."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Performance tests with 100,000 jobs on 5,000 nodes. With `-s`, they print each page's rendering time."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Tests of live update streams: only changes are sent, and no browser can block the others."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

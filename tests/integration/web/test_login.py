@@ -1,7 +1,5 @@
 """Tests of web UI login: who may log in, how long a session lasts, and which origins may post forms."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import re

@@ -1,7 +1,5 @@
 """OpenID Connect logins against a provider that misbehaves on request."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

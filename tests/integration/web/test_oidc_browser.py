@@ -1,7 +1,5 @@
 """Chromium logs in over HTTPS through a real OpenID provider."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Reading a job's output never discloses another file."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Tests of the content, visibility and ordering of web UI pages for synthetic clusters."""
 
-from __future__ import annotations
-
 import json
 import pwd
 import re

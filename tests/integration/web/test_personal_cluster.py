@@ -1,7 +1,5 @@
 """A cluster that an ordinary user starts serves only that user and root."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

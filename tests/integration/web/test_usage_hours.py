@@ -7,8 +7,6 @@ carol, a part of a GPU   0.25  2     7:00 to 13:00               6              
 bob, still running       4     8     from 13:00                  11                 44         88
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Tests of `flurm wire proxy` between Slurm's clients and a controller, and with non-Slurm traffic."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 Only the expected processes may restart, and no job may be lost.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Simulates a rolling upgrade in which members gain a newer state machine version one by one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

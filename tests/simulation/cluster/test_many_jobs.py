@@ -1,7 +1,5 @@
 """Tests of how actors reduce or delay periodic work when there are very many jobs."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 

@@ -3,8 +3,6 @@
 This may take down that controller, but not the next leader.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -3,8 +3,6 @@
 Such failures have their cause in the replicated state.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

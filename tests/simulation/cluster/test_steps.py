@@ -1,7 +1,5 @@
 """Simulates job steps under faults: none is created twice, none shares cores, and all end."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

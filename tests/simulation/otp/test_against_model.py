@@ -4,8 +4,6 @@ FLURM_MODEL_RUNS sets the number of runs (10,000 take about twenty minutes). A f
 steps that led to it and how to replay them.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

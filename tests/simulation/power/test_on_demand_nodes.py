@@ -1,7 +1,5 @@
 """Simulate on-demand nodes under faults: every job must end, and then every node must power down."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

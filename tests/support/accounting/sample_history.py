@@ -3,8 +3,6 @@
 The history covers a few days around the end of January 2024.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

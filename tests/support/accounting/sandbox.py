@@ -1,7 +1,5 @@
 """A sandbox with an accounting backend: slurmdbd, flurmdbd on one of three databases, or FLURM's controller."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -10,8 +10,6 @@ Each line of a scenario file is a command. It runs as root unless it has a prefi
 `python -m tests.support.accounting.scenarios NAME...` records `golden/NAME.RELEASE` from real Slurm.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Builders of slurmctld responses, for tests of importing a running Slurm cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

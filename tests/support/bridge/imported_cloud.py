@@ -1,7 +1,5 @@
 """A cluster with power saving whose state was imported from slurmctld."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.bridge import configure

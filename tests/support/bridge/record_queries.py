@@ -10,8 +10,6 @@ The frames are written to tests/data/bridge/<release>.json.gz, which maps each m
 frame in hex}. The requirements are those of `tests.support.slurm.cluster`.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import subprocess

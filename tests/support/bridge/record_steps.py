@@ -8,8 +8,6 @@ REQUEST_JOB_STEP_CREATE and its response. `data/bridge/steps.json.gz` maps each 
 frames in hex. The submit line of a request shows its options.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import socket

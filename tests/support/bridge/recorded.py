@@ -3,8 +3,6 @@
 Frames are indexed by release, moment, protocol version and query, and are decoded on demand.
 """
 
-from __future__ import annotations
-
 import functools
 import gzip
 import json

@@ -1,7 +1,5 @@
 """The recorded job listings to compare with, and the fields that may differ from slurmctld's."""
 
-from __future__ import annotations
-
 from tests.support.bridge import recorded
 
 CASES = [

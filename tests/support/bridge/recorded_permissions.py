@@ -1,7 +1,5 @@
 """The return codes with which a real slurmctld rejects an unprivileged user's requests."""
 
-from __future__ import annotations
-
 USER_RETURN_CODES = {
     "REQUEST_RECONFIGURE": 2010, "REQUEST_SHUTDOWN": 2010, "REQUEST_TAKEOVER": 2010, "REQUEST_SET_DEBUG_LEVEL": 13,
     "REQUEST_SET_SCHEDLOG_LEVEL": 13, "REQUEST_SET_DEBUG_FLAGS": 13, "REQUEST_REBOOT_NODES": 13,

@@ -4,8 +4,6 @@ Job requests and scheduling decisions are written out here. Only timestamps, pri
 the recording, because they differ from run to run.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from immutables import Map

@@ -7,8 +7,6 @@ The recorded cluster has nodes n1 to n4 with 4 CPUs each, partitions debug (defa
 alice (uid 1001, account proj1).
 """
 
-from __future__ import annotations
-
 import functools
 import gzip
 import hashlib

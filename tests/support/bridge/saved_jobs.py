@@ -1,7 +1,5 @@
 """A `job_state` file recorded from slurmctld 24.11, and builders for variants of its jobs."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from flurm.migrate.convert import job_state_file

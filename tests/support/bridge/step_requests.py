@@ -1,7 +1,5 @@
 """Recorded step RPCs, the job that they refer to, and builders of step requests."""
 
-from __future__ import annotations
-
 import functools
 import gzip
 import json

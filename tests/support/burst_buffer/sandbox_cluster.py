@@ -1,7 +1,5 @@
 """A sandboxed FLURM or slurmctld controller with one node and the test burst_buffer.lua."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

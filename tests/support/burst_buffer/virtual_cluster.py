@@ -1,7 +1,5 @@
 """A virtual-time cluster with burst buffers, in which the test decides when each Lua function returns."""
 
-from __future__ import annotations
-
 from flurm.bridge.info.jobs import job_info
 from flurm.core import commands as c
 from flurm.core.effects import Done

@@ -5,8 +5,6 @@ recording does not reach are patched into the controller's responses, and all ti
 present.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

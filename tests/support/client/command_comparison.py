@@ -3,8 +3,6 @@
 Debian's programs connect to a fake controller that records the requests. FLURM's commands run in this process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Fake controllers that record requests, and helpers that run client commands against them."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from flurm.client.connection import ControllerClient

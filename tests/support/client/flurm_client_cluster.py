@@ -1,7 +1,5 @@
 """A real Slurm cluster with FLURM's client commands, for running the Slurm scenarios with those commands."""
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 from pathlib import Path

@@ -3,8 +3,6 @@
 A preloaded library replaces getopt and prints the tables that it is called with.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

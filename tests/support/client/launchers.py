@@ -11,8 +11,6 @@ FLURM_TEST_WARM=0 in the environment of pytest turns the warm process off in san
 it on everywhere, with a short idle time. tests/integration/client/test_both_ways.py runs the command tests like that.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

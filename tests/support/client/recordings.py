@@ -1,7 +1,5 @@
 """Replay of the responses that a real slurmctld sent to Slurm's own commands."""
 
-from __future__ import annotations
-
 import base64
 import json
 import zlib

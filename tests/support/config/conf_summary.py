@@ -9,8 +9,6 @@ address are merged. record_conf_summary.py records summaries from slurmctld 22.0
 FLURM's without starting a process.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Managed hosts as real daemons on loopback addresses, each with its own directory."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -7,8 +7,6 @@ queried for its configuration, nodes and partitions. The summaries (see conf_sum
 tests/data/slurmconf/<release>.json. The requirements are those of the Slurm sandbox tests.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -6,8 +6,6 @@ The requirements are those of record_conf_summary.py. `ScontrolSandbox` runs eit
 the port and host name that the file specifies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import json

@@ -5,8 +5,6 @@ The sample files are those of conf_summary.py. record_scontrol_output.py records
 varies between runs. KNOWN_DIFFERENCES lists the remaining differences and their reasons.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import gzip

@@ -6,8 +6,6 @@ flurm.config that only pass settings on, such as the loader and renderer, do not
 copied into the core counts if the core uses it (see unused_core_settings.py).
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Static analysis that finds settings which are copied into the core and displayed, but never used."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run the `flurm` command, as a subprocess or in the test process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A controller in the test process that is set up as by `flurm init`, so that its gateway serves HTTPS."""
 
-from __future__ import annotations
-
 import contextlib
 import pwd
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Helpers that run a controller in the test process, with its own directory and free loopback ports."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

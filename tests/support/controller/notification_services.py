@@ -1,7 +1,5 @@
 """Mocks of the notification services on loopback. Each answers as its service does, and records what it receives."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import email

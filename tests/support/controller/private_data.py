@@ -1,7 +1,5 @@
 """A controller fixture with hidden and restricted partitions, for tests of PrivateData."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

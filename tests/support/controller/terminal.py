@@ -1,7 +1,5 @@
 """A tmux terminal for testing interactive programs."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from pathlib import Path

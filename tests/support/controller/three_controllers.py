@@ -1,7 +1,5 @@
 """Three in-process controllers on separate loopback addresses, and clients that submit to them."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

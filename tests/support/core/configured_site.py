@@ -1,7 +1,5 @@
 """An in-memory test cluster configured from slurm.conf lines, with a virtual clock."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Helpers that take the jobs of a `World` through PrologSlurmctld and EpilogSlurmctld."""
 
-from __future__ import annotations
-
 from flurm.core import commands as c
 from flurm.core.records.cluster import Settings
 from tests.support.core.world import World

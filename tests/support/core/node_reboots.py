@@ -1,7 +1,5 @@
 """Helpers that take the nodes of a `World` through a reboot."""
 
-from __future__ import annotations
-
 from flurm.core import commands as c
 from flurm.core.effects import RebootNode
 from flurm.core.nodes import reboots

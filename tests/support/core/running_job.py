@@ -1,7 +1,5 @@
 """A `World` with one running job, in which tests create steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """An in-memory cluster with `fair_sharing` and eight GPUs, driven through the RPC handlers in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A test harness that drives the cluster state machine with commands, without daemons or I/O."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core import commands as c

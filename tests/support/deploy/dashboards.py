@@ -1,7 +1,5 @@
 """The dashboards in deploy/grafana, and their queries as Grafana sends them."""
 
-from __future__ import annotations
-
 import json
 
 from tests.support.deploy.images import DEPLOY

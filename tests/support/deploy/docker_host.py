@@ -1,7 +1,5 @@
 """A sandbox with the subset of `docker compose` that `tests.support.deploy.fake_docker` implements."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import shlex

@@ -8,8 +8,6 @@ and log limits, published ports and restart policies are ignored.
 The script uses only the standard library, because it runs for every `exec`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ctypes

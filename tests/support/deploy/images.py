@@ -6,8 +6,6 @@ minutes. `python -m tests.support.deploy.images` builds them in advance. Buildin
 and their package registries.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import hashlib

@@ -1,7 +1,5 @@
 """Marks and constants for the tests of the Kubernetes manifests."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.deploy import images

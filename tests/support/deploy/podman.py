@@ -7,8 +7,6 @@ in advance.
 The machines have no systemd and no cgroup controllers, so a loop starts the health checks, and limits are removed.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shlex

@@ -8,8 +8,6 @@ A manager includes the workers that share its work.
 or a cast that carries a reply address. "async" is never a call.
 """
 
-from __future__ import annotations
-
 from tests.support.faults.supervision_tree import CHILDREN
 
 PROTOCOL, JOBS, NODES, SCHEDULER, STATE = "Protocol", "JobManager", "NodeManager", "SchedulerEngine", "StateManager"

@@ -4,8 +4,6 @@
 timeout and reports the unmet condition when it expires.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -4,8 +4,6 @@ The controllers c1, c2 and c3 listen on port 6817 of 127.0.0.1-3. The clients us
 through munged.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

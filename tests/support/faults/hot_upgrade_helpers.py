@@ -1,7 +1,5 @@
 """Edited copies of the source tree, built as releases for hot upgrade tests."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Continuous submission load, and the job invariants that must survive any controller fault."""
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

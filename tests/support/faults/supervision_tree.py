@@ -4,8 +4,6 @@ The tree is parsed from the Mermaid diagram in docs/internals/architecture.md. T
 it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Sibling messages are encoded in the wire format and delivered when the test chooses.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 

@@ -10,8 +10,6 @@ Scenario files use the syntax of the accounting scenarios, and commands run on t
 `python -m tests.support.federation.scenarios NAME [RELEASE]` records `golden/NAME.RELEASE` from real Slurm.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A fake controller that records and answers flurmd's requests, and a client that sends it RPCs."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket

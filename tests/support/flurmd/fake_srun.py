@@ -1,7 +1,5 @@
 """A fake srun that builds signed launch requests and accepts connections from flurmd and its stepds."""
 
-from __future__ import annotations
-
 import socket
 import time
 from typing import Any

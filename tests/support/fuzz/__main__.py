@@ -8,8 +8,6 @@ exits with status 1.
     python -m tests.support.fuzz --replay crash-1234abcd
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import sys

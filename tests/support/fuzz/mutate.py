@@ -4,8 +4,6 @@ The mutations target formats with length and count fields: changed bits and byte
 at any offset, deletions, duplications, and splices from other seed inputs. The same random seed gives the same inputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from random import Random
 

@@ -7,8 +7,6 @@ that process every Python object has its own allocation, so buffer overruns and 
 seconds, only a short fixed round runs.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import shutil

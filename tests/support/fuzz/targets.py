@@ -8,8 +8,6 @@ propagates an unexpected exception, when a decoder misbehaves. `seed_inputs` sup
 frames, random bodies, credentials and hostlists.
 """
 
-from __future__ import annotations
-
 from binascii import b2a_base64
 from collections.abc import Callable, Iterator
 from contextlib import suppress

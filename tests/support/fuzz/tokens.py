@@ -1,7 +1,5 @@
 """Validly signed tokens that contain arbitrary bytes, and the keys that verify them."""
 
-from __future__ import annotations
-
 from base64 import b64encode, urlsafe_b64encode
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """A record of the packets on the interfaces of a test's own hosts."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct

@@ -5,8 +5,6 @@ with GpuLab.create() as lab:
     lab.wait_for_jobs("-j " + job_id, ["RUNNING"])
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

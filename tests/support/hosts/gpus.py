@@ -1,7 +1,5 @@
 """Simulated NVIDIA GPUs for the hosts of a `Network`."""
 
-from __future__ import annotations
-
 from tests.support.hosts.network import Host
 from tests.support.resources.mock_nvidia import MockNvidia
 

@@ -1,7 +1,5 @@
 """Small container images, assembled from this machine's own shell, tools and Python, with no sshd and no FLURM."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -7,8 +7,6 @@ Users have no login session. alice has a subuid range, and bob has none. Each is
 has four simulated GPUs. The controller runs no jobs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """A joined cluster with default settings, stand-in GPUs and no Slurm installed."""
 
-from __future__ import annotations
-
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
 
 _GPUS = r"""

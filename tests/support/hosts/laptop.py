@@ -8,8 +8,6 @@ It accepts no connection, and can open none except to the gateways' port.
     assert laptop.check("flurm run id -un", "dana") == "alice\\n"
 """
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

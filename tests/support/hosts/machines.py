@@ -7,8 +7,6 @@ with Network(has_slurm=False) as network:
     lab.boot("one")
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 

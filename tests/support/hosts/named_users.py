@@ -10,8 +10,6 @@
 Both are in the group `vision`, whose gid differs too. Each host has its own /etc and its own homes.
 """
 
-from __future__ import annotations
-
 import shlex
 
 from tests.support.hosts.network import Host, Network

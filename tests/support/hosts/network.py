@@ -11,8 +11,6 @@ There is no munged, no configuration and no DNS. The home directories of alice a
         assert node1.check("srun hostname", "alice") == "node1\\n"
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

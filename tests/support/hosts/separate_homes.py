@@ -1,7 +1,5 @@
 """A lab with default settings whose hosts share no file system: three controllers and two nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.hosts.gpus import WITH_LIBRARIES, install_gpus

@@ -1,7 +1,5 @@
 """Programs and helpers for the tests of `flurm ssh`, `flurm forward` and `flurm dev` on the hosts of a `Network`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """A lab with default settings and three nodes that can lose power. Its hosts share no files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.support.hosts.network import TIMEOUT_S, Host, Network

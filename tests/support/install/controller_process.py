@@ -1,7 +1,5 @@
 """A controller without a node daemon, in a separate process so that its log stays out of command output."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

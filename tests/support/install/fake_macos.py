@@ -3,8 +3,6 @@
 `create_macos_python(directory)` creates it. Child processes started through `sys.executable` imitate macOS too.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

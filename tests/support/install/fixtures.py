@@ -1,7 +1,5 @@
 """Fixtures: a shared running controller, and the `flurm` command run in this process."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

@@ -4,8 +4,6 @@ Debian roots are built once by debootstrap, with only sudo, CA certificates and 
 beside those of `tests.support.slurm.chroots`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -12,8 +12,6 @@ bob belong to the account `staff` on every cluster. Slurm 22.05 and 24.11 are to
 with each other.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

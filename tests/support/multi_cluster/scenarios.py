@@ -9,8 +9,6 @@ Scenario files use the syntax of the accounting scenarios, and commands run on t
 `python -m tests.support.multi_cluster.scenarios NAME...` records `golden/NAME.RELEASE` from real Slurm.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A test node: a launcher with a private spool, a user to run jobs as, and a queue of events."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import queue

@@ -1,7 +1,5 @@
 """Small actors for the runtime's tests, and helpers that wait with a deadline."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

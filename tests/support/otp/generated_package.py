@@ -8,8 +8,6 @@ Version-independent behaviour is in `Actor`, which is never reloaded. Tests cont
 see `make_env`.
 """
 
-from __future__ import annotations
-
 import importlib
 import shutil
 import sys

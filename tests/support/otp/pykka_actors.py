@@ -1,7 +1,5 @@
 """Actors and a fixture for the tests of pykka's API."""
 
-from __future__ import annotations
-
 import threading
 import traceback
 from collections.abc import Iterator

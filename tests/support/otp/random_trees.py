@@ -1,7 +1,5 @@
 """A seeded generator of supervision trees."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """A driver that runs the pure supervision state machine and records its actions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.otp import Child, Supervisor

@@ -9,8 +9,6 @@ running worker records the code versions that it has passed through (`path`), an
 specification.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 
 NORMAL_REASONS = ("normal", "shutdown")

@@ -1,7 +1,5 @@
 """A small generated application whose source the hot upgrade tests change."""
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import sys

@@ -3,8 +3,6 @@
 /etc/pam.d and the PAM module directory are private mounts, and sshd has its own configuration and keys.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -4,8 +4,6 @@ Installing openssh-server would enable it as a service on this host at the next 
 seconds. Running this module fetches the packages for all releases.
 """
 
-from __future__ import annotations
-
 import fcntl
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """In-process controller transports on loopback addresses, with their own certificates."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

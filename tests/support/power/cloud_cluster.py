@@ -4,8 +4,6 @@ The power saving programs log their arguments to the file `calls`. The resume pr
 For the two extra nodes x1 and x2 it reports success but starts nothing.
 """
 
-from __future__ import annotations
-
 import time
 
 from tests.support.slurm import chroots

@@ -1,7 +1,5 @@
 """An in-memory cluster with four cloud nodes, in which the test controls time and when programs end."""
 
-from __future__ import annotations
-
 from flurm.bridge import configure
 from flurm.bridge.info.nodes import wire_node_state
 from flurm.core import commands as c

@@ -4,8 +4,6 @@ This is a second interpreter of the WIRE tables, independent of the compiler. It
 and records every field that determines whether, or how much, data follows.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from protocol.layout import resolve_layout

@@ -5,8 +5,6 @@
 hang is reported as the result of the message that caused it, and the next message gets a new process.
 """
 
-from __future__ import annotations
-
 import atexit
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Helpers that run a call with both the native extension and pure Python, and compare the results."""
 
-from __future__ import annotations
-
 import io
 import pickle
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Fields are drawn in table order, so a field that a condition tests is drawn befo
 failing record therefore shrinks field by field.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -5,8 +5,6 @@ arrays, and plugin IDs and magic numbers must be valid. The known constraints ar
 values stay random.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from protocol.layout import iter_fields, resolve_layout

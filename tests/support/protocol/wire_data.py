@@ -1,7 +1,5 @@
 """Frames recorded from unmodified Slurm programs, and a builder of random wire records."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from random import Random

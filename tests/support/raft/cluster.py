@@ -4,8 +4,6 @@ Storage responds immediately until `stall_storage` is called. Messages wait for 
 sender or recipient is in `isolated`.
 """
 
-from __future__ import annotations
-
 from flurm.raft import effects as e
 from flurm.raft import events as v
 from flurm.raft.limits import Limits, Timing

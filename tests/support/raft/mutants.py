@@ -3,8 +3,6 @@
 `MUTANTS` maps a bug's name to a function that installs it with pytest's `monkeypatch`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A temporary cluster of this machine with the settings of a new lab. It changes nothing on the host."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """This machine's GPUs as nvidia-smi shows them, and the Python that has its frameworks."""
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

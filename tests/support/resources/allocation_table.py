@@ -7,8 +7,6 @@ node and GPUs.
 Running this module with the argument `RELEASE` records `golden/table.RELEASE` from real Slurm.
 """
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -1,7 +1,5 @@
 """An in-memory cluster with GPUs, whose leader gets samples and acts on them in virtual time."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

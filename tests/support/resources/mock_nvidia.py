@@ -3,8 +3,6 @@
 The real bindings and child processes run against them. A library reads its state from the files beside it.
 """
 
-from __future__ import annotations
-
 import functools
 import shutil
 import subprocess

@@ -7,8 +7,6 @@ QEMU emulates the CPUs, which makes Python about thirty times slower. User-mode 
 but it has only one CPU and no cpuset controller.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A minimal HTTP client for Unix sockets and TCP."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

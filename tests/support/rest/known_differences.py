@@ -1,7 +1,5 @@
 """The fields in which FLURM's REST responses may differ from slurmrestd's, each with its reason."""
 
-from __future__ import annotations
-
 import re
 
 VOLATILE_FIELDS = re.compile(

@@ -1,7 +1,5 @@
 """An in-process controller that tests call over HTTP as its owner or as one of two unprivileged users."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """A FLURM cluster behind a real slurmrestd, so that the same state can be read through both REST servers."""
 
-from __future__ import annotations
-
 import functools
 
 from flurm.config.discovery import REST_SOCKET

@@ -1,7 +1,5 @@
 """Builders of small cluster states for tests of node selection and scheduling."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core.commands import PendingUpdate, StartDecision

@@ -6,8 +6,6 @@ addition, `see COMMAND` records a command's output after the scheduler has settl
 `python -m tests.support.scheduling.scenario RELEASE NAME...` records `golden/NAME.RELEASE` from real Slurm.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import defaultdict

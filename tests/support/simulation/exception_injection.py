@@ -4,8 +4,6 @@
 exception, and checks that only the processes named by the supervisors' strategies restart.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import tempfile

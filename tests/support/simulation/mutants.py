@@ -1,7 +1,5 @@
 """Deliberate one-line bugs that the cluster simulation must detect. See mutants.md."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any

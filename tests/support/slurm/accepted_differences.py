@@ -4,8 +4,6 @@ The differences are applied to the golden output before the comparison, so FLURM
 rest. An entry that no longer matches its golden file fails the scenario.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from tests.support.slurm.cluster import ALL_RELEASES

@@ -1,7 +1,5 @@
 """Sandboxes with a slurm.key or without munged, and helpers that read command and job output."""
 
-from __future__ import annotations
-
 import shutil
 import time
 

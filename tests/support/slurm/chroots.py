@@ -8,8 +8,6 @@ Running this module builds the suites named as arguments, or all of them. Requir
 mirror.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

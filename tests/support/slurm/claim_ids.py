@@ -6,8 +6,6 @@ Run it inside a sandbox with the checkout on PYTHONPATH: `claim_ids.py REQUEST:U
 the return code of each response, or its type if it has none.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -4,8 +4,6 @@ When `RealCluster("22.05")` returns, every node is idle. The golden files are re
 that can run scenarios provides `release`, `sandbox` and `client(command, user)`.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

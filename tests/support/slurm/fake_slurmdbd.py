@@ -5,8 +5,6 @@ entry in `RESPONSES` regardless of their filter, and modifications get a canned 
 and request, so that a test can check what the client sent.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import threading

@@ -9,8 +9,6 @@ It runs `flurm foreground --config FILE` with a flurm.toml that sets `slurm_conf
 nodes to come up.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from dataclasses import dataclass

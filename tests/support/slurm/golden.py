@@ -1,7 +1,5 @@
 """Golden files: the output of each Slurm release for each scenario, one JSON file per scenario."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

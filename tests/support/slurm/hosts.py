@@ -1,7 +1,5 @@
 """Extra hosts inside a sandbox, each with a host name, an address on a bridge and private directories."""
 
-from __future__ import annotations
-
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
 
 

@@ -4,8 +4,6 @@ A job submitted with `submit_blocking(..., exit_status=3)` runs until `unblock` 
 with that status.
 """
 
-from __future__ import annotations
-
 import time
 
 from tests.support.slurm.flurm_cluster import PROGRAMS

@@ -5,8 +5,6 @@ Job IDs become `<J+0>`, `<J+1>` and so on, counted from the lowest ID in the sce
 belongs in a `hide` line of that scenario.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable, Sequence

@@ -3,8 +3,6 @@
 The state contains a held job of alice with root's group. Run it as root inside a sandbox: `older_state.py FLURM_TOML`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import time

@@ -3,8 +3,6 @@
 Running this module records the results from Debian's slurmctld 22.05 in tests/data/rights.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -3,8 +3,6 @@
 Run it inside a sandbox: `ping_tree.py MUNGE_KEY PORT NODES WIDTH`.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

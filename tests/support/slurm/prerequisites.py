@@ -1,7 +1,5 @@
 """Check whether this host can run tests with real Slurm programs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -4,8 +4,6 @@ The arguments are `KEYFILE RELEASE`. A 22.05 controller gets an ordinary RPC; la
 persistent connection. Prints the return code.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import time

@@ -1,7 +1,5 @@
 """Helpers to run a real slurmd (Debian's 22.05, or 24.11 from a chroot) under any Slurm-compatible controller."""
 
-from __future__ import annotations
-
 import subprocess
 
 from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox

@@ -6,8 +6,6 @@ With `--check` it writes nothing and compares the results with the existing file
 root, Debian's Slurm 22.05 packages and, for 24.11, a Debian 13 chroot (see chroots.py).
 """
 
-from __future__ import annotations
-
 import argparse
 import difflib
 import sys

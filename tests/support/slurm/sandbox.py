@@ -13,8 +13,6 @@ A Debian chroot with another Slurm release can be attached as `foreign_root`. Pr
 files. Requires root, util-linux, iproute2 and munge.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import shlex

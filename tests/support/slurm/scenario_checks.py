@@ -1,7 +1,5 @@
 """Run scenarios on shared FLURM clusters and compare their output with real Slurm's."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 

@@ -20,8 +20,6 @@ A scenario consists of these lines:
 `run_scenario` runs a scenario and resets the cluster. Clusters that behave the same give equal results.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

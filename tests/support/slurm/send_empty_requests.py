@@ -7,8 +7,6 @@ The codes in `tests.support.bridge.recorded_permissions` were recorded from slur
 REQUEST_KILL_JOB: without a job it crashes that slurmctld.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

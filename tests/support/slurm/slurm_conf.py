@@ -5,8 +5,6 @@ Cluster `testc` has four partitions and the nodes n1-n4, with 2 CPUs and 1000 Mi
 output. The scheduler is tuned to react immediately; by default Slurm waits for seconds.
 """
 
-from __future__ import annotations
-
 NODES = ("n1", "n2", "n3", "n4")
 
 TEMPLATE = """\

@@ -3,8 +3,6 @@
 Run it inside a sandbox: `standby.py MUNGE_KEY ADDRESS CODE`.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 import time

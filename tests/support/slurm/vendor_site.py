@@ -4,8 +4,6 @@ The controller and flurmdbd run under Slurm's command lines. Each node has its o
 spool directory and two mock NVIDIA GPUs. A configless node sees nothing of /etc/slurm except slurm.key.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import time

@@ -1,7 +1,5 @@
 """A two-node cluster with SPANK plugins, Slurm's or FLURM's daemons and the clients of one release."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

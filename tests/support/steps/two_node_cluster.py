@@ -1,7 +1,5 @@
 """A small cluster with FLURM's controller on the login host and flurmd on two separate hosts, n1 and n2."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

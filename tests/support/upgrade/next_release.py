@@ -1,7 +1,5 @@
 """Future releases, made by editing a copy of the current source."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Building the wheel needs a package index.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import sysconfig

@@ -5,8 +5,6 @@ hosts share one virtual environment, which at first has only that release and it
 package index.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

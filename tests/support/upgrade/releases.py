@@ -4,8 +4,6 @@ A `MixedCluster` has a controller and a node daemon, each of which runs either t
 and is switched by a restart. The node daemon is not a child of the controller, so they restart independently.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

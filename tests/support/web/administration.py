@@ -1,7 +1,5 @@
 """A cluster with one user of each role, for tests of the web UI's administration forms."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Helpers that drive the host's Chromium in headless mode."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Iterator

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from flurm.web.pages import forecast, live

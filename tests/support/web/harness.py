@@ -4,8 +4,6 @@
 can therefore have a thousand nodes, GPUs, or a hundred thousand jobs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import html

@@ -1,7 +1,5 @@
 """A site's certificate files, and a web client that verifies them."""
 
-from __future__ import annotations
-
 import http.client
 import ssl
 import time

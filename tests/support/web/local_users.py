@@ -1,7 +1,5 @@
 """Helpers that run `flurm` and open sockets as other users of this host. They need root."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,7 +1,5 @@
 """OpenID providers on the loopback: a real one, and a scripted one for answers that a real one never gives."""
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

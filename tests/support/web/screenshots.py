@@ -3,8 +3,6 @@
 Needs Chromium and pngquant.
 """
 
-from __future__ import annotations
-
 import subprocess
 import tempfile
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Log in to the web UI of a running cluster, submit jobs and wait for pages to change."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

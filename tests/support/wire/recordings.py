@@ -1,7 +1,5 @@
 """Helpers that build recordings from test frames, with or without meta.json, and run `flurm wire`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

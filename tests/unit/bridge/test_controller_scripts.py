@@ -1,7 +1,5 @@
 """Tests of trigger, reboot and mail requests, and of the environment of controller scripts."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import msgspec

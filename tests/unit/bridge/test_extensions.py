@@ -1,7 +1,5 @@
 """Encoding and authorization of FLURM's own requests. The cases come from their table, so new requests are covered."""
 
-from __future__ import annotations
-
 import errno
 from itertools import filterfalse
 from types import SimpleNamespace

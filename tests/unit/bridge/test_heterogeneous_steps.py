@@ -1,7 +1,5 @@
 """Tests of heterogeneous steps (`srun a : b`) in an ordinary job; their components share one step ID."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

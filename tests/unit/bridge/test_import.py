@@ -1,7 +1,5 @@
 """Tests of importing slurmctld's jobs, nodes and partitions, and of the notes on anything skipped."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

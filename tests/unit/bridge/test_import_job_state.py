@@ -3,8 +3,6 @@
 Slurm 24.11 wrote the sample file, which holds a plain job, an array and a dependent job.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.migrate.convert import job_state_file

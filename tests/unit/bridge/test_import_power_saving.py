@@ -1,7 +1,5 @@
 """Power-ups, power-downs and reboots in progress continue after an import, with the jobs that wait for them."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The job field table must cover every field, and values must round-trip through it."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

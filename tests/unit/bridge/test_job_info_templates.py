@@ -1,7 +1,5 @@
 """Cached and templated job listings must be byte-identical to encoding each job directly."""
 
-from __future__ import annotations
-
 import random
 import struct
 import sys

@@ -1,7 +1,5 @@
 """Non-UTF-8 bytes, as in a Latin-1 file name, are escaped in the state and restored for every consumer."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests of the RPC permission table against the observed responses of slurmctld 22.05."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.bridge.authorization import Role

@@ -1,7 +1,5 @@
 """Requests with extreme values must not crash a core rule or break later listings."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Burst buffer directives, access control, visibility and burst_buffer.conf parsing."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.bridge.burst_buffer import directives, info

@@ -1,7 +1,5 @@
 """The burst buffer state machine in the pure core, tested without running a script."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Abbreviated keys, and the upper limit on column widths."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.client.abbreviations import lookup_keyword

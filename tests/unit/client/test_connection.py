@@ -1,7 +1,5 @@
 """Controller selection, failover and retries in FLURM's commands."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Completeness of the job field table: each wire field is shown or exempt, and each option has an effect."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from itertools import chain

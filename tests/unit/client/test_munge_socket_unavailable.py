@@ -1,7 +1,5 @@
 """Commands that get credentials from the controller's MUNGE socket while it is stopped or killed."""
 
-from __future__ import annotations
-
 import socket
 import time
 from pathlib import Path

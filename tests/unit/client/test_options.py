@@ -1,7 +1,5 @@
 """Command lines, times and batch script directives are parsed as in Slurm's programs."""
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """The requests that sbatch and scancel build from their options, checked against what Slurm's sent."""
 
-from __future__ import annotations
-
 import grp
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Behaviour that third-party tools calling FLURM's commands rely on."""
 
-from __future__ import annotations
-
 import os
 import sys
 from types import SimpleNamespace

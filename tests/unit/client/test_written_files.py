@@ -1,7 +1,5 @@
 """Commands write files safely: privately for secrets, and never partially."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

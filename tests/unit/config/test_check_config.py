@@ -3,8 +3,6 @@
 It must reject no more than Slurm does, and must report each setting under which jobs would behave differently.
 """
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Settings in the generated slurm.conf for Slurm's clients, FLURM's clients and pam_slurm_adopt."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.config import Config, load, render_slurm_conf

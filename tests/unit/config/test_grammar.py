@@ -1,7 +1,5 @@
 """Tests of the slurm.conf grammar as slurmctld 22.05 and 24.11 parse it, including mutated files."""
 
-from __future__ import annotations
-
 import re
 import tempfile
 from pathlib import Path

@@ -4,8 +4,6 @@ Such a test declares its keys: `@pytest.mark.keys("KillWait", "PartitionName.Max
 client scenarios, which are compared with real Slurm, declare theirs through their `conf` lines.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from functools import cache

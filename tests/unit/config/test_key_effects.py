@@ -1,7 +1,5 @@
 """Tests of the effect of slurm.conf keys on addresses, authentication, node hardware and scheduling."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Consistency tests of the configuration key tables: each key's setting exists, and some code uses it."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the Raft member list, and of the configuration that a controller needs in order to join."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The generated configuration reference is up to date, and covers every key with its type and default."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Console input is evaluated in a background thread, with a timeout."""
 
-from __future__ import annotations
-
 import threading
 
 from flurm.console.evaluate import MAX_ABANDONED_THREADS, MAX_SESSIONS, THREAD_PURPOSE, Evaluator

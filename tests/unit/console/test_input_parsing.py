@@ -1,7 +1,5 @@
 """Console input is compiled to Python, or rejected with the position of the error."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.console.source import GUARDS, ConsoleSyntaxError, compile_input, to_python

@@ -1,7 +1,5 @@
 """Global and per-module log levels."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

@@ -1,7 +1,5 @@
 """Formatting of console values as text and as JSON."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 import msgspec

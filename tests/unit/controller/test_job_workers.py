@@ -1,7 +1,5 @@
 """Tests of how the job workers start, fail and order their commands."""
 
-from __future__ import annotations
-
 from actors.job_manager import JobManager
 from actors.jobs.config_proposer import ConfigProposer
 from flurm.config import Config

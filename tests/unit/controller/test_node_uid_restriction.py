@@ -1,7 +1,5 @@
 """The UID restriction on credentials sent to node daemons that do not run as SlurmdUser."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The order in which a rolling upgrade switches controllers, and its handling of failures."""
 
-from __future__ import annotations
-
 import contextlib
 
 import click

@@ -1,7 +1,5 @@
 """Tests for aftercorr, where a task waits for the same task ID of another array, as in Slurm 22.05."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

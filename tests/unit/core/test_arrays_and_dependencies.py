@@ -1,7 +1,5 @@
 """Job arrays and dependencies between jobs."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

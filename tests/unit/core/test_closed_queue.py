@@ -1,7 +1,5 @@
 """A drained controller rejects new jobs but continues to run existing ones."""
 
-from __future__ import annotations
-
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.enums import JobState, Refusal

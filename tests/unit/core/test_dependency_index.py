@@ -1,7 +1,5 @@
 """Dependent jobs are re-evaluated on every relevant change, and cost nothing on other changes."""
 
-from __future__ import annotations
-
 import random
 import time
 

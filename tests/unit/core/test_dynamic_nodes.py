@@ -1,7 +1,5 @@
 """Tests for dynamic nodes: joining, changing hardware, creation, deletion and rejoining."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """Jobs with equal specifications share one record after submission, update or loading from disk."""
 
-from __future__ import annotations
-
 from flurm.core import commands, snapshot
 from flurm.core.apply import apply
 from flurm.core.records import interning, snapshot_jobs, text_budget

@@ -1,7 +1,5 @@
 """Tests for requeueing and the reported status of jobs ended by a limit, cancellation or node failure."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

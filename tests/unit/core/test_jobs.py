@@ -1,7 +1,5 @@
 """Tests for the job lifecycle in the state machine, from submission to completion."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,7 +1,5 @@
 """A machine version takes effect at one log entry, identically on every replica and every replay."""
 
-from __future__ import annotations
-
 import typing
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests for job mail. The expected subjects were observed from slurmctld 22.05."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Bulk operations on jobs have bounded cost and give the same result as individual operations."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests for node states, partitions, reconfiguration and deterministic log replay."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """Tests for OverSubscribe and ExclusiveUser partitions, and for other partition options."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

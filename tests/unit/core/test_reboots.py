@@ -1,7 +1,5 @@
 """Tests for `scontrol reboot`: waiting for jobs, issuing the reboot, and returning to service."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """A forwarded request that is retried, because its outcome was unknown, takes effect only once."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """Tests for the effect of NodeName, DownNodes, NodeSet and PartitionName lines on job placement."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """Tests for the effect of cluster-wide slurm.conf options on jobs and nodes, in virtual time."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.bridge import configure

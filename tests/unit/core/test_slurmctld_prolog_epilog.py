@@ -1,7 +1,5 @@
 """Tests for how PrologSlurmctld and EpilogSlurmctld delay jobs, and for their failures."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """Snapshots round-trip, and unknown data from a newer release is rejected with an error that names it."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from immutables import Map

@@ -1,7 +1,5 @@
 """Tests for job steps in the state machine: IDs, placement, waiting for resources and completion."""
 
-from __future__ import annotations
-
 import functools
 import operator
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for setting, firing and clearing triggers (strigger)."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

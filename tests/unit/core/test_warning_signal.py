@@ -1,7 +1,5 @@
 """Tests for `--signal`, which warns a job before its time limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import commands as c

@@ -1,7 +1,5 @@
 """Command line handling of FLURM's slurmctld and slurmd before they start."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

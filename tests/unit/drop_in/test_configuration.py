@@ -1,7 +1,5 @@
 """The configuration of a FLURM daemon that is started as slurmctld or slurmd."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

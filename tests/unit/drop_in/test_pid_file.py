@@ -1,7 +1,5 @@
 """PID files: one daemon holds the lock, and a new daemon terminates it before taking over."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

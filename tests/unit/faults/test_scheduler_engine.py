@@ -1,7 +1,5 @@
 """The scheduler engine's handling of rejected plans and failing plugins, and its pacing of cycles."""
 
-from __future__ import annotations
-
 import queue
 
 import pytest

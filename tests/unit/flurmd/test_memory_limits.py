@@ -1,7 +1,5 @@
 """Tests of when memory limits are enforced: as by slurmd with a slurm.conf, and always without one."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.config.errors import ConfigError

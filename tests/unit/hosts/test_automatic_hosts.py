@@ -1,7 +1,5 @@
 """The enrolment of automatic hosts, and the keys that they get."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.app import spare_host

@@ -1,7 +1,5 @@
 """The cluster's names in /etc/hosts: what is added, what is refused, and that removal restores every byte."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.app import etc_hosts, host_changes, host_names

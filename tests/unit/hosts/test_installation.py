@@ -1,7 +1,5 @@
 """The check that no other user can modify the code that a unit or a command on the PATH runs."""
 
-from __future__ import annotations
-
 import os
 import struct
 

@@ -1,7 +1,5 @@
 """Replacing the cluster's keys: who gets the new ones, and when the old ones end."""
 
-from __future__ import annotations
-
 import os
 import time
 from types import SimpleNamespace

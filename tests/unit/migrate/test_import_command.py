@@ -1,7 +1,5 @@
 """When `flurm import` cannot proceed, it reports the reason and leaves nothing behind."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

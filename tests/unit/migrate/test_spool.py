@@ -1,7 +1,5 @@
 """Reading job environments from slurmctld's StateSaveLocation."""
 
-from __future__ import annotations
-
 import struct
 
 import pytest

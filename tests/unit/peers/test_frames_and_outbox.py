@@ -1,7 +1,5 @@
 """Tests of peer frame encoding and of the outgoing queue, without a network."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

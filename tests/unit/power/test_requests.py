@@ -1,7 +1,5 @@
 """Tests for node and administrator RPCs under power saving, and their effect on accounting and health."""
 
-from __future__ import annotations
-
 import dataclasses
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests for when power saving starts and stops nodes, and for the effect on their jobs."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """A connection's byte stream must split into correctly classified messages, however it is chunked."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocol.codec import encode_body

@@ -1,7 +1,5 @@
 """Check the bytes, annotations, command output and code in docs/internals/wire-protocol.md."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The enums, flags and units of wire fields must fit those fields and cover all recorded values."""
 
-from __future__ import annotations
-
 import pytest
 
 from protocol import constants, field_constants, versions

@@ -4,8 +4,6 @@ The result must be a DecodeError that names the message, field and offset, or a 
 read. Time and memory must be linear in the size of the input.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 import tracemalloc

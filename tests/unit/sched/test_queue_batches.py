@@ -1,7 +1,5 @@
 """Batched and individual updates of the pending queue produce the same order."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

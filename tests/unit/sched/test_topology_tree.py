@@ -1,7 +1,5 @@
 """Jobs are placed under the lowest switch that fits, as observed with topology/tree in Slurm 22.05 and 24.11."""
 
-from __future__ import annotations
-
 import pytest
 
 from flurm.core import versions

@@ -1,7 +1,5 @@
 """Detection of unreachable backup controllers, and the trigger events for their failure and return."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from immutables import Map

@@ -1,7 +1,5 @@
 """Which queued programs run and in what order, including after loss of the helper process or leadership."""
 
-from __future__ import annotations
-
 from flurm.config import Config
 from flurm.controller.scripts.runner import (
     MAX_RUNNING_PER_KIND,

@@ -1,7 +1,5 @@
 """Tests of bootstrapping a state directory from an imported cluster state."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of when checkpoints are due, and that a failed checkpoint leaves the previous one intact."""
 
-from __future__ import annotations
-
 import shutil
 from types import SimpleNamespace
 

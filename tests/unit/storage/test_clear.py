@@ -3,8 +3,6 @@
 Jobs are removed, ids keep counting, the old state is kept, and an interrupted clear can be completed later.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

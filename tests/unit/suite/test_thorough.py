@@ -1,7 +1,5 @@
 """Tests for the division of the thorough suite into parts, and for its command line."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

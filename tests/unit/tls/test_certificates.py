@@ -1,7 +1,5 @@
 """Tests of controller certificates: their identities, their files, and the `flurm cert` command."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

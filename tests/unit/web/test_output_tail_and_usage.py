@@ -1,7 +1,5 @@
 """Tests of fetching a job's output tail and usage samples from fake nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """`flurm wire check` and `decode` must handle any recording without crashing."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

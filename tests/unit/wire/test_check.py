@@ -1,7 +1,5 @@
 """Tests of `flurm wire check` with valid, mismatching, unknown and corrupt recordings."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of `flurm wire decode` with complete, truncated and corrupt frames, as text and as JSON."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

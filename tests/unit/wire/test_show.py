@@ -1,7 +1,5 @@
 """Tests of `flurm wire show`, which prints the layout of a message or record."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

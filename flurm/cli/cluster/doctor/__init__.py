@@ -6,8 +6,6 @@ checks change nothing. `node_jobs` runs the jobs of `--cluster`.
 The import rules of `flurm.cli` apply here too.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import textwrap

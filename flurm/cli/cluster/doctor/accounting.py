@@ -1,7 +1,5 @@
 """Doctor checks of the accounting daemon's configuration, port, keys and database."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

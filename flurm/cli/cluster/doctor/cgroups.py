@@ -1,7 +1,5 @@
 """Doctor checks of whether cgroups enforce the memory and device limits of jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.cli.cluster.controller_problems import CGROUP_FALLBACKS

@@ -1,7 +1,5 @@
 """Information shared by the doctor checks: the configuration, this host's role and cached controller replies."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Doctor checks for Slurm programs of unsupported releases, on this host and among the controller's clients."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Doctor checks of clock synchronization, which is needed because credentials expire within minutes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from flurm.cli.cluster.doctor.check_context import DoctorContext

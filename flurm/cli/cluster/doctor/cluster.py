@@ -1,7 +1,5 @@
 """Doctor checks of the controllers and nodes in the cluster that this user's commands connect to."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

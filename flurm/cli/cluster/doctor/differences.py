@@ -1,7 +1,5 @@
 """Compares the reports of `flurm doctor --cluster` with this host's. Nodes that differ alike share one finding."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from flurm.cli.cluster.doctor.clocks import MAX_SKEW_S, NTP_ADVICE

@@ -1,7 +1,5 @@
 """Results of doctor checks. Every problem comes with advice."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A job cannot ask for a particular GPU. The one-GPU jobs of a node are therefore all held until the last has run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Doctor checks that the names of this host, the controllers and the nodes resolve."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

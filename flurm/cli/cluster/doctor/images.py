@@ -1,7 +1,5 @@
 """Doctor checks of what this node needs to run container images."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import socket

@@ -4,8 +4,6 @@ Each allocation is cancelled, whatever became of its step. A failed job would co
 one would clear the evidence that quarantine has gathered.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import math

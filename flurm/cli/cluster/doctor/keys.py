@@ -1,7 +1,5 @@
 """Doctor checks that keys and certificates exist, are readable and private, and do not expire soon."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

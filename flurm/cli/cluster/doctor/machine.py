@@ -1,7 +1,5 @@
 """Doctor checks of this host's hardware, resource limits and FLURM's directories."""
 
-from __future__ import annotations
-
 import os
 import platform
 import resource

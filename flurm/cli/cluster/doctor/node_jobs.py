@@ -1,7 +1,5 @@
 """The jobs of `flurm doctor --cluster`: the survey of each idle node, then the two-node steps and the GPU jobs."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -4,7 +4,7 @@ Its source is passed as an argument, so it needs no shared file system. It may r
 imports only the standard library. It prints its answers as one line of JSON for each task.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # A node may run this with an older Python.
 
 import contextlib
 import ctypes

@@ -1,7 +1,5 @@
 """Doctor checks that the ports of this host's daemons are available."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Doctor checks that depend on this host's role: its daemon, its node and its copy of the cluster configuration."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -4,8 +4,6 @@ The script runs on this host and on each node. It is passed as an argument and w
 neither a shared file system nor Python.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

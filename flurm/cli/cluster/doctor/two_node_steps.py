@@ -1,7 +1,5 @@
 """The two-node steps of `flurm doctor --cluster`, whose tasks connect to each other by node name, as torchrun's do."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Doctor checks of a controller's HTTPS certificate and OpenID Connect prerequisites."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The steps of `flurm join` and `flurm leave` that wait for the leader to place the voters."""
 
-from __future__ import annotations
-
 import time
 
 import click

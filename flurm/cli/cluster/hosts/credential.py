@@ -1,7 +1,5 @@
 """Storing a node's or login host's own credential (`flurm.controller.join.credential`)."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

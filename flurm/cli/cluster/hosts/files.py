@@ -1,7 +1,5 @@
 """The files that make a host part of a cluster, and their removal after a failed command or `flurm leave`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The check that only root can modify this installation, before a systemd unit or a command on the PATH runs it."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -5,8 +5,6 @@ first in the cluster and then on the host. flurm.toml is written last, so after 
 has all that it needs to continue.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

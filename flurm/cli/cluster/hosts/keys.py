@@ -1,7 +1,5 @@
 """The keys with which `flurm init` founds a cluster. A converted cluster keeps those that it already has."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The address and ports at which other hosts reach this one."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket

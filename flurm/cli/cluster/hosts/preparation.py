@@ -4,8 +4,6 @@ There are three: Slurm's command names on the PATH, the cluster's host names in 
 change that fails is a warning, because the cluster works without it. Each new file is recorded before it is created.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """`flurm init --advertise` on a controller of a joined cluster: continue under another address."""
 
-from __future__ import annotations
-
 import errno
 import secrets
 import time

@@ -1,7 +1,5 @@
 """The Slurm RPCs and administrative requests with which `init`, `join` and `leave` query and change the cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

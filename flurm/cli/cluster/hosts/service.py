@@ -1,7 +1,5 @@
 """Runs a host's daemon: as a systemd unit, in the background, or as a child that a container's command waits for."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Reads a join token from the command line, and fetches the cluster key for `flurmd --token`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

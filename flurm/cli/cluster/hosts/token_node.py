@@ -1,7 +1,5 @@
 """Configures the client commands of a node that has nothing but `flurmd --token`, so that srun works in its jobs."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

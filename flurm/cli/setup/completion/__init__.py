@@ -6,8 +6,6 @@ Start with `candidates.py`, which derives them from the commands; `cluster_names
 The import rules of `flurm.cli` apply here too.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Completion candidates for the last word of a `flurm` command line."""
 
-from __future__ import annotations
-
 import os
 import shlex
 

@@ -1,7 +1,5 @@
 """Job IDs, node names and partition names for tab completion, fetched with a short timeout."""
 
-from __future__ import annotations
-
 import os
 import re
 

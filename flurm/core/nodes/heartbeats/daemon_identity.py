@@ -5,8 +5,6 @@ controller contacts it, or if a new daemon reports unprompted that it lacks the 
 unreachable node up or end another daemon's jobs, so `liveness` defers it and queries the node's address instead.
 """
 
-from __future__ import annotations
-
 from flurm.core.commands import RegisterNode
 from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster

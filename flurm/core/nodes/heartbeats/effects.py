@@ -1,7 +1,5 @@
 """The outputs of the liveness state machine. The node manager executes them in order, for the event's node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core.commands import LaunchDone, NodesMissing, NodesResponded, RegisterNode

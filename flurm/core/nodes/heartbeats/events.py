@@ -1,7 +1,5 @@
 """The inputs of the liveness state machine. Each event concerns one node."""
 
-from __future__ import annotations
-
 import msgspec
 
 from flurm.core.commands import RegisterNode, UpdateNode

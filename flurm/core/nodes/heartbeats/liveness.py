@@ -53,8 +53,6 @@ while and then tried again. The registration timeout is paused meanwhile.
     QUARANTINED  ResumeRequested by an administrator        ALLOWED      ping
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Timeouts and retention periods are a few seconds, so that half a minute covers a
 finished jobs and the compaction of the log.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A simulated controller with accounting, configuration reloads, a readiness check and real routing of peer calls."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from types import SimpleNamespace

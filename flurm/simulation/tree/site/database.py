@@ -3,8 +3,6 @@
 The databases are real SQLite files. One file that all controllers open stands in for a database server.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from collections import Counter

@@ -4,8 +4,6 @@ FLURM promises to survive the loss of a minority's storage. The first fault of a
 member therefore chooses a controller, and all later ones hit the same controller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Callable, Collection, Mapping

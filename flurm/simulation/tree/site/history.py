@@ -1,7 +1,5 @@
 """Comparison of the accounting history with the jobs that were observed in the replicated state."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Any

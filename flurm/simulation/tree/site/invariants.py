@@ -4,8 +4,6 @@ The checker counts usage from the job records, independently of the controller's
 feature takes effect, so that a test can show that the invariants have something to check.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -5,8 +5,6 @@ simulator, because `SimThreads.install` rebinds the names through which their mo
 threads. A thread becomes a task of the simulated host that starts it, and ends when that host loses power.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import threading

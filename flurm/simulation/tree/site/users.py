@@ -1,7 +1,5 @@
 """The simulated site's user of the scheduling features, and its administrator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Assembly of the simulated site, and its return to an idle state after the faults."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The description of an administration form, and the values that a user entered in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The page that shows an administration form, and the handler that submits it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote

@@ -3,8 +3,6 @@
 Changes to associations are limited to this cluster, because the pages show no others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

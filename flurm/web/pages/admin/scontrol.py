@@ -1,7 +1,5 @@
 """The administration forms for nodes and reservations, which send scontrol's RPCs."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

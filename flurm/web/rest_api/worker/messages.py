@@ -17,8 +17,6 @@ A message is a header with two lengths, a pickled object and a raw payload. Both
 user, and the sockets have no address that another process could connect to.
 """
 
-from __future__ import annotations
-
 import pickle
 from struct import Struct
 from typing import TYPE_CHECKING, Any, NamedTuple

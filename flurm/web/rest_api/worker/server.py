@@ -1,7 +1,5 @@
 """The REST worker's main loop. Each request has a thread, so that a slow client delays no other."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import gc

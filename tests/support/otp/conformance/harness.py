@@ -1,7 +1,5 @@
 """Harnesses that give each actor runtime the same test interface, and the processes that tests drive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

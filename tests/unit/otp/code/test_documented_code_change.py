@@ -1,7 +1,5 @@
 """Tests that the `code_change` example in docs/internals/release-handover.md upgrades and rolls back."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from flurm.otp import debug

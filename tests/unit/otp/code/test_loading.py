@@ -1,7 +1,5 @@
 """Tests of replacing code in modules that are imported and in use, and of undoing the replacement."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import textwrap

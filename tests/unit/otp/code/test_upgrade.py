@@ -1,7 +1,5 @@
 """Hot upgrades of a running system: state migrates under load, and a failed upgrade changes nothing."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import threading
