@@ -418,8 +418,8 @@ class Cluster(Record, frozen=True):
     """How many jobs of each node have a second copy of their files (`flurm.core.jobs.copies`)."""
     data_versions: Map[str, DataVersion] = Map()
     """The versions of all data sets, by ID (`flurm.core.storage.data_sets`)."""
-    removed_data: Map[str, Map[str, int]] = Map()
-    """The last version number of each removed data set, by owner and name. That of the name "" applies to all."""
+    removed_data: Map[str, tuple[tuple[str, int], ...]] = Map()
+    """Each owner's removed data sets with their last version numbers. That of the name "" applies to all."""
     damaged_disks: Map[str, str] = Map()
     """What each node has recently found damaged among its stored files (`flurm.core.storage.damaged_disks`)."""
     input_nodes: Map[str, int] = Map()

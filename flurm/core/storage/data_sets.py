@@ -6,8 +6,6 @@ then has a second node copy it. A removed version stays until no unfinished job 
 
 from collections.abc import Iterable
 
-from immutables import Map
-
 from flurm.core.commands import BeginUpload, PublishUpload, RemoveData
 from flurm.core.compat.dispatch import versioned
 from flurm.core.outcome import Outcome, is_administrator, rejected
@@ -62,7 +60,7 @@ def publish_upload(cluster: Cluster, command: PublishUpload) -> Outcome:
     upload = upload.with_(digest=command.digest, created_s=command.now_s)
     if versions and _repeats(upload, versions[-1]):
         return _store(cluster, _removed([*abandoned, upload]))
-    removed = cluster.removed_data.get(upload.owner, Map())
+    removed = dict(cluster.removed_data.get(upload.owner, ()))
     number = max(removed.get("", 0), removed.get(upload.name, 0), *(version.last_number for version in versions)) + 1
     numbered = (version.with_(last_number=number) for version in (*versions, upload.with_(number=number)))
     return _store(cluster, [*numbered, *_removed(abandoned)])
@@ -90,10 +88,10 @@ def remove(cluster: Cluster, command: RemoveData) -> Outcome:
 @versioned
 def remember_last_number(cluster: Cluster, owner: str, name: str, number: int) -> Cluster:
     """Make sure that `NAME@NUMBER` never comes to mean other files."""
-    numbers = cluster.removed_data.get(owner, Map()).set(name, number)
+    numbers = dict(cluster.removed_data.get(owner, ())) | {name: number}
     if len(numbers) > MAX_REMEMBERED_NAMES_PER_USER:  # All of the user's later versions then start above these.
-        numbers = Map({"": max(numbers.values())})
-    return cluster.with_(removed_data=cluster.removed_data.set(owner, numbers))
+        numbers = {"": max(numbers.values())}
+    return cluster.with_(removed_data=cluster.removed_data.set(owner, tuple(numbers.items())))
 
 
 def _removed(versions: Iterable[DataVersion]) -> list[DataVersion]:
