@@ -13,27 +13,27 @@ SECONDS = 40.0
 
 
 def upgrade_controller(world, name):
-    """Stop a controller and restart it a second later with support for machine version 8."""
+    """Stop a controller and restart it a second later with support for machine version 9."""
     controller = world.controllers[name]
     controller.lose_power(keep_unsynced=True)
-    controller.machine_versions = (1, 8)
+    controller.machine_versions = (1, 9)
     world.scheduler.call_at(world.scheduler.now_s + 1.0, controller.start)
 
 
 @pytest.mark.timeout(120)
 def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Path, monkeypatch):
-    give_jobs_nice_from(monkeypatch, 8)
+    give_jobs_nice_from(monkeypatch, 9)
     world = ClusterWorld(Plan(11, seconds=SECONDS), tmp_path)
     seen: list[tuple[int, bool]] = []
 
     def sample_versions() -> None:
-        all_upgraded = all(member.machine_versions == (1, 8) for member in world.controllers.values())
+        all_upgraded = all(member.machine_versions == (1, 9) for member in world.controllers.values())
         clusters = [member.published.cluster for member in world.controllers.values() if member.published.known_cluster]
         seen.extend((cluster.machine_version, all_upgraded) for cluster in clusters)
         world.scheduler.call_at(world.scheduler.now_s + 0.5, sample_versions)
 
     for controller in world.controllers.values():
-        controller.machine_versions = (1, 7)
+        controller.machine_versions = (1, 8)
     for at_s, name in ((8.0, "c1"), (14.0, "c2"), (20.0, "c3")):
         world.scheduler.call_at(at_s, lambda name=name: upgrade_controller(world, name))
     world.scheduler.call_at(0.5, sample_versions)
@@ -44,8 +44,8 @@ def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Pa
     finally:
         world.close()
     assert world.checker.violations == []
-    assert (8, False) not in seen and (7, False) in seen
-    assert [cluster.machine_version for cluster in clusters] == [8, 8, 8]
+    assert (9, False) not in seen and (8, False) in seen
+    assert [cluster.machine_version for cluster in clusters] == [9, 9, 9]
     # The workload holds some jobs, which resets their nice value but not their comment.
     is_new = [bool(clusters[0].jobs[job_id].spec.admin_comment) for job_id in sorted(clusters[0].jobs)]
     assert is_new == sorted(is_new) and set(is_new) == {False, True}

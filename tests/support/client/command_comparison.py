@@ -19,6 +19,7 @@ from flurm.client import formatting
 from flurm.client.connection import ControllerClient
 from flurm.client.main import COMMANDS
 from flurm.client.main import run as run_command
+from flurm.config import Config
 from flurm.net.server.munge_socket import MungeSocket
 from protocol.auth import MungeKey, Signer
 from protocol.codec import decode_body, encode_body
@@ -180,7 +181,7 @@ class SbatchHarness(ClientHarness):
     def run_flurm(self, command: CommandLine) -> SubmitResult:
         """Submit with FLURM's sbatch."""
         controller = RecordingController()
-        controller.cluster = "typed"
+        controller.cluster, controller.config = "typed", Config(slurm_conf=str(self.directory / "slurm.conf"))
         result = self.exec_flurm(controller, command, *self._write_script(command))
         return SubmitResult(
             _comparable_fields(_round_trip(controller.requests[-1])) if controller.requests else {},

@@ -108,9 +108,9 @@ def test_unsupported_version_is_rejected_with_advice():
 def test_snapshot_version_is_checked_before_other_fields():
     magic, first, *_ = snapshot.dump_chunks(World().cluster)
     table, fields = msgspec.msgpack.decode(first[4:])
-    future_fields = fields | {"machine_version": 9, "settings": "quite another thing"}
+    future_fields = fields | {"machine_version": versions.NEWEST_VERSION + 1, "settings": "quite another thing"}
     body = msgspec.msgpack.encode([table, future_fields])
-    with pytest.raises(versions.UnsupportedVersionError, match="at version 9"):
+    with pytest.raises(versions.UnsupportedVersionError, match=f"at version {versions.NEWEST_VERSION + 1}"):
         snapshot.load(magic + len(body).to_bytes(4, "big") + body)
 
 
