@@ -134,7 +134,7 @@ class StorageReport(msgspec.Struct, Request[StorageOrders | None], tag=True):
     """The uid, path and free bytes of each watched disk."""
     spool_free_bytes: int = 0
     damage: Annotated[str, msgspec.Meta(max_length=2000)] = ""
-    """What `flurm status` says about stored files that were recently found damaged."""
+    """The text of `flurm status` about stored files that were recently found damaged."""
 
 
 class FindVersion(msgspec.Struct, Request[VersionInfo | None], tag=True):

@@ -139,7 +139,7 @@ class CleanDirectories(msgspec.Struct, Request[directory_cleanup.Reply]):
 
 
 class Sighting(msgspec.Struct, frozen=True):
-    """What a user finds at a path on one host."""
+    """A user's view of a path on one host."""
 
     view: str = ""
     """Empty if the user cannot enter a directory there."""

@@ -1,4 +1,4 @@
-"""What clients, controllers and nodes tell each other about the working directory of a job without a snapshot.
+"""The notes that clients, controllers and nodes exchange about the working directory of a job without a snapshot.
 
 FLURM's commands add a `Note` to a submission. Slurm's send only a path, so the leader asks the submitting host to look
 at it (`protocol.extensions.LookAtDirectory`). `flurm.core.jobs.work_directories` has the rules.

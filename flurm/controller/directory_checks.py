@@ -61,7 +61,7 @@ _TRANSIENT_ERRORS = frozenset({
 })  # fmt: skip
 
 Answer = Sighting | int
-"""What a host has found, or its error number."""
+"""A host's result, or its error number."""
 
 _slow_hosts: set[tuple[int, str]] = set()
 """The uid and the host of each request whose answer was late."""

@@ -725,7 +725,7 @@ class SetOccupiedGpus(Command, frozen=True):
     node: str
     indexes: tuple[int, ...]
     unreleased: tuple[int, ...] = ()
-    """Those of them that hold the memory of a job that has ended. It requires version 9."""
+    """The occupied GPUs that hold the memory of a job that has ended. It requires version 9."""
 
 
 class SetIdleWarning(Command, frozen=True):

@@ -26,7 +26,7 @@ NETWORK_FILE_SYSTEMS = frozenset({
 
 
 class View(NamedTuple):
-    """What identifies a directory on one machine."""
+    """The identity of a directory on one machine."""
 
     kernel: str
     device: int

@@ -20,7 +20,7 @@ from protocol.code_snapshots import CHUNK_BYTES
 
 
 class Theirs(enum.Enum):
-    """What the job has done to its file."""
+    """The job's change to its file."""
 
     UNCHANGED = "Unchanged from the snapshot"
     CHANGED = "Changed or new"
@@ -34,7 +34,7 @@ class Ours(enum.Enum):
 
 
 class Action(enum.Enum):
-    """What happens to the local file."""
+    """The outcome for the local file."""
 
     KEEP = "Yours stays, even with `--force`. The command names it if it differs."
     REPLACE = "It is replaced."

@@ -421,7 +421,7 @@ class Cluster(Record, frozen=True):
     removed_data: Map[str, tuple[tuple[str, int], ...]] = Map()
     """Each owner's removed data sets with their last version numbers. That of the name "" applies to all."""
     damaged_disks: Map[str, str] = Map()
-    """What each node has recently found damaged among its stored files (`flurm.core.storage.damaged_disks`)."""
+    """The damage that each node has recently found in its stored files (`flurm.core.storage.damaged_disks`)."""
     input_nodes: Map[str, int] = Map()
     """The nodes that can fetch inputs, each with the start time of the daemon that has shown that by a report."""
     shortages: Map[int, tuple[Shortage, ...]] = Map()

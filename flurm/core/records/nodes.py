@@ -205,7 +205,7 @@ class Node(Record, frozen=True):
     occupied_gpus: tuple[int, ...] = ()
     """The indexes of the GPUs that are not allocated because something other than a job uses them."""
     unreleased_gpus: tuple[int, ...] = ()
-    """Those of them on which the driver has not released the memory of a job that has ended."""
+    """The occupied GPUs on which the driver has not released the memory of a job that has ended."""
 
     def __post_init__(self) -> None:
         """Convert the node's core sets to `Mask` if they were given as plain integers."""

@@ -24,7 +24,7 @@ INTERVAL_S, TIMEOUT_S, MAX_JOBS = 1.5, 10.0, 200
 
 
 class _Change(msgspec.Struct, frozen=True):
-    """What `output_changes.read_changes` has read of one file. The new data lies between `offset` and `position`."""
+    """One file's result of `output_changes.read_changes`. The new data lies between `offset` and `position`."""
 
     offset: int
     position: Position

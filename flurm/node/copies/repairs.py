@@ -44,7 +44,7 @@ def _find_version(env: NodeEnvironment, version_id: str) -> VersionInfo:
 
 def _repair_version(env: NodeEnvironment, version_id: str) -> None:
     version, store = _find_version(env, version_id), service.open_store(env.settings)
-    holding.mend_version(version, store, env.authority.signer)
+    holding.repair_version(version, store, env.authority.signer)
 
 
 def _repair_cached(env: NodeEnvironment, version_id: str) -> None:

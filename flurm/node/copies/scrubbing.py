@@ -1,4 +1,4 @@
-"""Rereading everything that this node stores, once a week, so that damage is found while another machine can mend it.
+"""Rereading all that this node stores once a week, so that damage is found while another machine can repair it.
 
 A pass visits the copies, the copied output and the cached data sets in the order of their labels. The spool records how
 far it is, so a restart does not begin again.

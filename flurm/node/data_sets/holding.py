@@ -56,7 +56,7 @@ def connect(version: VersionInfo, store: Store, signer: FrameSigner) -> tuple[Ca
     return holders.connect(calls, version.digest)
 
 
-def mend_version(version: VersionInfo, store: Store, signer: FrameSigner) -> None:
+def repair_version(version: VersionInfo, store: Store, signer: FrameSigner) -> None:
     """Fetch the blobs that this node's copy of a version has lost. Raises CopyError."""
     sending.mirror(*connect(version, store, signer), local_call(store, version.id))
 

@@ -61,7 +61,7 @@ def copy_of(name):
     return f"$(dirname $(grep -l '\"{name}\"' {STORE}/data-*/head))"
 
 
-def test_data_set_comes_from_the_intact_holder_which_mends_the_other(lab, project):
+def test_data_set_comes_from_the_intact_holder_which_repairs_the_other(lab, project):
     checksum, (bad, good) = put(lab, project, "one")
     damage(bad, copy_of("one"))
     assert project.check(f"flurm run -w {bad.name} --data one 'md5sum < one/data'") == checksum
@@ -83,7 +83,7 @@ def test_data_set_without_an_intact_holder_fails_and_names_the_file(lab, project
         await_repair(lab, node)
 
 
-def test_plain_files_that_jobs_read_are_reread_and_mended(lab, project):
+def test_plain_files_that_jobs_read_are_reread_and_repaired(lab, project):
     checksum, node = put(lab, project, "three")[0], lab.nodes[0]
     run = "flurm run -w node1 --data three 'md5sum < three/data'"
     cached = project.check("flurm run -w node1 --data three readlink three").strip()

@@ -27,7 +27,7 @@ ANN, BEN = UIDS["ann"], UIDS["ben"]
 
 
 def _uid_of(name):
-    """Resolve a name or a number. If SlurmUser were unknown, whoever runs the tests would be the administrator."""
+    """Resolve a name or a number. If SlurmUser were unknown, the tests' user would be the administrator."""
     return int(name) if name.isdecimal() else UIDS.get(name)
 
 

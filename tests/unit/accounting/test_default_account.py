@@ -48,7 +48,7 @@ def make_default(lab, account):
 
 
 def accounts_of_bob(lab):
-    """Return his accounts, with `*` after the default one."""
+    """Return the user's accounts, with `*` after the default one."""
     registry = lab.registry()
     default = registry.users["bob"].default_accounts.get("cluster")
     names = (row.account for row in registry.associations.values() if row.user == "bob" and not row.deleted)

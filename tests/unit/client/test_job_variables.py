@@ -1,4 +1,4 @@
-"""What outlasts `job_retention` has a job's parameters, and no value that was taken from the submitter's shell."""
+"""Parameters outlast `job_retention`, and values that were taken from the submitter's shell do not."""
 
 import json
 import os

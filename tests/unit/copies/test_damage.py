@@ -1,4 +1,4 @@
-"""Whatever happens to a holder's files, a reader gets the right bytes or an error, and one intact holder mends it."""
+"""Whatever happens to a holder's files, a reader gets the right bytes or an error, and one intact holder repairs it."""
 
 import os
 import random
@@ -69,7 +69,7 @@ def test_damaged_head_gives_the_right_files_or_an_error(tree, holder, seed):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_two_holders_with_different_damage_give_the_tree_and_mend_each_other(tree, holder, tmp_path, seed):
+def test_two_holders_with_different_damage_give_the_tree_and_repair_each_other(tree, holder, tmp_path, seed):
     fill(tree, rng := random.Random(seed))
     head, other = send_tree(str(tree), holder.call).head, Holder(tmp_path / "other")
     mirror(holder.call, head, other.call)

@@ -72,7 +72,7 @@ def test_next_run_keeps_the_directory_and_continues_its_copy(top):
     assert {path: data for path, data in holder.restore().items() if data is not None} == stored.LEFT
 
 
-def test_data_set_reaches_another_holder_and_later_damage_is_found_and_mended(top, tmp_path):
+def test_data_set_reaches_another_holder_and_later_damage_is_found_and_repaired(top, tmp_path):
     old, new = Holder(top / "spool/copies", holding.PREFIX + stored.VERSION_ID), Holder(tmp_path / "new")
     digest = json.loads((top / "digests.json").read_text())["data"]
     mirror(*holders.connect({"old": old.call}, digest), new.call)
@@ -87,7 +87,7 @@ def test_data_set_reaches_another_holder_and_later_damage_is_found_and_mended(to
 
 @pytest.mark.parametrize("harm", HARMS)
 @pytest.mark.parametrize("name", ["files/out/weights", "files/train.py", f"../{stored.VERSION_ID}.sums"])
-def test_cached_data_set_is_reread_and_mended_in_place(top, harm, name):
+def test_cached_data_set_is_reread_and_repaired_in_place(top, harm, name):
     directory, call = (
         top / "spool/data" / stored.VERSION_ID,
         Holder(top / "spool/copies", f"data-{stored.VERSION_ID}").call,

@@ -24,7 +24,7 @@ class Finder:
             return importlib.util.spec_from_file_location(name, {init!r})
 sys.meta_path.append(Finder)
 """
-"""What setuptools installs for an editable project that has no `src` directory."""
+"""The finder that setuptools installs for an editable project that has no `src` directory."""
 
 
 def files(version):

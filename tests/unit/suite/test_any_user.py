@@ -1,4 +1,4 @@
-"""The in-memory clusters of the tests give no privileges to the UID of whoever runs them."""
+"""The in-memory clusters of the tests give no privileges to the UID that runs them."""
 
 import os
 
