@@ -4,6 +4,8 @@ Attributes are named after their flurm.toml keys, so the file, the code and erro
 docs/reference/flurm-toml.md lists every key with its unit and default.
 """
 
+from __future__ import annotations  # msgspec would evaluate them, and so execute modules that commands defer.
+
 import msgspec
 
 from flurm.config.site_settings import SiteSettings

@@ -1,5 +1,6 @@
 """Console calls that create, list and revoke join tokens, on any controller."""
 
+import builtins
 import os
 import time
 from pathlib import Path
@@ -58,7 +59,7 @@ class JoinTokens(ConsoleObject):
         self._commit(command)
         return tokens.sign_token(key, claims, now_s)
 
-    def list(self) -> list[dict[str, Any]]:
+    def list(self) -> builtins.list[dict[str, Any]]:
         """List unexpired join tokens with their remaining uses and the nodes that used them."""
         cluster: Cluster = self._system.env.published.cluster
         now_s = time.time()

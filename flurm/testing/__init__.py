@@ -4,9 +4,10 @@ A test cluster consists of a real controller and real node daemons. They run as 
 directory and on free loopback ports.
 """
 
+from __future__ import annotations  # `inspect.signature` would evaluate a name that is imported late.
+
 # Start reading at `cluster`. `launcher` runs the daemons, and `plugin` has the pytest fixtures. This package is in the
 # top layer and may import any other except `flurm.aio`.
-
 import json
 import os
 import subprocess

@@ -1,5 +1,7 @@
 """Messages to a controller from its peers: sibling jobs, remote dependencies and accounting traffic."""
 
+import builtins
+
 import msgspec
 
 from protocol.constants import DbdMessageType, JobState, MessageType
@@ -133,7 +135,7 @@ class BufferItem(Record):
 class BufList(Record):
     """A batch of encoded messages between siblings (REQUEST_CTLD_MULT_MSG, RESPONSE_CTLD_MULT_MSG)."""
 
-    list: list[BufferItem] = []
+    list: builtins.list[BufferItem] = []
 
     WIRE = (Field("list", array(BufferItem)),)
 

@@ -10,6 +10,7 @@ import inspect
 import json
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -67,7 +68,7 @@ def is_ours(value):
 @functools.cache
 def own_members(cls):
     """Return the public attributes that a class itself defines, including those that it assigns to `self`."""
-    names = {*vars(cls), *vars(cls).get("__annotations__", ())}
+    names = {*vars(cls), *get_annotations(cls, format=Format.STRING)}
     for definition in parse(cls.__module__).body:
         if isinstance(definition, ast.ClassDef) and definition.name == cls.__name__:
             targets = [node for node in ast.walk(definition) if isinstance(getattr(node, "ctx", None), ast.Store)]

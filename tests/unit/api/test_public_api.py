@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import time
+from annotationlib import Format
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from fractions import Fraction
@@ -61,12 +62,16 @@ def test_imports_that_the_guide_calls_public_are_checked_across_releases():
     assert "flurm" in listed and listed - checked == {"flurm.core.records"}  # Its modules are checked one by one.
 
 
+def parameters_of(function):
+    return inspect.signature(function, annotation_format=Format.STRING).parameters
+
+
 def test_aio_mirrors_sync_names_and_signatures():
     assert {name for name in flurm.api.__all__ if name.islower()} == set(flurm.aio.__all__) - {"Cluster", "Job"}
     for sync_cls, async_cls in ((flurm.Job, flurm.aio.Job), (flurm.Cluster, flurm.aio.Cluster)):
         for name, method in inspect.getmembers(sync_cls, inspect.isfunction):
             if not name.startswith("_"):
-                assert inspect.signature(getattr(async_cls, name)).parameters == inspect.signature(method).parameters
+                assert parameters_of(getattr(async_cls, name)) == parameters_of(method)
 
 
 def test_keywords_convert_to_command_line_options():
