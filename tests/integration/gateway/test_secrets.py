@@ -27,7 +27,9 @@ echo "$1 $LR ${#TOKEN} ${#UNRELATED}"
 mkdir out; echo "{\\"loss\\": $1}" | tee metrics.json > out/model
 tar cf ../$SLURM_JOB_ID.tar . && mv ../$SLURM_JOB_ID.tar out/everything.tar
 """
-SEARCHED = "/etc /mnt/alice /mnt/bob /mnt/dana /run /tmp /dev/shm /var/lib /var/log /var/spool"
+SEARCHED = "/etc /mnt/alice /mnt/bob /mnt/dana /run /dev/shm /var/lib /var/log /var/spool"
+TEMPORARY = "$(find /tmp -maxdepth 2 -type f -mmin -15)"
+"""The hosts share /tmp with this machine, where it may be huge."""
 CONTROLLERS_STATE = "ctl1:/var/lib/flurm/"
 
 
@@ -46,7 +48,7 @@ def lab():
 
 def find_secret(lab):
     """Return the files of all hosts that have the secret."""
-    command = f"grep -rlaF -D skip {SECRET} {SEARCHED} 2> /dev/null || true"
+    command = f"grep -rlaF -D skip {SECRET} {SEARCHED} {TEMPORARY} 2> /dev/null || true"
     hosts = (lab.controller, *lab.nodes, lab.laptop)
     return sorted(f"{host.name}:{path}" for host in hosts for path in host.check(command).split())
 
