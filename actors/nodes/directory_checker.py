@@ -1,7 +1,8 @@
 """The actor that keeps track of which nodes have the working directories of pending jobs.
 
 Casts: CheckDirectories from a connection handler. Infos: Tick; Checked, from its threads.
-Effects: asks the nodes in threads (`flurm.controller.directory_checks`), and proposes RecordDirectoryNodes.
+Effects: asks the nodes in threads (`flurm.controller.directory_checks`), and proposes RecordDirectoryNodes, and
+UpdateNode to power up a node that a job needs and that has yet to be asked.
 
 One check serves all pending jobs from a directory. It is due when a job arrives or a node returns, and otherwise every
 `RECHECK_S`, since a mount can come or go. A new leader starts again from the cluster state.
@@ -15,14 +16,16 @@ from itertools import batched, islice
 
 import msgspec
 
+from flurm.bridge.jobs.work_directories import nodes_to_power_up
 from flurm.controller import messages as m
 from flurm.controller.directory_checks import Survey, survey
 from flurm.controller.worker import Worker
-from flurm.core.commands import RecordDirectoryNodes
+from flurm.core.commands import RecordDirectoryNodes, UpdateNode
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.state_diff import iter_changed_jobs
 from flurm.core.records.work_directories import DirectoryNodes
+from flurm.core.select.node_names import compress
 from flurm.portable.directory_views import View
 
 SETTLE_S = 0.02
@@ -31,6 +34,8 @@ MIN_INTERVAL_S, RECHECK_S = 0.5, 15.0
 MAX_CHECKS, MAX_RECHECKS_PER_TICK = 8, 4
 """Each user has at most one of the checks in progress, so a hung mount holds up only that user's other directories."""
 MAX_JOBS_PER_COMMAND = 500
+MAX_REQUESTS_FOR_POWER = 16
+"""How many of the different requests from one directory are examined for nodes to power up."""
 
 Key = tuple[int, str, str | None, tuple[str, ...] | None, int | None]
 """The user, the submitting host, the path, the words that may name files there, and the inode number."""
@@ -57,6 +62,8 @@ class Directory:
 
     job_ids: set[int] = field(default_factory=set)
     checked_s: float = float("-inf")
+    powered_up: set[str] = field(default_factory=set)
+    """The nodes that were powered up to be asked. Each is tried once."""
 
 
 @dataclass
@@ -101,7 +108,9 @@ class DirectoryChecker(Worker[Message, State]):
             case Checked(key, job_ids, answers):
                 state.busy_users.discard(key[0])
                 if answers is not None and self.published.is_configured_leader:
-                    self._record(job_ids, answers)
+                    has_changed = self._record(job_ids, answers)
+                    if not has_changed and key in state.directories:
+                        self._power_up(state.directories[key])
             case m.Tick():
                 pass
             case _:
@@ -200,13 +209,28 @@ class DirectoryChecker(Worker[Message, State]):
         finally:
             self.system.info(self.pid, Checked(key, job_ids, answers))
 
-    def _record(self, job_ids: frozenset[int], answers: Survey) -> None:
-        """Propose the result for the jobs that were waiting when the check began. Later ones may know more."""
+    def _record(self, job_ids: frozenset[int], answers: Survey) -> bool:
+        """Propose the result for the jobs that were waiting when the check began, and return whether it is new."""
         cluster, by_record = self.cluster, defaultdict[DirectoryNodes, list[int]](list)
         for job_id in sorted(filter(cluster.pending.__contains__, job_ids)):
             if (earlier := cluster.jobs[job_id].spec.directory_nodes) is not None:
                 by_record[earlier].append(job_id)
+        has_changed = False
         for earlier, ids in by_record.items():
             if (found := answers.result(earlier)) != earlier:
+                has_changed = True
                 for batch in batched(ids, MAX_JOBS_PER_COMMAND, strict=False):
                     self.propose(RecordDirectoryNodes(batch, found, now_s=int(self.now_s())))
+        return has_changed
+
+    def _power_up(self, directory: Directory) -> None:
+        cluster = self.cluster
+        if cluster.settings.power is None:
+            return
+        jobs = filter(None, map(cluster.jobs.get, sorted(directory.job_ids)))
+        by_request = {(job.spec, job.reason): job for job in jobs}
+        for job in islice(by_request.values(), MAX_REQUESTS_FOR_POWER):
+            if names := nodes_to_power_up(cluster, job, directory.powered_up):
+                directory.powered_up.update(names)
+                self.propose(UpdateNode(0, compress(names), "power_up", now_s=int(self.now_s())))
+                return

@@ -103,9 +103,10 @@ class Survey:
 
     @property
     def unable(self) -> int:
-        """The mask of the nodes that cannot be asked: those with an older daemon, and those that power saving stops."""
-        older = [name for name, answer in self.answers.items() if name and _is_refusal(answer)]
-        return self.cluster.mask_of([*older, *(name for name, node in self.cluster.nodes.items() if node.sleep)])
+        """The mask of the nodes that can never answer, because they run slurmd or FLURM 0.4.0."""
+        refusing = [name for name, answer in self.answers.items() if name and _is_refusal(answer)]
+        slurmd = [name for name, node in self.cluster.nodes.items() if node.facts and not node.facts.is_flurm]
+        return self.cluster.mask_of([*refusing, *slurmd])
 
     def result(self, earlier: DirectoryNodes) -> DirectoryNodes | None:
         """Return a job's record after this check, or None if the job may run anywhere."""

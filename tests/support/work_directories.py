@@ -54,8 +54,8 @@ class DirectoryWorld(World):
         self.is_configured_leader, self._binder, self._mailbox = True, DirectoryBinder(self.env), []
         self.restart_checker()
 
-    def register(self, name, cpus=2, jobs=(), since_s=0):
-        facts = NodeFacts(cpus=cpus, real_memory_mib=1000, is_flurm=True, daemon_start_s=self.now_s)
+    def register(self, name, cpus=2, jobs=(), since_s=0, is_flurm=True):
+        facts = NodeFacts(cpus=cpus, real_memory_mib=1000, is_flurm=is_flurm, daemon_start_s=self.now_s)
         return self.do(c.RegisterNode(now_s=self.now_s, name=name, facts=facts, jobs=jobs, since_s=since_s))
 
     def _answer(self, address, msg_type, request, *, signer, **_):

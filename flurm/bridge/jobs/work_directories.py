@@ -5,6 +5,8 @@ FLURM's commands say so in a note (`protocol.work_directories`). For Slurm's, th
 
 import posixpath
 import re
+import shlex
+from collections.abc import Set
 from itertools import takewhile
 
 from flurm.bridge.context import Context
@@ -14,8 +16,9 @@ from flurm.config.addresses import is_loopback
 from flurm.core.commands import SubmitJob
 from flurm.core.compat.capabilities import supports_directory_nodes
 from flurm.core.effects import Rejected
+from flurm.core.jobs.work_directories import holders_mask
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import NodeFlag, Reason, Refusal, SleepState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.work_directories import DirectoryNodes, DirectoryOrigin
 from flurm.core.reservations import access
@@ -27,6 +30,7 @@ from protocol.messages import JobDescription
 MAX_HOST_CHARS = 255
 MAX_EXAMINED_CHARS = 64 << 10
 """A longer command line is taken to name files, and only this much of a script is searched for --chdir."""
+_OTHER_WAITS = (Reason.DEPENDENCY, Reason.DEPENDENCY_NEVER_SATISFIED, Reason.BEGIN_TIME)
 _CHDIR = re.compile(r"""(?:^|\s)(?:-D[ \t]*|--chd(?:ir?)?[= \t]+)["']?([^\s"']+)""")
 _DIRECTIVE = re.compile(r"^#SBATCH[ \t].*", re.MULTILINE)
 
@@ -117,8 +121,40 @@ def could_run(cluster: Cluster, spec: JobSpec, nodes: int) -> bool:
     return any(fits_some_partition(cluster, spec, nodes & mask) for mask in masks)
 
 
-def refuse(cluster: Cluster, command: SubmitJob, holders: int) -> Rejected:
-    """Return the refusal of a job that the nodes with its directory could never run."""
+def nodes_to_power_up(cluster: Cluster, job: Job, tried: Set[str]) -> list[str]:
+    """Return the fewest stopped nodes that would let a pending job start if they had its directory.
+
+    The scheduler powers up only nodes that are known to have it. `tried` are those already powered up for a check.
+    """
+    found = job.spec.directory_nodes
+    if found is None or not job.is_pending or job.reason in _OTHER_WAITS or not job.priority:
+        return []
+    holders = holders_mask(cluster, found)
+    earlier = [cluster.nodes[name] for name in tried if name in cluster.nodes]
+    if any(
+        node.is_schedulable and (node.sleep is SleepState.WAKING or node.flags & NodeFlag.POWER_UP) for node in earlier
+    ):
+        return []
+    if could_run(cluster, job.spec, holders):
+        is_unshared = any(not holders >> node.index & 1 for node in earlier)
+        if is_unshared or job.reason not in (Reason.RESOURCES, Reason.PRIORITY):
+            return []
+        holders = cluster.mask_of([node.name for node in cluster.nodes_in(holders) if not node.jobs])
+    stopped = [node for node in cluster.nodes.values() if node.sleep is SleepState.ASLEEP and node.is_schedulable]
+    chosen = cluster.mask_of([node.name for node in stopped if node.name not in tried]) & ~holders_mask(cluster, found)
+    if not chosen or not could_run(cluster, job.spec, holders | chosen):
+        return []
+    for node in reversed([*cluster.nodes_in(chosen)]):
+        if could_run(cluster, job.spec, holders | (fewer := chosen & ~(1 << node.index))):
+            chosen = fewer
+    return cluster.names_in(chosen)
+
+
+def refuse(cluster: Cluster, command: SubmitJob, holders: int, unable: int) -> Rejected:
+    """Return the refusal of a job that the nodes with its directory could never run.
+
+    `unable` is the mask of the nodes whose daemons cannot check a directory.
+    """
     work_dir, names = command.script.work_dir or "", compress(cluster.names_in(holders))
     problem = f"it does not fit on {names} as requested" if holders else "no node has it"
     if work_dir in homes_of(cluster, command.spec):
@@ -127,6 +163,9 @@ def refuse(cluster: Cluster, command: SubmitJob, holders: int) -> Rejected:
     else:
         remedies = "Send the directory along with `flurm submit --sync`, put it on a shared file system, or choose "
         remedies += "a directory with --chdir."
+    if unable and could_run(cluster, command.spec, holders | unable):
+        remedies += f"\n{compress(cluster.names_in(unable))} cannot check it, because of slurmd or FLURM 0.4.0. "
+        remedies += f"If the directory there is the one that you mean, pass --chdir {shlex.quote(work_dir)}."
     text = f"{wire.REFUSAL_TEXT} ({work_dir}), and {problem}.\n{remedies}"
     return Rejected(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text)
 

@@ -131,14 +131,20 @@ def _wait_or_refuse(
 ) -> SubmitJob | Rejected:
     """Decide on a job that does not fit on the nodes that are known to have its directory."""
     cluster, holders = answers.cluster, holders_mask(answers.cluster, found)
+    if _has_only_slurmd(cluster):
+        # No node could check a directory or unpack a snapshot, so such a cluster relies on a shared file system.
+        request.warnings += ("warning: slurmd cannot check the working directory, which all nodes must share",)
+        return _with_nodes(command, with_shared_nodes(cluster, found, cluster.nodes))
     # A directory on a local disk is rarely shared, and with a snapshot the job need not wait to find out.
     prefers_snapshot = can_snapshot and not any(view.is_network for view in answers.references)
-    if prefers_snapshot or not rules.could_run(cluster, command.spec, holders | answers.unanswered):
-        return rules.refuse(cluster, command, holders)
-    if rules.could_run(cluster, command.spec, assumed := holders | answers.unable):
-        names = compress(cluster.names_in(assumed & ~holders))
-        request.warnings += (f"warning: {names} cannot be asked for the working directory, and may have another",)
-        return _with_nodes(command, with_shared_nodes(cluster, found, cluster.names_in(assumed)))
-    names = compress(cluster.names_in(answers.unanswered & ~holders))
+    awaited = answers.unanswered & ~answers.unable & ~holders
+    if prefers_snapshot or not rules.could_run(cluster, command.spec, holders | awaited):
+        return rules.refuse(cluster, command, holders, answers.unable & ~holders)
+    names = compress(cluster.names_in(awaited))
     request.warnings += (f"warning: the job waits until {names} can be asked for its working directory",)
     return command
+
+
+def _has_only_slurmd(cluster: Cluster) -> bool:
+    daemons = [node.facts for node in cluster.nodes.values() if node.facts]
+    return bool(daemons) and not any(facts.is_flurm for facts in daemons)

@@ -290,6 +290,7 @@ def test_node_and_commands_of_the_previous_release_keep_working(tmp_path):
         project = Project(new, "shared")
         assert project.check("flurm srun hostname") == "new\n"
         pinned = project.run("flurm srun -w old hostname")
-        assert pinned.stdout == "old\n" and "old cannot be asked" in pinned.stderr, pinned
+        assert pinned.exit and "old cannot check it" in pinned.stderr, pinned
+        assert project.check(f"flurm srun -w old --chdir {project.path} hostname") == "old\n"
         assert check_in(controller, project.path, f"{previous} flurm run -w new python train.py") == "version 1"
         assert check_in(old, project.path, f"{previous} flurm run python train.py") == "version 1"

@@ -9,7 +9,9 @@ from flurm.bridge.jobs.work_directories import note_for_resubmission
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Rejected
+from flurm.core.records.enums import SleepState
 from flurm.core.records.node_health import QuarantineSettings
+from flurm.core.records.power import PowerSaving
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from protocol.errno import Errno
@@ -145,12 +147,73 @@ def test_client_that_can_take_a_snapshot_waits_only_if_the_directory_is_mounted(
     assert isinstance(world.sbatch(host, view, can_snapshot=True, req_nodes="n2"), Rejected) == is_refused
 
 
-def test_old_daemon_gets_only_jobs_that_could_not_run_otherwise(world):
+def test_job_that_needs_an_old_daemon_is_refused_with_the_remedy(world):
     world.answers["n2"] = OLD_DAEMON
-    ordinary, pinned = world.sbatch(priority=0), world.sbatch(req_nodes="n2", priority=0)
-    assert "n2 cannot be asked for the working directory" in world.warnings[0]
+    assert "n2 cannot check it, because of slurmd or FLURM 0.4.0" in world.sbatch(req_nodes="n2").text
+    assert world.holders(world.sbatch(req_nodes="n2", submit_line="sbatch --chdir /p job.sh")) is None
+
+
+def test_job_waits_for_a_node_that_is_off_instead_of_using_an_old_daemon(world):
+    world.answers["n2"] = OLD_DAEMON
+    world.do(c.UpdateNode(0, "n3", "down", "off", now_s=world.now_s))
+    job_id = world.sbatch(exc_nodes="n1")
     world.tick()
-    assert (world.holders(ordinary), world.holders(pinned)) == (["n1", "n3"], ["n1", "n2", "n3"])
+    assert (world.schedule(), world.holders(job_id)) == ([], ["n1"])
+
+
+def test_cluster_with_only_slurmd_runs_jobs_from_a_login_host(world):
+    for name in world.answers:
+        world.register(name, is_flurm=False)
+        world.answers[name] = OLD_DAEMON
+    job_id = world.sbatch("login", min_nodes=2)
+    assert world.schedule() == [job_id]
+
+
+@pytest.fixture
+def stopped():
+    """Power saving has stopped all nodes. Only n2 and n3 mount the directory of the login host."""
+    world = DirectoryWorld(LAB.with_(power=PowerSaving("resume", "suspend", suspend_timeout_s=1)))
+    world.answers = {"n1": local("a1", inode=9), "n2": mounted("a2"), "n3": mounted("a3")}
+    world.do(c.UpdateNode(0, "n[1-3]", "power_down", now_s=world.now_s))
+    for _ in range(2):
+        advance_power_saving(world)
+    return world
+
+
+def advance_power_saving(world):
+    world.now_s += 5
+    world.do(c.PowerSaveTick(now_s=world.now_s))
+    for run_id in [*world.cluster.programs]:
+        world.do(c.ProgramDone(run_id, now_s=world.now_s))
+
+
+def boot_requested_nodes(world):
+    """Let the checker and the scheduler work, boot the nodes that they ask for, and return their names."""
+    for _ in range(2):
+        world.schedule()
+        world.tick(int(RECHECK_S))
+    advance_power_saving(world)
+    names = sorted(name for name, node in world.cluster.nodes.items() if node.sleep is SleepState.WAKING)
+    for name in names:
+        world.register(name)
+    return names
+
+
+def test_stopped_nodes_are_powered_up_and_checked_until_one_has_the_directory(stopped):
+    job_id = stopped.sbatch("login", mounted("b1"))
+    assert [boot_requested_nodes(stopped) for _ in range(3)] == [["n1"], ["n2"], []]
+    assert stopped.job(job_id).node_names == ("n2",)
+
+
+def test_array_powers_up_further_nodes(stopped):
+    stopped.sbatch("login", mounted("b1"), array_inx="1-5", exc_nodes="n1", **BOTH_CPUS)
+    assert [boot_requested_nodes(stopped) for _ in range(3)] == [["n2"], ["n3"], []]
+    assert {job.node_names for job in stopped.cluster.active_jobs()} == {("n2",), ("n3",)}
+
+
+def test_held_job_powers_up_no_node(stopped):
+    stopped.sbatch("login", mounted("b1"), priority=0)
+    assert boot_requested_nodes(stopped) == []
 
 
 def test_slurm_command_on_a_login_host_trusts_only_a_network_file_system(world):
