@@ -14,7 +14,7 @@ from typing import Annotated, Any, NamedTuple, cast, get_args
 
 import msgspec
 
-from protocol import data_sets, directory_cleanup, job_copies, notifications, personal_credentials
+from protocol import data_sets, directory_cleanup, job_copies, notifications, pauses, personal_credentials
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
@@ -232,6 +232,9 @@ TO_CONTROLLER = _by_address(
         (_JOB_ID, Argument("whole_array", "array", bool)), is_relayed=True),
     Extension(GetRetainedJob, "retained", Callers.JOB_VIEWERS, "Get the records of a purged job",
         (_JOB_ID,), is_relayed=True),
+    Extension(pauses.Pause, "pause", Callers.OWNER, "Stop a job after a grace time, and hold it", is_relayed=True),
+    Extension(pauses.Continue, "continue", Callers.OWNER, "Let a paused job run again", is_relayed=True),
+    Extension(pauses.Drain, "drain", Callers.ADMINISTRATORS, "Drain nodes, move their jobs and reboot them"),
     Extension(job_copies.FindHolders, "holders", Callers.NODE_VIEWERS, "List the nodes for a node's copies",
         is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(job_copies.CopyReport, "copied", Callers.DAEMONS, "Report the copies of a node's jobs"),
@@ -273,6 +276,7 @@ TO_NODE = _by_address(
     Extension(data_sets.CacheData, "cache", Callers.ANY_USER, "Fetch a data set for a job of the node",
         (_VERSION_ID,), is_relayed=True, is_slow=True),
     Extension(LookAtDirectory, "look", Callers.ANY_USER, "Identify a job's working directory, as the caller"),
+    Extension(pauses.StartsAtBoot, "startsatboot", Callers.CONTROLLERS, "Ask whether a service starts the daemon"),
     Extension(TimeLeft, "run", Callers.CONTROLLERS, "Update a run's time left"),
     Extension(JobOutputRequest, "output", Callers.OWNER, "Read a job's output or resource usage",
         (_JOB_ID, Argument("stream", "stdout|stderr|usage|pulls", str), Argument("offset", "[0-9]{1,18}"),

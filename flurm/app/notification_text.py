@@ -106,7 +106,7 @@ def _describe_run(subject: str, run: JobRun | None) -> list[str]:
     if run is None:
         return []
     cause = describe_cause(run.cause, run.exit_status, run.failed_nodes)
-    if run.cause in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED, RunCause.IDLE_GPUS):
+    if run.cause.is_interruption or run.cause is RunCause.IDLE_GPUS:
         cause = f"was {cause}"
     evidence = f": {run.idle_gpus}" if run.idle_gpus else ""
     return [f"{subject} {cause} after {_format_duration(run.end_s - run.start_s)} on {fold(run.nodes)}{evidence}."]

@@ -11,6 +11,7 @@ from flurm.bridge import (
     gateway_location,
     host_accounts,
     notifications,
+    pauses,
     personal_credentials,
     quotas,
     tokens,
@@ -32,6 +33,7 @@ from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData, ReturnCodeText
 from protocol.node_health import HealthReport
 from protocol.notifications import NotifyRequest
+from protocol.pauses import Continue, Drain, Pause
 from protocol.personal_credentials import IssueRequest, ManageRequest, RedeemRequest
 from protocol.quotas import QuotaRequest
 from protocol.run_messages import RunReport
@@ -54,6 +56,9 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     RunReport: run_reports.handle_run_message,
     extensions.GetJobRuns: run_history.job_runs,
     extensions.GetRetainedJob: retained_jobs.handle_request,
+    Pause: pauses.pause_or_continue,
+    Continue: pauses.pause_or_continue,
+    Drain: pauses.drain,
     job_copies.FindHolders: copies.find_holders,
     job_copies.CopyReport: copies.handle_report,
     job_copies.GetJobCopies: copies.job_copies,

@@ -27,6 +27,8 @@ COMMAND_GROUPS = {
         "show": "Show the details of a job.",
         "why": "Explain why a job is pending or has failed.",
         "wait": "Wait for jobs to finish.",
+        "pause": "Let a job save, and free its resources.",
+        "continue": "Continue a paused or ended job from its files.",
         "retry": "Submit a failed job or failed array tasks again.",
         "rerun": "Submit a finished job again with its recorded code.",
         "cancel": "Cancel jobs.",
@@ -58,7 +60,7 @@ COMMAND_GROUPS = {
     "Administration": {
         "config": "Show and change the configuration of the whole cluster.",
         "cluster": "Manage the controllers and their Raft leadership.",
-        "drain": "Stop accepting new jobs on the whole cluster.",
+        "drain": "Stop new jobs on nodes, or on the whole cluster.",
         "resume": "Accept new jobs again, or return nodes to service.",
         "users": "Add, remove and list the users of all hosts.",
         "remote": "Manage access from computers outside the cluster.",

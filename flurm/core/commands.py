@@ -150,6 +150,20 @@ class RequeueJob(Command, frozen=True):
     """Only let a requeued job start without word from the nodes that it has lost. It requires version 8."""
 
 
+class PauseJob(Command, frozen=True):
+    """Hold jobs, and stop those that run as a preemption does. It requires version 9. Reply: Done or Rejected."""
+
+    user_id: int
+    target: Target
+
+
+class ContinueJob(Command, frozen=True):
+    """Release paused jobs. It requires version 9. Reply: Done or Rejected."""
+
+    user_id: int
+    target: Target
+
+
 class TopJobs(Command, frozen=True):
     """Move jobs ahead of the same user's other jobs (`scontrol top`). Reply: Done or Rejected."""
 
@@ -1028,6 +1042,20 @@ class RebootNodes(Command, frozen=True):
     """The PowerAction that replaces RebootProgram, and its program if the controller runs it."""
 
 
+class DrainNodes(Command, frozen=True):
+    """Drain nodes, and optionally move their jobs and reboot them. It requires version 9. Reply: Done or Rejected."""
+
+    user_id: int
+    names: str
+    reason: str
+    moves: bool = False
+    reboots: bool = False
+    is_forced: bool = False
+    """Whether the reboot need not wait for copies that have a problem."""
+    action: str | None = None
+    """The power action that replaces RebootProgram."""
+
+
 class RebootTick(Command, frozen=True, tag="LookAtReboots"):
     """Issue requested reboots to idle nodes, and time out nodes that did not return. Reply: Done."""
 
@@ -1185,7 +1213,7 @@ AnyCommand = (
     | AddDestination | RemoveDestination | ProbeDestination | RecordDelivery
     | QuarantineNode | ReleaseNode | SetOccupiedGpus | SetIdleWarning | EndIdleJob | EndOverdrawingJob
     | StorePackageChunk | SetRollout | SetHostProgress
-    | RecordDirectoryNodes
+    | RecordDirectoryNodes | PauseJob | ContinueJob | DrainNodes
     | RecordFullDisk | EndShortages | BeginUpload | PublishUpload | RemoveData | ReviseDataVersions
     | RecordInputSupport | RecordDamagedDisk
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions

@@ -4,10 +4,11 @@ A bad node is usually the only idle one, so a mere preference would send every r
 such nodes as excluded, but only for a bounded time and only if it could run without them. After that time, a retry
 still takes other nodes first if they are free.
 
-A job with a code snapshot has its checkpoints in a directory on its nodes. It therefore keeps off all other nodes,
-unless its own were at fault or can no longer run it. If it has lost a node other than the first, it keeps that one as
-its first node, because rank 0 usually writes the checkpoints. While a directory has no copy to restore, the job waits
-for its nodes even if they cannot run it.
+A job with a code snapshot has its checkpoints in a directory on its nodes. Once another machine has their last state,
+it takes any free nodes, and merely prefers its own. Until then, and on a cluster that makes no copies, it keeps off all
+other nodes, unless its own were at fault or can no longer run it. If it has lost a node other than the first, the same
+holds for keeping that one as its first node, because rank 0 usually writes the checkpoints. While a directory has no
+copy to restore, the job waits for its nodes even if they cannot run it.
 """
 
 from collections.abc import Iterable
@@ -57,6 +58,16 @@ def directory_nodes(cluster: Cluster, job: Job, now_s: int) -> int:
     if could_not_unpack or is_lost or last.cause is RunCause.LAUNCH_FAILURE:
         return 0
     return 0 if avoided_nodes(cluster, job, now_s).for_user.keys() & last.nodes else _mask_of(cluster, last.nodes)
+
+
+def has_last_state_copied(cluster: Cluster, job: Job) -> bool:
+    """Return whether any node can give a job the files with which its last run has ended."""
+    if not job.directories or unmovable_directories(cluster, job):
+        return False
+    # The first node may not yet have reported that the last run has begun.
+    started = [run.number for run in job.runs if run.cause is not RunCause.LAUNCH_FAILURE]
+    first = job.directories[0]
+    return first.rank == 0 and first.run >= max(started, default=0)
 
 
 def required_directory_nodes(cluster: Cluster, job: Job) -> int | None:
@@ -128,6 +139,10 @@ def nodes_to_exclude(cluster: Cluster, job: Job, shape: JobShape, idle: IdleClus
         return shape.eligible & ~required, 0
     for_job, for_user = avoided_nodes(cluster, job, now_s)
     previous = directory_nodes(cluster, job, now_s)
+    if previous and has_last_state_copied(cluster, job):
+        # Its own nodes stay as good as any other, although it may have failed there.
+        for_job = {name: until_s for name, until_s in for_job.items() if name not in job.runs[-1].nodes}
+        previous = 0
     # The components of a heterogeneous job could each fit without the nodes, and yet not fit together.
     if not (for_job or for_user or previous) or job.het_components or shape.static_reason is not None:
         return 0, 0

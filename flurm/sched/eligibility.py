@@ -92,7 +92,8 @@ class EligibilityChecker:
         if spec.inputs or spec.user_id in self._cluster.shortages:
             shape = without_unfit_nodes(self._cluster, job, shape, self._layout)
         if job.runs or spec.user_id in self._cluster.avoided_nodes:
-            shape = avoidance.with_first_node(self._cluster, job, shape, self._backfill.idle, self._now_s)
+            if not avoidance.has_last_state_copied(self._cluster, job):
+                shape = avoidance.with_first_node(self._cluster, job, shape, self._backfill.idle, self._now_s)
             nodes, change_s = avoidance.nodes_to_exclude(self._cluster, job, shape, self._backfill.idle, self._now_s)
             shape = self.avoiding(shape, nodes | avoidance.nodes_without_restore(self._cluster, job) & shape.eligible)
             self.wakes_s.add(change_s)

@@ -266,7 +266,9 @@ class JobStarter:
             for variant, variant_shape in self._request_variants(job, shape, context):
                 if (allocation := self._place_now(variant_shape)) is not None:
                     allocation = self._prefer_planned_resources(variant_shape, allocation)
-                    allocation = self._prefer_other_nodes(job, variant_shape, allocation) if job.runs else allocation
+                    if job.runs:
+                        own = self._place_on_own_nodes(job, variant_shape)
+                        allocation = own or self._prefer_other_nodes(job, variant_shape, allocation)
                     limit_reason = self._start_within_limits(variant, task_id, variant_shape, context, allocation)
                     if limit_reason is None or not job.spec.prefer:
                         return limit_reason
@@ -374,6 +376,15 @@ class JobStarter:
         planned = self._place_now(shape, nodes)
         self.timeline.cancel(later_reservations)
         return planned or allocation
+
+    def _place_on_own_nodes(self, job: Job, shape: JobShape) -> Allocation | None:
+        """Return a free allocation on the nodes that have a job's directories, or at least its first, or None."""
+        if not (previous := avoidance.directory_nodes(self.cluster, job, self.now_s)):
+            return None
+        if allocation := self._place_now(shape, previous):
+            return allocation
+        narrowed = avoidance.with_first_node(self.cluster, job, shape, self.backfill.idle, self.now_s)
+        return None if narrowed is shape else self._place_now(narrowed)
 
     def _prefer_other_nodes(self, job: Job, shape: JobShape, allocation: Allocation) -> Allocation:
         """Move a retry's allocation off the nodes on which the job has failed, if enough others are free."""

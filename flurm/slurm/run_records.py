@@ -58,6 +58,8 @@ class JobRuns(msgspec.Struct, kw_only=True):
     """Only from a controller of 0.4.0, which sends `JobRun.full_disk` here, by run number."""
     overdrawn_by: dict[int, int] = {}
     """`JobRun.overdrawn_by` by run number, in the reply only. A client of 0.4.0 would reject it in a run."""
+    paused_runs: tuple[int, ...] = ()
+    """The numbers of the runs whose cause is PAUSED, in the reply only. For such a client, they are REQUEUED there."""
 
     @property
     def display_id(self) -> str:
@@ -88,6 +90,9 @@ class RunComment(msgspec.Struct, omit_defaults=True):
 
 def encode_reply_item(job: JobRuns) -> str:
     """Return one element of the controller's JSON reply."""
+    if paused := tuple(run.number for run in job.runs if run.cause is RunCause.PAUSED):
+        runs = tuple(run.with_(cause=RunCause.REQUEUED) if run.number in paused else run for run in job.runs)
+        job = msgspec.structs.replace(job, runs=runs, paused_runs=paused)
     return json.dumps(msgspec.to_builtins(job))
 
 
@@ -100,6 +105,9 @@ def decode_reply(text: str) -> list[JobRuns]:
         if neighbors := job.overdrawn_by:
             job.runs = tuple(run.with_(overdrawn_by=neighbors.get(run.number, 0)) for run in job.runs)
             job.overdrawn_by = {}
+        if paused := job.paused_runs:
+            job.runs = tuple(run.with_(cause=RunCause.PAUSED) if run.number in paused else run for run in job.runs)
+            job.paused_runs = ()
     return jobs
 
 

@@ -32,6 +32,7 @@ ACTIONS: dict[type, str] = {
     c.RemoveDestination: "remove destination", c.ProbeDestination: "test destination",
     c.IssueLoginCode: "issue code", c.RedeemLoginCode: "log in", c.RevokeCredentials: "revoke credential",
     c.AddUser: "add user", c.RemoveUser: "remove user", c.RemoveData: "remove data",
+    c.PauseJob: "pause job", c.ContinueJob: "continue job", c.DrainNodes: "drain node",
 }  # fmt: skip
 _TARGET_FIELDS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _OMITTED_FIELDS = {

@@ -15,11 +15,13 @@ from typing import NamedTuple
 from flurm.bridge.context import Context
 from flurm.core.commands import (
     AnyCommand,
+    ContinueJob,
     CreateStep,
     KillJob,
     KillJobs,
     KillStep,
     LaunchDone,
+    PauseJob,
     RequeueJob,
     SuspendJob,
     TopJobs,
@@ -78,7 +80,7 @@ def check_targets(command: AnyCommand, context: Context) -> Rejected | None:
     match command:
         case KillJobs() | TopJobs():
             job_ids = [target.job_id for target in command.targets]
-        case KillJob() | RequeueJob() | SuspendJob() | UpdateJob():
+        case KillJob() | RequeueJob() | SuspendJob() | UpdateJob() | PauseJob() | ContinueJob():
             job_ids = [command.target.job_id]
         case CreateStep() | KillStep() | UpdateStep():
             job_ids = [command.job_id]

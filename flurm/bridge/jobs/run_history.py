@@ -81,7 +81,7 @@ def accounting_comment(cluster: Cluster, job_id: int, number: int) -> str | None
     if (
         options == NO_FAULT_TOLERANCE
         and not has_positions
-        and last.cause not in (RunCause.IDLE_GPUS, RunCause.GPU_MEMORY)
+        and last.cause not in (RunCause.IDLE_GPUS, RunCause.GPU_MEMORY, RunCause.PAUSED)
         and not last.full_disk
         and not last.overdrawn_by
     ):

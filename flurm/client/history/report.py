@@ -33,7 +33,7 @@ class RunInfo:
         job: The ID of the job or array task, such as `"12"` or `"12_3"`.
         number: The number of the run, counted from 1. This is one more than its `SLURM_RESTART_COUNT`.
         cause: Why the run ended: `"completed"`, `"exit"`, `"node-failure"`, `"timeout"`, `"oom"`, `"stall"`,
-            `"launch-failure"`, `"idle-gpus"`, `"gpu-memory"`, `"preempted"`, `"requeued"` or `"cancelled"`.
+            `"launch-failure"`, `"idle-gpus"`, `"gpu-memory"`, `"preempted"`, `"paused"`, `"requeued"` or `"cancelled"`.
         description: The cause in words, such as `"exited with code 3"`.
         exit_code: The script's exit code, or 128 plus its signal. It is `None` if something else ended the run.
         nodes: A tuple of the names of the run's nodes.

@@ -5,7 +5,6 @@ from typing import NamedTuple
 
 from flurm.client.history.report import describe_cause
 from flurm.client.output.parts import Part, batch_hosts, find_parts
-from flurm.core.records.fault_tolerance import RunCause
 
 
 class Mark(NamedTuple):
@@ -20,7 +19,7 @@ def describe_run_start(part: Part) -> str:
     text = f"run {part.run + 1} on {part.host}"
     if (previous := next((run for run in part.job.runs if run.number == part.run - 1), None)) is None:
         return text
-    verb = "was " if previous.cause in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED) else ""
+    verb = "was " if previous.cause.is_interruption else ""
     return (
         f"{text} (run {part.run} {verb}{describe_cause(previous.cause, previous.exit_status, previous.failed_nodes)})"
     )

@@ -59,11 +59,12 @@ from flurm.controller.rpc.manager_calls import (
     cooperative_sleep,
 )
 from flurm.controller.rpc.rate_limit import RateLimiter, backoff_code
+from flurm.controller.rpc.reboot_checks import check_reboot
 from flurm.controller.rpc.request_shares import RequestShares
 from flurm.controller.rpc.retained_jobs import answer_from_history
 from flurm.controller.rpc.stepmgr_proxy import proxy_to_stepmgr
 from flurm.controller.rpc.unsupported_clients import UnsupportedClients
-from flurm.core.commands import AuditAdminRequest, SubmitJob
+from flurm.core.commands import AuditAdminRequest, DrainNodes, SubmitJob
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
 from flurm.core.outcome import is_super_user
 from flurm.core.request_dedup import get_cached_reply
@@ -438,6 +439,9 @@ class RpcService:
         if isinstance(call, ManagerCall) and isinstance(call.command, SubmitJob):
             bound = self._directories.bind(call.command, rpc_request, context, partial(self._waiting, system))
             return bound if isinstance(bound, Rejected) else call._replace(command=bound)
+        if isinstance(call, ManagerCall) and isinstance(call.command, DrainNodes) and call.command.reboots:
+            with self._waiting(system):
+                return check_reboot(self.env, call.command) or call
         return call
 
     def _waiting(self, system: SystemPort[object]) -> AbstractContextManager[object]:

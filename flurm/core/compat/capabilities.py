@@ -28,6 +28,11 @@ def supports_damaged_disks(cluster: Cluster) -> bool:
     return cluster.machine_version >= 9
 
 
+def supports_pauses(cluster: Cluster) -> bool:
+    """Return whether jobs can be paused, and nodes drained with `flurm drain`."""
+    return cluster.machine_version >= 9
+
+
 def supports_directory_nodes(cluster: Cluster) -> bool:
     """Return whether a job can be restricted to the nodes with its working directory. A sibling could not check it."""
     return cluster.machine_version >= 9 and cluster.settings.has_lab_defaults and cluster.federation is None

@@ -141,7 +141,7 @@ def _command_work(cluster: Cluster, command: c.AnyCommand) -> Iterator[int]:
         case c.UpdateJob():
             yield from _update_work(cluster, command)
             yield from _split_work(cluster, command.target)
-        case c.RequeueJob() | c.SuspendJob():
+        case c.RequeueJob() | c.SuspendJob() | c.PauseJob() | c.ContinueJob():
             yield from _split_work(cluster, command.target)
         case c.KillJob() if not _drops_tasks(cluster, command, command.target):
             yield from _split_work(cluster, command.target)

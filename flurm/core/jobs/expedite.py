@@ -26,7 +26,7 @@ def applies(cluster: Cluster, job: Job, cause: RunCause) -> bool:
 
     A preempted job would take its nodes back from the preemptor, and one that cannot be launched would spin.
     """
-    is_excluded = cause in (RunCause.PREEMPTED, RunCause.LAUNCH_FAILURE) or job.launch == "prolog"
+    is_excluded = cause in (RunCause.PREEMPTED, RunCause.PAUSED, RunCause.LAUNCH_FAILURE) or job.launch == "prolog"
     return not is_excluded and is_requested(cluster, job)
 
 

@@ -350,6 +350,9 @@ def _match_requeue_exit(cluster: Cluster, job: Job) -> Job | None:
 
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """End a preempted job's run by requeueing it if allowed, or else finishing it as PREEMPTED."""
+    if job.is_paused:
+        delay = retries.needs_requeue_delay(cluster, job)
+        return requeue(cluster, job.with_(preempted_s=0), now_s, delay=delay, cause=RunCause.PAUSED)
     if job.can_requeue and preempt_rules.is_requeued(cluster, job):
         delay = not quotas.is_preemptible(cluster, job.spec) or retries.needs_requeue_delay(cluster, job)
         return requeue(cluster, job, now_s, delay=delay, cause=RunCause.PREEMPTED)
@@ -548,6 +551,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         kill_requested_s=0,
         unconfirmed_cause=None,
         idle_gpus=None,
+        is_paused=job.is_paused and not job.priority,
     )
     if hold:
         hold_text = job.reason_text if job.reason_text == TOO_MANY_LAUNCHES_HELD else LAUNCH_FAILED_HELD
@@ -612,10 +616,14 @@ def clear_completing_if_done(cluster: Cluster, job: Job, now_s: int) -> Job:
     job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:
         job = job.with_(reason=Reason.NONE) if job.reason is Reason.NODE_DOWN else job
-        if job.retries_used or expedite.is_requested(cluster, job):
+        if job.retries_used or expedite.is_requested(cluster, job) or _was_paused(job):
             job = retries.after_revocation(cluster, job, now_s)
         job = with_pending_reason(cluster, job.with_(allocation=None, node_names=(), lost_nodes=()), now_s)
     return job
+
+
+def _was_paused(job: Job) -> bool:
+    return bool(job.runs) and job.runs[-1].cause is RunCause.PAUSED
 
 
 def release_if_run_is_gone(cluster: Cluster, job_ids: Iterable[int], now_s: int) -> Cluster:

@@ -65,29 +65,34 @@ def _preempt(cluster: Cluster, preemption: Preemption, now_s: int) -> Outcome:
         return Outcome(cluster)
     if preemption.mode == preempt_rules.SUSPEND:
         return suspend_gang.suspend(cluster, job, now_s)
-    if not preemption.grace_s or job.state is JobState.SUSPENDED or not job.is_launched:
+    return stop_after_grace_time(cluster, job, preemption.grace_s, now_s, has_borrowed=preemption.has_borrowed)
+
+
+def stop_after_grace_time(
+    cluster: Cluster, job: Job, grace_s: int, now_s: int, *, has_borrowed: bool = False
+) -> Outcome:
+    """Signal a job that is preempted or paused, or evict it at once if it could not use the time."""
+    if not grace_s or job.state is JobState.SUSPENDED or not job.is_launched:
         return evict(cluster, job.with_(preempted_s=now_s), now_s)
     effects: list[Effect] = []
     for component in (other for other in cluster.components_of(job) if other.state is JobState.RUNNING):
-        cluster, _, signals = _start_grace_time(cluster, component, preemption, now_s)
+        cluster, _, signals = _start_grace_time(cluster, component, grace_s, now_s, has_borrowed=has_borrowed)
         effects += signals
     return Outcome(cluster, effects=tuple(effects))
 
 
-def _start_grace_time(cluster: Cluster, job: Job, preemption: Preemption, now_s: int) -> Outcome:
+def _start_grace_time(cluster: Cluster, job: Job, grace_s: int, now_s: int, *, has_borrowed: bool) -> Outcome:
     """Mark a job as preempted, shorten its end time to the grace time and signal it."""
-    job = job.with_(preempted_s=now_s, end_s=min(job.end_s, now_s + preemption.grace_s))
+    job = job.with_(preempted_s=now_s, end_s=min(job.end_s, now_s + grace_s))
     signals: list[Effect] = [
         SignalJob(job.id, job.node_names, signal_number, steps_only=True) for signal_number in _PREEMPT_SIGNALS
     ]
-    is_preemptible = quotas.is_preemptible(cluster, job.spec)
+    is_preemptible = job.is_paused or quotas.is_preemptible(cluster, job.spec)
     has_steps = not cluster.steps.get(job.id, NO_STEPS).are_drained
     if is_preemptible and not has_steps and not job.spec.warn_flags & warning_signal.TO_BATCH_SHELL:
         # The program runs in the batch step. With steps, this signal would make srun kill them at once.
         signals = [SignalJob(job.id, job.node_names[:1], number, whole_job=True) for number in _PREEMPT_SIGNALS]
-    elif job.spec.warn_signal and (
-        cluster.scheduling.preemption.sends_user_signal or preemption.has_borrowed or is_preemptible
-    ):
+    elif job.spec.warn_signal and (cluster.scheduling.preemption.sends_user_signal or has_borrowed or is_preemptible):
         job, signals[1] = warning_signal.warn(job)
     cluster = put_job(cluster, job.with_(warned_s=job.end_s)).with_(jobs_changed_s=now_s)
     return Outcome(cluster, effects=tuple(signals))
@@ -245,6 +250,7 @@ def _start_job(cluster: Cluster, job: Job, start: StartDecision, plan: ApplyPlan
         warned_s=0,
         suspension=NO_PAUSE,
         preempted_s=0,
+        is_paused=False,
         run_queued_s=job.queued_s,
     )
     started = started if started.buffer is None else stages.enter_pre_run(started)

@@ -152,9 +152,12 @@ def _with_hold_reason(job: Job) -> Job:
     text = None
     if job.requeue_held:
         text = job.reason_text if (job.reason_text or "").endswith(FAILURE_HOLD_SUFFIX) else REQUEUED_HELD
+    elif job.is_paused and job.hold == "user":
+        text = PAUSED
     return job.with_(reason=reason, reason_text=text, start_s=job.spec.begin_s, planned_nodes=0)
 
 
+PAUSED = "paused"
 REQUEUED_HELD = "job requeued in held state"
 FAILURE_HOLD_SUFFIX = "requeued held"
 """The suffix of hold reasons that describe a failure, including those of jobs imported from slurmctld."""

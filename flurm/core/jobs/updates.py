@@ -52,15 +52,18 @@ def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     """Update, hold or release the target jobs."""
     if (refusal := check_dependencies(cluster, command)) is not None:
         return Outcome(cluster, refusal)
-    outcome = apply_to_target(
-        cluster, command.target, lambda c, job: _update_one(rewind_priority_counter(c, job, cluster), job, command)
-    )
+    outcome = apply_to_target(cluster, command.target, lambda c, job: update_record(c, job, command, cluster))
     outcome = report_missing_tasks(cluster, command.target, outcome)
     changed = outcome.cluster is not cluster
     if not changed:
         return outcome
     cluster = throttle_ended_tasks(outcome.cluster, command).with_(jobs_changed_s=command.now_s)
     return outcome._replace(cluster=cluster, effects=(*outcome.effects, ScheduleSoon()))
+
+
+def update_record(cluster: Cluster, job: Job, command: UpdateJob, before: Cluster) -> Outcome:
+    """Update one of the records that a command selects. `before` is the state before the first of them."""
+    return _update_one(rewind_priority_counter(cluster, job, before), job, command)
 
 
 def time_limit_for_end(job: Job, end_s: int) -> int:
@@ -471,6 +474,8 @@ def _release(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Cluster, J
     if job.priority:
         return cluster, without_nice(cluster, job) if job.spec.nice and by_operator else job
     job = clear_hold_status(cluster, job)
+    if job.is_paused and job.state is JobState.PENDING:
+        job = job.with_(is_paused=False)
     released = job.spec.with_(requested_priority=None)
     cluster, priority = assign_initial_priority(cluster, released, held=False)
     return cluster, job.with_(

@@ -14,6 +14,7 @@ from flurm.core.commands import RebootNodes, RebootSent, RebootTick
 from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
 from flurm.core.failover_grace import is_in_grace_period
+from flurm.core.jobs import copies
 from flurm.core.nodes.drain import is_drained_or_failing
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.records.cluster import Cluster
@@ -98,12 +99,29 @@ def is_tick_due(cluster: Cluster, now_s: int, leader_since_s: int = 0, *, has_ot
     late = [node.reboot for node in nodes if _is_reboot_overdue(cluster, node, now_s)]
     if any(reboot is not None and is_in_grace_period(reboot.issued_s, leader_since_s, now_s) for reboot in late):
         return False
-    return has_other_work or bool(late) or any(map(_is_ready_to_reboot, nodes))
+    return has_other_work or bool(late) or any(_is_ready_to_reboot(cluster, node) for node in nodes)
 
 
-def _is_ready_to_reboot(node: Node) -> bool:
-    """Return whether the node has a requested reboot and no jobs left."""
-    return bool(node.flags & NodeFlag.REBOOT_REQUESTED) and not node.jobs and node.job_boot is None
+def _is_ready_to_reboot(cluster: Cluster, node: Node) -> bool:
+    """Return whether the node has a requested reboot, no jobs left and no copy to wait for."""
+    is_idle = bool(node.flags & NodeFlag.REBOOT_REQUESTED) and not node.jobs and node.job_boot is None
+    return is_idle and not jobs_awaited_for_copies(cluster, node)
+
+
+def jobs_awaited_for_copies(cluster: Cluster, node: Node) -> list[int]:
+    """Return the IDs of the jobs whose last files a node has to copy before its reboot."""
+    if node.reboot is None or not node.reboot.awaits_copies:
+        return []
+    is_forced = node.reboot.is_forced
+    if is_forced and not any(holder.is_up for holder in copies.find_holders(cluster, node.name, limit=1)):
+        return []
+    return [
+        job.id
+        for job in cluster.jobs.values()
+        for directory in job.directories
+        if directory.node == node.name and not (directory.is_final or directory.is_shared)
+        if not (is_forced and directory.problem)
+    ]
 
 
 def _is_reboot_overdue(cluster: Cluster, node: Node, now_s: int) -> bool:
@@ -118,7 +136,7 @@ def tick(cluster: Cluster, command: RebootTick) -> Outcome:
     by_program: dict[str, list[str]] = {}
     for name in sorted(cluster.rebooting, key=lambda name: cluster.nodes[name].index):
         node = cluster.nodes[name]
-        if _is_ready_to_reboot(node):
+        if _is_ready_to_reboot(cluster, node):
             assert node.reboot is not None
             program = node.reboot.controller_program if node.reboot.action else cluster.settings.reboot_program
             cluster = put_node(cluster, _mark_issued(cluster, node, now_s, is_sent=program is not None))

@@ -24,11 +24,18 @@ class RunCause(enum.StrEnum):
     """All of the job's GPUs stayed idle for `idle_gpu_timeout`."""
     GPU_MEMORY = "gpu-memory"
     """The job exceeded its part of a shared GPU's memory."""
+    PAUSED = "paused"
+    """`flurm pause` or `flurm drain --move` stopped it."""
 
     @property
     def is_failure(self) -> bool:
         """Whether the run neither succeeded nor was ended on purpose."""
-        return self not in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED, RunCause.COMPLETED)
+        return self is not RunCause.COMPLETED and not self.is_interruption
+
+    @property
+    def is_interruption(self) -> bool:
+        """Whether a user or the scheduler ended the run on purpose."""
+        return self in (RunCause.PREEMPTED, RunCause.REQUEUED, RunCause.CANCELLED, RunCause.PAUSED)
 
 
 class FaultTolerance(Record, frozen=True):

@@ -569,6 +569,8 @@ class Job(Record, frozen=True):
     """Where the files of a job with a snapshot are, in the order of their ranks (`flurm.core.jobs.copies`)."""
     output_start: tuple[int, int] | None = None
     """The sizes of stdout and stderr when the first run opened them to append. Later starts are in `runs`."""
+    is_paused: bool = False
+    """Whether a pause is stopping the run, or holds the pending job (`flurm.core.jobs.pauses`)."""
 
     def __post_init__(self) -> None:
         """Convert the job's node sets to `Mask` if they were given as plain integers."""

@@ -72,6 +72,10 @@ class Reboot(Record, frozen=True):
     action: str | None = None
     controller_program: str | None = None
     """The PowerAction that replaces RebootProgram, and its program if the controller runs it."""
+    awaits_copies: bool = False
+    """Whether it is issued only when the last files of the node's jobs have been copied."""
+    is_forced: bool = False
+    """Whether it does not await a copy that has a problem, or no machine to go to."""
 
 
 class FeatureHelper(Record, frozen=True):

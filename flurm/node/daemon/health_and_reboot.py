@@ -23,8 +23,11 @@ from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 from protocol.extensions import encode_request
 from protocol.node_health import HealthChecks, HealthReport
+from protocol.pauses import SERVICE_REBOOT
 
 log = structlog.get_logger(__name__)
+SERVICES = ("flurm.service", "flurmd.service")
+SYSTEMCTL_TIMEOUT_S = 1.5
 
 
 class NodeMaintenance:
@@ -96,6 +99,11 @@ class NodeMaintenance:
         settings = self._settings()
         programs = settings.programs
         argv = settings.power_actions.get((action or programs.reboot).lower())
+        if action == SERVICE_REBOOT:
+            if not starts_at_boot():
+                log.error("cannot reboot the node: no enabled systemd service would start FLURM again")
+                return
+            argv = ("systemctl", "reboot")
         if action and not argv:
             log.error("cannot reboot the node: its slurm.conf has no such PowerAction for slurmd", action=action)
             return
@@ -106,6 +114,22 @@ class NodeMaintenance:
         background_thread(
             "reboots the node", partial(_run_reboot_program, program, features, programs.slurm_conf, settings.node_name)
         ).start()
+
+
+def starts_at_boot() -> bool:
+    """Return whether this daemon runs as root on a machine whose systemd has one of FLURM's services enabled."""
+    if os.geteuid() or not os.path.isdir("/run/systemd/system"):  # noqa: PTH112
+        return False
+    try:
+        commands = (("systemctl", "is-enabled", unit) for unit in SERVICES)
+        answers = (
+            subprocess.run(argv, capture_output=True, check=False, timeout=SYSTEMCTL_TIMEOUT_S) for argv in commands
+        )
+        # It also succeeds for a unit that is static, or enabled only until the next boot.
+        return any(answer.stdout.strip() == b"enabled" for answer in answers)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        log.warning("cannot ask systemd whether FLURM starts at boot", reason=str(error))
+        return False
 
 
 def _finds_gpus() -> bool:

@@ -43,6 +43,7 @@ from flurm.node.daemon import messages as m
 from flurm.node.daemon.authorization import RpcAccess, authorization_error
 from flurm.node.daemon.controllers import NO_STEPMGR_MESSAGE, return_code
 from flurm.node.daemon.environment import NodeSystem
+from flurm.node.daemon.health_and_reboot import starts_at_boot
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.settings import VERSIONS
 from flurm.node.data_sets import service as data_service
@@ -79,6 +80,7 @@ from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCodeText
 from protocol.messages.steps import StepPids, StepStat
 from protocol.node_health import HealthChecks
+from protocol.pauses import StartsAtBoot
 from protocol.read_batch import ReadBatch
 from protocol.run_messages import TimeLeft
 
@@ -286,6 +288,16 @@ def _reboot(exchange: RpcExchange, system: NodeSystem) -> None:
     background_thread("reboots the node", lambda: _change_features_and_reboot(features, action, system)).start()
 
 
+def _starts_at_boot(request: StartsAtBoot, exchange: RpcExchange, system: NodeSystem) -> DeferredResponse:
+    """Tell the leader whether this daemon would come back after a reboot."""
+
+    def respond() -> Response:
+        data = msgspec.json.encode(starts_at_boot())
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(data), data))
+
+    return DeferredResponse(respond, lambda: rc_response(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR))
+
+
 def _change_features_and_reboot(features: str, action: str | None, system: NodeSystem) -> None:
     helpers, names = system.env.settings.feature_helpers, tuple(filter(None, features.split(",")))
     if helpers is not None:
@@ -338,6 +350,7 @@ EXTENSION_ACCESS = {
 }
 EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response | DeferredResponse]] = {
     HealthChecks: _run_builtin_checks,
+    StartsAtBoot: _starts_at_boot,
     PromptRenewal: _renew_leases,
     TimeLeft: time_limits.serve_update,
     JobOutputRequest: lambda request, exchange, system: job_output.read_output(request, system),

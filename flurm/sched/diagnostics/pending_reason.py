@@ -11,6 +11,7 @@ from itertools import islice, takewhile
 from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.budget import HOLD_REASON
 from flurm.core.jobs.defaults import misses_deadline, time_limit_of, with_default_memory
+from flurm.core.jobs.pauses import is_held_by_pause
 from flurm.core.jobs.unknown_times import NOMINAL_LIMIT_S, START_TOLERANCE_S
 from flurm.core.nodes import reboots
 from flurm.core.policy import tres
@@ -227,12 +228,17 @@ def _describe_not_queued(cluster: Cluster, job: Job, now_s: int) -> str | None:
     if job.is_on_sibling and job.is_pending:
         return "is assigned to another cluster of the federation; `squeue --federation` shows which one"
     if job.state is JobState.RUNNING and job.preempted_s:
-        return f"is being preempted and may run for another {pluralize(max(0, job.end_s - now_s), 'second')}"
+        verb = "paused" if is_held_by_pause(job) else "moved" if job.is_paused else "preempted"
+        return f"is being {verb} and may run for another {pluralize(max(0, job.end_s - now_s), 'second')}"
     if job.state is JobState.RUNNING and job.idle_gpus:
         left = pluralize(max(0, job.idle_gpus.deadline_s - now_s), "second")
         return f"is running, but will be ended in {left} unless it uses a GPU (idle_gpu_timeout): {job.idle_gpus}"
     if text := _describe_not_pending(cluster, job, now_s):
         return text
+    if is_held_by_pause(job) and job.hold == "user":
+        copying = describe_awaited_copy(cluster, job)
+        elsewhere = f", and it can use other nodes {copying}" if copying else ""
+        return f"is paused; `flurm continue {_command_line_id(job)}` lets it run again{elsewhere}"
     if not job.priority:
         return _describe_hold(job)
     if job.dependencies:

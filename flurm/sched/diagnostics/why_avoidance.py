@@ -7,7 +7,13 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.copies import JobDirectory
 from flurm.core.records.jobs import Job
 from flurm.core.select.node_names import compress, existing_node_mask
-from flurm.sched.avoidance import avoided_nodes, directory_nodes, nodes_without_restore, surviving_first_node
+from flurm.sched.avoidance import (
+    avoided_nodes,
+    directory_nodes,
+    has_last_state_copied,
+    nodes_without_restore,
+    surviving_first_node,
+)
 from flurm.util.terminal_text import pluralize
 
 
@@ -21,7 +27,8 @@ def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) ->
         return f"{_describe_unmovable(cluster, stuck)}; {_how_to_start_afresh(job, names)}"
     if not excluded:
         return None
-    if (previous := directory_nodes(cluster, job, now_s)) and not previous & excluded:
+    previous = 0 if has_last_state_copied(cluster, job) else directory_nodes(cluster, job, now_s)
+    if previous and not previous & excluded:
         nodes = job.runs[-1].nodes
         return f"it returns to {compress(sorted(nodes))}, where its directory is{_how_to_move(cluster, job, nodes)}"
     for_job, for_user = avoided_nodes(cluster, job, now_s)
@@ -42,7 +49,7 @@ def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) ->
 def describe_first_node(cluster: Cluster, job: Job, now_s: int) -> str | None:
     """Describe the busy node for which a job waits after the loss of another one, or return None."""
     name = surviving_first_node(cluster, job, now_s)
-    if name is None or not cluster.nodes[name].jobs:
+    if name is None or not cluster.nodes[name].jobs or has_last_state_copied(cluster, job):
         return None
     return f"if it can, it keeps {name} as its first node, where its directory is{_how_to_move(cluster, job, [name])}"
 

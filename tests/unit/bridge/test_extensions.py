@@ -17,7 +17,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.versions import NEWEST_VERSION
 from flurm.node.daemon import requests as node_requests
-from protocol import data_sets
+from protocol import data_sets, pauses
 from protocol import extensions as table
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
@@ -51,6 +51,10 @@ ON_THE_WIRE = [
     (table.GetJobRuns(7), "runs/7", b""),
     (table.GetJobRuns(7, whole_array=True), "runs/7/array", b""),
     (table.GetRetainedJob(7), "retained/7", b""),
+    (pauses.Pause("7_1"), "pause", b'{"job":"7_1"}'),
+    (pauses.Continue("7"), "continue", b'{"job":"7"}'),
+    (pauses.Drain("n1"), "drain", b'{"nodes":"n1","reason":"drained","moves":false,"reboots":false,"is_forced":false}'),
+    (pauses.StartsAtBoot(), "startsatboot", b""),
     (FindHolders("n1"), "holders", b'{"node":"n1","in_use":[]}'),
     (CopyReport("n1", [], 1, 0, ""), "copied", b'{"node":"n1","directories":[],"jobs":1,"single":0,"reason":""}'),
     (GetJobCopies(7), "copies/7", b""),
@@ -139,7 +143,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache batch fulldisks damageddisks"
+    names += " data cache batch fulldisks damageddisks pause continue"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -148,6 +152,8 @@ def test_only_the_expected_extensions_are_open_to_users():
     assert open_to_users == {
         "/dev/null/flurm-data",
         "/dev/null/flurm-gateway",
+        "/dev/null/flurm-pause",
+        "/dev/null/flurm-continue",
         "/dev/null/flurm-look",
         "/dev/null/flurm-tolerance",
         "/dev/null/flurm-code",

@@ -8,53 +8,16 @@ from flurm.core import commands as c
 from flurm.core.jobs import copies
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, Reason
-from flurm.core.records.jobs import CodeSnapshot
 from flurm.jobdir.restore import Place, is_newest
-from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.results import PendingReason
 from protocol.extensions import encode_request
 from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies
 from protocol.job_directory import RESTORING, UNPACKING, marker_text
 from protocol.versions import NEWEST
-from tests.support.core.quarantine import EXIT_3, TWO_RETRIES, QuarantineWorld
-from tests.support.core.world import ALICE, BOB, ROOT
-
-PATTERN = "/home/job-%j-abcdef"
-COPIED = JobDirectory(0, 0, "n1", "n2", generation=1)
-
-
-class Lab(QuarantineWorld):
-    """Three nodes, and a job with a snapshot on n1."""
-
-    def __init__(self, directory=COPIED, **options):
-        super().__init__(nodes=3, is_on=False)
-        self.cluster = self.cluster.with_(settings=self.cluster.settings.with_(has_lab_defaults=True))
-        for name in self.cluster.nodes:
-            self.set_daemon(name, restores_copies=True)
-        retries = TWO_RETRIES.with_(fence=False)
-        self.id = self.start(fault_tolerance=retries, code=CodeSnapshot("0" * 64), job_dir=PATTERN, **options)
-        self.report(directory)
-
-    def report(self, directory, count=CopyCount(1)):  # noqa: B008
-        self.do(c.RecordCopies(directory.node, ((self.id, directory),), count, now_s=self.now_s))
-
-    def set_daemon(self, name, **facts):
-        node = self.cluster.nodes[name]
-        self.cluster = self.cluster.with_(
-            nodes=self.cluster.nodes.set(name, node.with_(facts=node.facts.with_(**facts)))
-        )
-
-    def set_state(self, name, state):
-        self.do(c.UpdateNode(now_s=self.now_s, user_id=ROOT, names=name, state=state, reason="test"))
-
-    def next_nodes(self):
-        self.tick(100)
-        self.schedule()
-        return self.job(self.id).node_names if self.state(self.id) is JobState.RUNNING else None
-
-    def why(self):
-        return " ".join(explain_job(self.cluster, self.id, self.now_s).sentences)
+from tests.support.core.copied_job import COPIED, Lab
+from tests.support.core.quarantine import EXIT_3
+from tests.support.core.world import ALICE, BOB
 
 
 def test_job_with_a_copy_moves_when_its_node_is_lost():
@@ -103,26 +66,42 @@ def test_job_that_lost_the_holder_of_its_copy_is_not_advised_to_start_afresh():
     assert lab.next_nodes() == ("n1", "n3")
 
 
-def waiting_for_busy_n2():
-    (lab := on_two_nodes()).end(lab.id, EXIT_3)
+def stopped_beside_busy_node(lab, name):
+    lab.end(lab.id, EXIT_3)
     lab.update(lab.id, begin_s=lab.now_s + 5)
-    lab.start(user=BOB, required_nodes="n2")
-    for directory in lab.job(lab.id).directories:
-        lab.report(directory.with_(is_final=True))
-    assert lab.next_nodes() is None
+    lab.start(user=BOB, required_nodes=name)
     return lab
 
 
-def test_job_on_two_of_three_nodes_is_advised_to_exclude_only_the_busy_one():
-    lab = waiting_for_busy_n2()
-    assert "ExcNodeList=n2`" in lab.why()
-    lab.update(lab.id, excluded_nodes="n2")
+def complete_copies(lab):
+    for directory in lab.job(lab.id).directories:
+        lab.report(directory.with_(is_final=True))
+
+
+def test_retry_leaves_its_busy_node_once_its_copy_has_the_last_state():
+    lab = stopped_beside_busy_node(Lab(), "n1")
+    assert lab.next_nodes() is None and "once its last files on n1 have been copied" in lab.why()
+    complete_copies(lab)
+    assert lab.next_nodes() == ("n2",)
+
+
+def test_job_on_two_nodes_replaces_the_busy_one():
+    complete_copies(lab := stopped_beside_busy_node(on_two_nodes(), "n2"))
     assert lab.next_nodes() == ("n1", "n3")
 
 
-def test_job_is_not_advised_to_exclude_a_node_that_it_cannot_do_without():
-    (lab := waiting_for_busy_n2()).set_state("n3", "drain")
-    assert "ExcNodeList" not in lab.why()
+def test_job_prefers_its_own_node_while_that_is_free():
+    (lab := Lab(JobDirectory(0, 0, "n3", "n1", generation=1), excluded_nodes="n[1-2]")).end(lab.id, EXIT_3)
+    lab.update(lab.id, excluded_nodes=None)
+    complete_copies(lab)
+    assert lab.next_nodes() == ("n3",)
+
+
+def test_final_copy_of_an_earlier_run_does_not_move_a_job():
+    (lab := Lab()).end(lab.id, EXIT_3)
+    complete_copies(lab)
+    assert lab.next_nodes() == ("n1",)
+    assert stopped_beside_busy_node(lab, "n1").next_nodes() is None
 
 
 def test_running_job_on_a_silent_node_is_not_simply_called_running():
