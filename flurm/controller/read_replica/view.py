@@ -28,6 +28,7 @@ FORWARDED: dict[str, Callable[[Any], Any]] = {
     "release": attrgetter("release"),
     "scheduler_plugins": attrgetter("scheduler_plugins"),
     "health": attrgetter("published.health"),
+    "is_alone": attrgetter("published.is_alone"),
     "backfill_s": attrgetter("counters.backfill.last_s"),
 }
 """The attributes of a view that are not in the log, and how to read each from the controller's environment."""
@@ -40,6 +41,7 @@ class ReplicaView:
     release: str
     scheduler_plugins: dict[str, str]
     health: dict[str, Any]
+    is_alone: bool
     backfill_s: int
     verdicts: Mapping[int, PendingReason] = MappingProxyType({})
 

@@ -20,6 +20,7 @@ document, and then as a stream of changed blocks to the script in `static/`.
     user_client             the client of the commands, as the logged-in user
     registry, admin         accounts and QOS from accounting; the administration forms
     forecast                data for the schedule page
+    other_controllers       where to go if this controller fails
     safety, job_files       failover and single copies on the front page; a job's copies and its download
 
 Permissions come from the RPC layer: `flurm.web.viewer` filters what a user sees, and `flurm.web.auth` sends each action

@@ -15,6 +15,7 @@ from flurm import web
 from flurm.core.outcome import is_administrator, is_operator
 from flurm.util.terminal_text import sanitize_text
 from flurm.web.pages import filters
+from flurm.web.pages.other_controllers import list_other_controllers
 from flurm.web.pages.request import PageError, PageRequest
 
 __all__ = [
@@ -23,13 +24,16 @@ __all__ = [
     "render_blocks",
     "render_document",
     "render_page",
+    "render_status_blocks",
     "should_always_refresh",
     "shows_only_state",
     "static_file",
     "view_values",
 ]
 
-LIVE_BLOCKS = ("title", "health", "main", "output", "more")
+STATUS_BLOCKS = ("health", "outage")
+"""The blocks that every page shares, and that need none of its data."""
+LIVE_BLOCKS = (*STATUS_BLOCKS, "title", "main", "output", "more")
 """The template blocks that are updated live, each in the element with the same ID."""
 MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 
@@ -81,6 +85,13 @@ def render_blocks(page: PageRequest, name: str) -> dict[str, str]:
     return {block: "".join(blocks[block](context)) for block in LIVE_BLOCKS}
 
 
+def render_status_blocks(page: PageRequest) -> dict[str, str]:
+    """Render the `STATUS_BLOCKS` for a page whose data is unavailable."""
+    template = _jinja_environment(_web_directory()).get_template("base.html")
+    context = template.new_context(_common_values(page, "error"))
+    return {block: "".join(template.blocks[block](context)) for block in STATUS_BLOCKS}
+
+
 def login_name(page: PageRequest) -> str:
     """Return the name of the logged-in user, or "" for an anonymous request."""
     return page.user.name if page.user else ""
@@ -119,6 +130,8 @@ def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
         "login_enabled": page.site.fixed_uid is None,
         "config": env.config,
         "health": page.viewer.filter_health(env.published.health),
+        "lacks_majority": env.published.is_alone,
+        "other_controllers": list_other_controllers(page),
         "closed_reason": page.context.cluster.closed,
         "version": env.release,
     }

@@ -41,7 +41,9 @@ async def gather(page: PageRequest) -> None:
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the safety notes."""
     known, failover = page.gathered.get("tolerance"), ""
-    if "tolerance" in page.gathered:
+    if page.site.system.env.published.is_alone and page.viewer.can_see_nodes():
+        known, failover = None, "the majority is lost, so the cluster waits for more controllers"
+    elif "tolerance" in page.gathered:
         failover = tolerance.describe(known) if known else "the leader has not said how many machines may fail"
     context = page.context
     single = summarize_single_copies(context.cluster)

@@ -1,5 +1,6 @@
 """The usage page, which shows the hours of `flurm usage`, each account's current jobs, and its fair-share usage."""
 
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -21,6 +22,8 @@ from protocol.messages import AssocSharesObject, SharesRequest
 SHOWS_ONLY_STATE = True
 
 MAX_ROWS, MAX_BARS = 500, 12
+MIN_PAUSE_S, COOLDOWN_FACTOR = 5.0, 20
+"""An open page asks accounting again only after this pause, and this many times as long as the last report took."""
 
 
 class ShareRow(NamedTuple):
@@ -31,12 +34,16 @@ class ShareRow(NamedTuple):
 
 
 async def gather(page: PageRequest) -> None:
-    """Fetch the hours once per request. A failure is shown in their place, because the rest of the page still works."""
-    if page.user and not page.gathered:
-        try:
-            page.gathered["report"] = await _fetch_report(page, page.user)
-        except PageError as error:
-            page.gathered["failure"] = ": ".join((error.heading, *error.lines))
+    """Fetch the hours if they are due. A failure is shown in their place, because the rest of the page still works."""
+    if page.user is None or (started_s := time.monotonic()) < page.gathered.get("due_s", 0):
+        return
+    try:
+        report = await _fetch_report(page, page.user)
+    except PageError as error:
+        page.gathered = {"failure": ": ".join((error.heading, *error.lines)), "due_s": time.monotonic() + MIN_PAUSE_S}
+    else:
+        pause_s = max(MIN_PAUSE_S, COOLDOWN_FACTOR * (time.monotonic() - started_s))
+        page.gathered = {"report": report, "due_s": time.monotonic() + pause_s}
 
 
 async def download_csv(page: PageRequest) -> Response:

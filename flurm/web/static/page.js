@@ -68,34 +68,56 @@ function scrollToEnd(excluded = []) {
     if (!excluded.includes(element)) element.scrollTop = element.scrollHeight;
 }
 
-function setLiveStatus(text, tone) {
-  Object.assign(queryOne("#live"), { textContent: text, className: tone });
+// A page is live only while heartbeats confirm it. These are wall-clock times, which also pass while a laptop sleeps.
+const STALE_AFTER_MS = 10_000, RECONNECT_AFTER_MS = 8000, RESUME_GRACE_MS = 2000;
+let confirmedAtMs = Date.now(), heardAtMs = Date.now(), resumedAtMs = Date.now();
+let isConfirmed = false, hasEnded = false;
+
+function showLiveStatus() {
+  const isOld = Date.now() - confirmedAtMs > STALE_AFTER_MS && Date.now() - resumedAtMs > RESUME_GRACE_MS;
+  const [textContent, className] = hasEnded ? ["updates stopped", "calm"]
+    : isOld || queryOne("#outage *") ? ["not live", "bad"]
+    : isConfirmed ? ["live", "good"] : ["connecting", "calm"];
+  if (queryOne("#live").textContent !== textContent) Object.assign(queryOne("#live"), { textContent, className });
+  if (isOld && queryOne("#stale").hidden) queryOne("#stale time").textContent = new Date(confirmedAtMs).toLocaleString();
+  queryOne("#stale").hidden = !isOld || hasEnded;
 }
 
 // Open or reopen the event stream. Hidden tabs have none, because browsers allow only six connections per host.
 function connectStream() {
   stream?.close();
   stream = null;
-  if (document.hidden || !("live" in document.body.dataset)) return;
+  if (document.hidden || hasEnded || !("live" in document.body.dataset)) return;
   const source = (stream = new EventSource(location.href));
-  let lostTimer = 0;
-  const on = (kind, handler) => source.addEventListener(kind, (event) => handler(JSON.parse(event.data)));
+  heardAtMs = Date.now();
+  const on = (kind, handler) => source.addEventListener(kind, (event) => {
+    heardAtMs = Date.now();
+    handler(JSON.parse(event.data));
+    showLiveStatus();
+  });
   on("user", (name) => name === document.body.dataset.user || location.reload());
-  on("parts", (parts) => {
-    clearTimeout(lostTimer);
-    lostTimer = 0;
-    setLiveStatus("live", "good");
-    renderParts(parts);
+  on("parts", renderParts);
+  on("heartbeat", (isCurrent) => {
+    if (isCurrent) [isConfirmed, confirmedAtMs] = [true, Date.now()];
   });
   on("gone", () => {
-    source.close();
-    setLiveStatus("updates stopped", "calm");
+    hasEnded = true;
+    connectStream();
   });
-  source.onerror = () => {
-    lostTimer ||= setTimeout(() => stream === source && setLiveStatus("connection lost", "bad"), 3000);
-    if (source.readyState === EventSource.CLOSED) setTimeout(() => stream === source && connectStream(), 5000);
-  };
 }
+
+function resumeStream() {
+  [isConfirmed, resumedAtMs] = [false, Date.now()];
+  connectStream();
+  if (stream) showLiveStatus();
+}
+
+// A connection to a machine that has lost power reports no error.
+setInterval(() => {
+  if (!stream) return;
+  if (Date.now() - heardAtMs > RECONNECT_AFTER_MS) connectStream();
+  showLiveStatus();
+}, 500);
 
 function formatDuration(seconds) {
   const pad = (number) => String(number).padStart(2, "0");
@@ -187,7 +209,7 @@ function consumeLoginToken() {
 
 queryOne("#with-keys").checked = !localStorage.withoutKeys;
 queryOne("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
-document.addEventListener("visibilitychange", connectStream);
+document.addEventListener("visibilitychange", resumeStream);
 addEventListener("hashchange", consumeLoginToken);
 consumeLoginToken();
 scrollToEnd();

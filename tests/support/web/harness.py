@@ -227,14 +227,15 @@ class WebClient:
         return self._request("POST", path, body, {"Origin": self.origin} if headers is None else headers)
 
     @contextlib.contextmanager
-    def events(self, path: str) -> Iterator[Iterator[tuple[str, object]]]:
+    def events(self, path: str, *, heartbeats: bool = False) -> Iterator[Iterator[tuple[str, object]]]:
         """Open a page's server-sent event stream and yield an iterator of (event type, decoded data)."""
         with contextlib.closing(self.connect()) as connection:
             connection.request("GET", path, headers={"Accept": "text/event-stream", "Cookie": self.cookie})
             with connection.getresponse() as response:
                 lines = (line.decode().strip().partition(": ") for line in response)
                 values = (value for name, _, value in lines if name in ("event", "data"))
-                yield ((kind, json.loads(next(values))) for kind in values)
+                events = ((kind, json.loads(next(values))) for kind in values)
+                yield (event for event in events if heartbeats or event[0] != "heartbeat")
 
     def _request(self, method: str, path: str, body, headers: dict) -> PageResponse:
         with contextlib.closing(self.connect()) as connection:
