@@ -4,6 +4,7 @@ None means that a value was not measured.
 """
 
 import enum
+from collections import defaultdict
 from typing import Annotated, Any
 
 import msgspec
@@ -72,7 +73,7 @@ class GpuState(enum.StrEnum):
     OCCUPIED = "occupied"
     """A process outside FLURM computes on it, or the driver has not released the memory of its last job."""
     UNAVAILABLE = "unavailable"
-    """Its node is down or drained."""
+    """Its node is down or drained, or a reservation has it."""
     FREE = "free"
 
 
@@ -104,6 +105,15 @@ class GpuInfo(msgspec.Struct, frozen=True):
     """How much is left of a GPU of which jobs hold parts."""
     unreleased_mib: int = 0
     """The memory that the driver still holds for a job that has ended."""
+    unavailable_fraction: float = 0
+    """Replaces `free_fraction` if the node is down or drained, or the GPU is reserved."""
+    is_reserved: bool = False
+    """Whether a reservation that has begun includes it. Release 0.4.0 could not decode a state for that."""
+
+    @property
+    def label(self) -> str:
+        """The state as tables show it."""
+        return "reserved" if self.is_reserved and self.state is GpuState.UNAVAILABLE else self.state
 
 
 class ModelTotal(msgspec.Struct, frozen=True):
@@ -113,7 +123,7 @@ class ModelTotal(msgspec.Struct, frozen=True):
     total: int
     allocated: int | float
     occupied: int
-    unavailable: int
+    unavailable: int | float
     free: int | float
     utilization_percent: int | None
 
@@ -126,10 +136,20 @@ def total_by_model(gpus: list[GpuInfo]) -> list[ModelTotal]:
     return [_total(model, by_model[model]) for model in sorted(by_model)]
 
 
+def total_by_user(gpus: list[GpuInfo]) -> list[tuple[str, float]]:
+    """Return the GPUs that each user holds, with the most first. Parts count as their fraction."""
+    totals = defaultdict[str, float](float)
+    for gpu in gpus:
+        for user in dict.fromkeys(job.user for job in gpu.jobs):
+            totals[user] += min(1, sum(job.fraction or 1 for job in gpu.jobs if job.user == user))
+    return sorted(((user, round(count, 3)) for user, count in totals.items()), key=lambda item: -item[1])
+
+
 def _total(model: str, gpus: list[GpuInfo]) -> ModelTotal:
     measured = [gpu.utilization_percent for gpu in gpus if gpu.utilization_percent is not None]
     counts: dict[str, Any] = {state.value: sum(gpu.state is state for gpu in gpus) for state in GpuState}
-    if left := sum(gpu.free_fraction for gpu in gpus):
-        counts |= {"allocated": round(counts["allocated"] - left, 3), "free": round(counts["free"] + left, 3)}
+    free, unavailable = sum(gpu.free_fraction for gpu in gpus), sum(gpu.unavailable_fraction for gpu in gpus)
+    for state, change in (("allocated", -free - unavailable), ("free", free), ("unavailable", unavailable)):
+        counts[state] = round(counts[state] + change, 3)
     mean = round(sum(measured) / len(measured)) if measured else None
     return ModelTotal(model, len(gpus), **counts, utilization_percent=mean)

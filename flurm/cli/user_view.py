@@ -27,7 +27,7 @@ from flurm.client.nodes import load_nodes
 from flurm.config.records import bracket_ipv6
 from flurm.console import unavailable_nodes
 from flurm.console.views import PlanRow, Use, describe_node, describe_plan, list_unknown
-from flurm.core.records.gres import GPU, gres_totals, parse_node_gres
+from flurm.core.records.gres import count_gpus, parse_node_gres
 from flurm.core.records.nodes import OUT_OF_SERVICE
 from protocol import messages as wire
 from protocol import state_filters
@@ -141,8 +141,8 @@ def fetch_node_rows(controller: ControllerClient) -> list[dict[str, Any]]:
     ]
 
 
-def _count_gpus(gres: str | None) -> int:
-    return gres_totals(parse_node_gres(gres))[GPU]
+def _count_gpus(gres: str | None) -> int | float:
+    return count_gpus(parse_node_gres(gres))
 
 
 def fetch_plan(controller: ControllerClient, days: int) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from flurm.controller.agent import node_rpcs
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
-from flurm.core.records.gres import GPU, gres_totals
+from flurm.core.records.gres import GPU, count_gpus, gres_totals
 from flurm.core.records.nodes import Node
 from flurm.core.reservations import access
 from flurm.core.select.free_resources import FreeResources
@@ -147,7 +147,7 @@ def _node_row(node: Node, extra_flags: dict[str, int]) -> dict[str, Any]:
     return describe_node(
         node.name,
         _full_state(node, extra_flags),
-        gpus=Use(gres_totals(node.used_gres)[GPU], gres_totals(node.devices)[GPU]),
+        gpus=Use(count_gpus(node.used_gres), gres_totals(node.devices)[GPU]),
         cpus=Use(node.occupied_cpus, node.cpus),
         memory_mib=Use(node.used.memory_mib, node.real_memory_mib),
         jobs=len(node.jobs),

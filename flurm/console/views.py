@@ -15,8 +15,8 @@ from protocol.constants import NODE_STATE_BASE, NodeStateFlag
 class Use(NamedTuple):
     """The allocated and total amounts of one of a node's resources."""
 
-    allocated: int
-    total: int
+    allocated: int | float
+    total: int | float
 
     def __str__(self) -> str:
         return f"{self.allocated}/{self.total}"

@@ -65,7 +65,7 @@ SECTIONS = {
     ),
     "GPUs (only the leader exports these)": (
         _gauge("flurm_gpus", "Number of GPUs that are allocated, occupied, unavailable or free", "model", "state"),
-        _gauge("flurm_user_gpus", "Number of GPUs that each user's jobs hold wholly or in part", "user"),
+        _gauge("flurm_user_gpus", "GPUs that each user's jobs hold, with parts as fractions", "user"),
         _gauge("flurm_gpu_utilization_ratio", "Measured utilization of each GPU, from 0 to 1", *_GPU_LABELS),
         _gauge("flurm_gpu_memory_used_bytes", "Memory in use on each GPU", *_GPU_LABELS),
         _gauge("flurm_gpu_memory_total_bytes", "Memory of each GPU", *_GPU_LABELS),

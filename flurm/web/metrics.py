@@ -20,7 +20,7 @@ from flurm.core.nodes.health import quarantine
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
-from flurm.core.records.gres import GPU
+from flurm.core.records.gres import GPU, count_gpus
 from flurm.core.records.nodes import OUT_OF_SERVICE, Node
 from flurm.net.server.munge_service import MungeService
 from flurm.otp import Dispatcher
@@ -29,7 +29,7 @@ from flurm.web.metric_definitions import DEFINITIONS
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
 from protocol.constants import PrivateData
-from protocol.gpu_samples import GpuState, total_by_model
+from protocol.gpu_samples import GpuState, total_by_model, total_by_user
 
 OTHERS = "(others)"
 COMPLETED = ("COMPLETED",)
@@ -190,7 +190,7 @@ def _resource_metrics(nodes: list[Node]) -> Iterator[Metric]:
         (
             "gpus",
             sum(gres.count for node in nodes for gres in node.devices if gres.name == GPU),
-            sum(gres.count for node in nodes for gres in node.used_gres if gres.name == GPU),
+            count_gpus(gres for node in nodes for gres in node.used_gres),
         ),
     ):
         yield _family(f"flurm_usable_{name}", total)
@@ -204,7 +204,7 @@ def _gpu_metrics(context: Context) -> Iterator[Metric]:
     for total in total_by_model(gpus):
         for state in GpuState:
             by_state.add_metric((total.model, state), getattr(total, state))
-    for user, count in Counter(user for gpu in gpus for user in {job.user for job in gpu.jobs}).items():
+    for user, count in total_by_user(gpus):
         by_user.add_metric((user,), count)
     yield from (by_state, by_user)
     for name, values, factor in (

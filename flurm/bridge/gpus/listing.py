@@ -51,11 +51,30 @@ def _list_node(node: Node, visible: dict[int, GpuJob], context: Context) -> Iter
         parts = {
             job.id: e.count / MILLIGPUS_PER_GPU for e, job in held if (e.name, e.index) == (MILLIGPU, device.index)
         }
-        free_fraction = round(1 - sum(parts.values()), 3) if parts and node.is_schedulable else 0
-        for jobs in _holders(device, held):
-            info = _describe_gpu(node, device, jobs, latest, context)
-            shown = tuple(replace(visible[job.id], fraction=parts.get(job.id)) for job in jobs if job.id in visible)
-            yield replace(info, jobs=shown, free_fraction=free_fraction)
+        rest, holders = round(1 - sum(parts.values()), 3) if parts else 0, _holders(device, held)
+        first_reserved = len(holders) - _count_reserved(node, device, context)
+        for position, jobs in enumerate(holders):
+            is_reserved = position >= first_reserved
+            is_available = node.is_schedulable and not is_reserved
+            yield replace(
+                _describe_gpu(node, device, jobs, latest, context, is_available=is_available),
+                jobs=tuple(replace(visible[job.id], fraction=parts.get(job.id)) for job in jobs if job.id in visible),
+                free_fraction=rest if is_available else 0,
+                unavailable_fraction=0 if is_available else rest,
+                is_reserved=is_reserved,
+            )
+
+
+def _count_reserved(node: Node, device: Device, context: Context) -> int:
+    """Return how many GPUs of a device the current reservations have, with the whole node or by themselves."""
+    count = 0
+    for reservation in context.cluster.reservations.values():
+        if reservation.has_begun and node.name in reservation.nodes:
+            if not reservation.cores:
+                return device.count
+            grants = reservation.grants.get(node.name, ())
+            count += sum(g.count for g in grants if (g.name, g.index, g.type) == (GPU, device.index, device.type))
+    return count
 
 
 def _holders(device: Device, held: list[tuple[Grant, Job]]) -> list[list[Job]]:
@@ -68,7 +87,9 @@ def _holders(device: Device, held: list[tuple[Grant, Job]]) -> list[list[Job]]:
     return taken + [[] for _ in range(count - len(taken))]
 
 
-def _describe_gpu(node: Node, device: Device, jobs: list[Job], latest: NodeSamples | None, context: Context) -> GpuInfo:
+def _describe_gpu(
+    node: Node, device: Device, jobs: list[Job], latest: NodeSamples | None, context: Context, *, is_available: bool
+) -> GpuInfo:
     gpu = latest and latest.gpus.get(device.index)
     outside = gpu.sample.outside if gpu and is_occupied(node, gpu.sample) else ()
     # Where occupied GPUs are avoided, one is called so only from the moment at which no job can get it.
@@ -77,7 +98,7 @@ def _describe_gpu(node: Node, device: Device, jobs: list[Job], latest: NodeSampl
     elif device.index in node.occupied_gpus or (outside and not context.config.avoid_occupied_gpus):
         state = GpuState.OCCUPIED
     else:
-        state = GpuState.FREE if node.is_schedulable and node.has_valid_gres else GpuState.UNAVAILABLE
+        state = GpuState.FREE if is_available and node.has_valid_gres else GpuState.UNAVAILABLE
     info = GpuInfo(node.name, None if device.index == NO_INDEX else device.index, device.type or GPU, state)
     if latest is None or gpu is None:
         return info

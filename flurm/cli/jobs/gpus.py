@@ -29,9 +29,9 @@ from protocol.gpu_samples import GpuInfo, total_by_model
 def command(config_path: Path | None, as_json: bool, watch: bool, interval: float) -> None:
     """List the GPUs with their jobs, users and measured use, and the totals by model.
 
-    A GPU is free, allocated to a job, occupied by a process outside FLURM or by the memory of an ended job, or
-    unavailable because its node is down or drained. IDLE is the time for which its utilization has been 0%. A value
-    that was not measured is shown as "-".
+    A GPU is free, allocated to a job, occupied by a process outside FLURM or by the memory of an ended job, reserved,
+    or unavailable because its node is down or drained. The totals count a reserved one as unavailable. IDLE is the time
+    for which its utilization has been 0%. A value that was not measured is shown as "-".
 
     \b
     Examples:
@@ -93,7 +93,7 @@ def format_gpus(gpus: list[GpuInfo], now_s: int) -> str:
             "node": gpu.node,
             "gpu": gpu.index,
             "model": gpu.model,
-            "state": gpu.state,
+            "state": gpu.label,
             "job": ",".join(f"{job.job}({job.fraction:g})" if job.fraction else job.job for job in gpu.jobs),
             "user": ",".join(dict.fromkeys(each.user for each in gpu.jobs or gpu.outside if each.user)),
             "util": _format_percent(gpu.utilization_percent),

@@ -138,7 +138,7 @@ def round_gpus(amount: float) -> int | float:
     return int(rounded) if (rounded := round(amount, 3)) % 1 == 0 else rounded
 
 
-def count_gpus(grants: Iterable[Grant]) -> int | float:
+def count_gpus(grants: Iterable[Grant | Device]) -> int | float:
     """Return the GPUs in allocated amounts, including parts of them."""
     totals = gres_totals(grants)
     return round_gpus(totals[GPU] + totals[MILLIGPU] / MILLIGPUS_PER_GPU)

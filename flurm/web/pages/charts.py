@@ -43,8 +43,8 @@ def build_charts(samples: list[UsageSample], gpu_samples: list[UsageSample], row
 
 
 def format_decimal(amount: float) -> str:
-    """Format an amount with one decimal, unless that is 0."""
-    return f"{amount:,.1f}".removesuffix(".0")
+    """Format an amount with one decimal, unless that is 0, or with two below 1, as for a part of a GPU."""
+    return f"{round(amount, 2):g}" if amount < 1 else f"{amount:,.1f}".removesuffix(".0")
 
 
 def build_chart(

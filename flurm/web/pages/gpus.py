@@ -1,6 +1,6 @@
 """The GPU page, which shows the listing of `flurm gpus`. A follower asks the leader, which alone has the samples."""
 
-from collections import Counter, defaultdict
+from collections import Counter
 from typing import Any
 
 import anyio.to_thread
@@ -8,12 +8,11 @@ import anyio.to_thread
 from flurm.bridge.gpus.listing import list_gpus
 from flurm.client.extensions import ask
 from flurm.controller.environment import ControllerSystem
-from flurm.core.records.gres import round_gpus
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages.request import PageRequest
 from protocol.auth import Identity
 from protocol.extensions import ListGpus
-from protocol.gpu_samples import GpuInfo, GpuState, total_by_model
+from protocol.gpu_samples import GpuInfo, GpuState, total_by_model, total_by_user
 
 ALWAYS_REFRESH = True
 TTL_S, PAGE_SIZE, MAX_USERS = 2.0, 200, 12
@@ -43,7 +42,7 @@ def view(page: PageRequest) -> dict[str, Any]:
     if gpus is None:
         context.gpu_samples = env.gpu_samples
         gpus = list_gpus(context)
-    models, holders = total_by_model(gpus), _count_by_user(gpus)
+    models, holders = total_by_model(gpus), total_by_user(gpus)
     if name := query.get("user"):
         gpus = [gpu for gpu in gpus if any(job.user == name for job in gpu.jobs)]
     if text := query.get("q", "").strip().lower():
@@ -64,15 +63,6 @@ def view(page: PageRequest) -> dict[str, Any]:
         "total": len(gpus),
         "per_page": PAGE_SIZE,
     }
-
-
-def _count_by_user(gpus: list[GpuInfo]) -> list[tuple[str, float]]:
-    """Return the GPUs that each user holds, with the most first. Parts count as their fraction."""
-    totals = defaultdict[str, float](float)
-    for gpu in gpus:
-        for user in dict.fromkeys(job.user for job in gpu.jobs):
-            totals[user] += min(1, sum(job.fraction or 1 for job in gpu.jobs if job.user == user))
-    return sorted(((user, round_gpus(count)) for user, count in totals.items()), key=lambda item: -item[1])
 
 
 def _searchable_text(gpu: GpuInfo) -> str:

@@ -7,7 +7,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.info.nodes import derived_node_flags
 from flurm.client.history.report import describe_cause
 from flurm.core.records.enums import NodeState
-from flurm.core.records.gres import MILLIGPU, count_gpus, gres_totals
+from flurm.core.records.gres import GPU, MILLIGPU, count_gpus, gres_totals
 from flurm.core.records.node_health import NodeFailure
 from flurm.core.records.nodes import Node
 from flurm.web.pages.array_folding import ArrayFolder
@@ -37,8 +37,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "node_view": NodeView(node, derived_node_flags(context.cluster)),
         "ping": page.gathered["ping"],
         "gres": gres_totals(device for device in node.devices if device.name != MILLIGPU),
-        "gpus_in_use": count_gpus(node.used_gres),
-        "used_gres": gres_totals(node.used_gres),
+        "used_gres": _count_used_gres(node),
         "partitions": [
             partition.name for partition in page.viewer.partitions(context) if partition.node_mask >> node.index & 1
         ],
@@ -50,6 +49,19 @@ def view(page: PageRequest) -> dict[str, Any]:
             for failure in _visible_failures(context, node)
         ],
     }
+
+
+def _count_used_gres(node: Node) -> dict[str, float]:
+    """Return the allocated GRES by name and by type. A part of a GPU counts as a fraction of it."""
+    used: dict[str, float] = {**gres_totals(node.used_gres), GPU: count_gpus(node.used_gres)}
+    models = {device.index: device.type for device in node.devices if device.name == GPU}
+    for model in {device.type for device in node.devices if device.name == GPU and device.type}:
+        used[f"{GPU}:{model}"] = count_gpus(
+            grant
+            for grant in node.used_gres
+            if (models.get(grant.index) if grant.name == MILLIGPU else grant.type) == model
+        )
+    return used
 
 
 def _visible_failures(context: Context, node: Node) -> list[NodeFailure]:

@@ -6,7 +6,7 @@ from typing import Any
 
 from flurm.bridge.info.nodes import derived_node_flags, wire_node_state
 from flurm.core.records.enums import NodeState
-from flurm.core.records.gres import GPU, MILLIGPU
+from flurm.core.records.gres import GPU, count_gpus
 from flurm.core.records.nodes import Node
 from flurm.slurm.state_names import format_node_state, with_cpu_usage
 from flurm.web.pages.request import PageRequest
@@ -23,7 +23,8 @@ class Utilization:
 
     def __init__(self, nodes: Iterable[Node]) -> None:
         """Count the nodes and sum their total and allocated CPUs, memory and GPUs."""
-        self.nodes = self.in_service = self.cpus = self.used_cpus = self.gpus = self.used_gpus = 0
+        self.nodes = self.in_service = self.cpus = self.used_cpus = self.gpus = 0
+        self.used_gpus: float = 0
         self.memory_mib = self.used_memory_mib = 0
         for node in nodes:
             self.nodes += 1
@@ -34,7 +35,7 @@ class Utilization:
             self.used_memory_mib += node.used.memory_mib
             if node.gres or node.reported_gres:
                 self.gpus += sum(gres.count for gres in node.devices if gres.name == GPU)
-                self.used_gpus += _used_gpus(node)
+                self.used_gpus += count_gpus(node.used_gres)
 
 
 class NodeView:
@@ -91,9 +92,3 @@ def _state_group(node: Node) -> str:
             return "down"
         return "idle" if node.is_powered_off and not node.is_out_of_service else "drained"
     return {NodeState.ALLOCATED: "allocated", NodeState.MIXED: "mixed"}.get(node.display_state, "idle")
-
-
-def _used_gpus(node: Node) -> int:
-    """Return the number of the node's GPUs that are allocated to jobs, wholly or in part."""
-    shared = {gres.index for gres in node.used_gres if gres.name == MILLIGPU}
-    return len(shared) + sum(gres.count for gres in node.used_gres if gres.name == GPU)

@@ -1,9 +1,11 @@
 """The page with the cluster's allocated GPUs, CPUs and memory over time, from the hourly sums that sreport uses."""
 
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flurm.config.accounting import accounting_backend
+from flurm.core.records.gres import GPU, MILLIGPU, MILLIGPUS_PER_GPU
 from flurm.slurm.periods import HOUR_S, hour_start
 from flurm.web.pages import filters, purged_jobs
 from flurm.web.pages.charts import Chart, build_chart, format_decimal
@@ -23,7 +25,7 @@ class Period(NamedTuple):
 PERIODS = {"day": Period(24, 1), "week": Period(7 * 24, 1), "month": Period(30 * 24, 6)}
 """The allowed values of the `period` query parameter."""
 _RESOURCES: dict[tuple[str, str], tuple[str, Callable[[float], str]]] = {
-    ("gres", "gpu"): ("GPUs", format_decimal),
+    ("gres", GPU): ("GPUs", lambda count: filters.format_gpus(round(count, 2))),
     ("cpu", ""): ("CPUs", format_decimal),
     ("mem", ""): ("Memory", filters.format_memory),
 }
@@ -62,20 +64,23 @@ def view(page: PageRequest) -> dict[str, Any]:
 def build_usage_charts(hours: list[DbClusterAccounting], period: Period, end_s: int) -> list[Chart]:
     """Return a chart of each resource that the cluster had in the period. The mean starts with its first record."""
     start_s, step_s, charts = end_s - period.hours * HOUR_S, period.step_hours * HOUR_S, []
+    by_tres = defaultdict[tuple[str, str], list[DbClusterAccounting]](list)
+    for row in hours:
+        if start_s <= row.period_start < end_s:
+            by_tres[row.tres_rec.type, row.tres_rec.name or ""].append(row)
     for key, (name, format_amount) in _RESOURCES.items():
-        rows = [
-            row
-            for row in hours
-            if (row.tres_rec.type, row.tres_rec.name or "") == key and start_s <= row.period_start < end_s
-        ]
+        rows = by_tres[key]
         if not any(row.tres_rec.count or row.alloc_secs for row in rows):
             continue
         means = dict.fromkeys(range(start_s, end_s, step_s), 0.0)
-        for row in rows:
-            means[row.period_start - (row.period_start - start_s) % step_s] += row.alloc_secs / step_s
+        held = [(row.period_start, float(row.alloc_secs)) for row in rows]
+        if key == ("gres", GPU):
+            held += [(row.period_start, row.alloc_secs / MILLIGPUS_PER_GPU) for row in by_tres["gres", MILLIGPU]]
+        for hour_s, held_s in held:
+            means[hour_s - (hour_s - start_s) % step_s] += held_s / step_s
         points = [(float(time_s), mean) for from_s, mean in means.items() for time_s in (from_s, from_s + step_s)]
         total = max(rows, key=lambda row: row.period_start).tres_rec.count
-        mean = sum(row.alloc_secs for row in rows) / (end_s - min(row.period_start for row in rows))
+        mean = sum(held_s for _, held_s in held) / (end_s - min(row.period_start for row in rows))
         charts.append(build_chart(name, points, total, format_amount)._replace(last=format_amount(mean)))
     return charts
 

@@ -7,12 +7,19 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import expect
 
+from flurm.bridge.gpus.listing import list_gpus
 from flurm.config.accounting import accounting_addresses
+from flurm.core import commands as c
+from flurm.core.records.gres import Device
+from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.reservations import ReservationRequest
 from flurm.net.persistent import connect_to_accounting
 from flurm.slurm.periods import HOUR_S, hour_start
+from flurm.web import metrics
 from flurm.web.pages import purged_jobs, utilization
+from flurm.web.viewer import Viewer
 from protocol.constants import DbdMessageType
-from protocol.gpu_samples import GpuReport, GpuSample
+from protocol.gpu_samples import GpuReport, GpuSample, total_by_model, total_by_user
 from protocol.messages import DbCluster, DbClusterAccounting, DbdRollUsage, DbTresNoalloc
 from tests.support.controller.in_process import running_controller
 from tests.support.waiting import wait_until
@@ -88,7 +95,7 @@ def test_cluster_without_gpus_says_so(web_ui):
 
 
 @pytest.mark.usefixtures("history")
-@pytest.mark.parametrize(("period", "mean"), [("day", "6"), ("week", "2.6"), ("month", "2.1"), ("ever", "6")])
+@pytest.mark.parametrize(("period", "mean"), [("day", "6"), ("week", "2.57"), ("month", "2.13"), ("ever", "6")])
 def test_usage_over_time_has_the_mean_of_the_period(web_ui, period, mean):
     web_ui.show(make_gpu_lab())
     text = WebClient(web_ui.port, token_of(web_ui.env, "nobody")).get(f"/utilization?period={period}").text
@@ -145,6 +152,62 @@ def test_pages_fit_the_screen_and_lead_to_each_period(browser, fresh_web_ui, siz
         assert page.locator("#devices").evaluate("(card) => card.scrollWidth <= card.clientWidth")
         page.get_by_role("link", name="Use over the last day").click()
         page.get_by_role("link", name="Last month").click()
-        expect(page.locator("figcaption")).to_contain_text("2.1 of 8")
+        expect(page.locator("figcaption")).to_contain_text("2.13 of 8")
         expect(page.get_by_role("img", name="GPUs over time")).to_be_visible()
         assert page.evaluate(overflow) <= 0
+
+
+def make_divided_site():
+    """Build a node with two GPUs, of which alice holds 0.75."""
+    site = make_site(
+        "GresTypes=gpu", "SelectType=select/cons_tres", "NodeName=ws CPUs=8 RealMemory=8000 Gres=gpu:a100:2",
+        "PartitionName=gpu Nodes=ws Default=YES DefMemPerCPU=100",
+    )  # fmt: skip
+    devices = [Device(name, index, "a100", n) for name, n in (("gpu", 1), ("milligpu", 1000)) for index in range(2)]
+    facts = NodeFacts(cpus=8, real_memory_mib=8000, is_flurm=True)
+    site.do(c.RegisterNode(now_s=site.now_s, name="ws", facts=facts, reported_gres=tuple(devices)))
+    site.submit(user=1001, user_name="alice", tres_per_job="gres:milligpu:750", time_limit_min=60)
+    site.schedule()
+    return site
+
+
+def test_part_of_a_gpu_has_one_count_everywhere(web_ui):
+    web_ui.show(make_divided_site())
+    client = WebClient(web_ui.port)
+    assert re.findall(r"([\d.]+) of 2\b", client.get("/nodes/ws").text) == ["0.75"] * 3
+    assert "GPUs in use 0.75 of 2" in client.get("/").text and "a100 0.75/2" in client.get("/nodes").text
+    assert "1.25 of 2 free GPUs by user alice 0.75" in client.get("/gpus").text
+    listing = list_gpus(Viewer(web_ui.system, 0).context)
+    assert total_by_user(listing) == [("alice", 0.75)]
+    samples = {sample.name: sample.value for family in _gpu_families(web_ui) for sample in family.samples}
+    assert (samples["flurm_user_gpus"], samples["flurm_allocated_gpus"]) == (0.75, 0.75)
+
+
+def _gpu_families(web_ui):
+    context = Viewer(web_ui.system, 0).context
+    return [*metrics._gpu_metrics(context), *metrics._resource_metrics([context.cluster.nodes["ws"]])]
+
+
+def test_reserved_gpu_is_not_free(web_ui):
+    site = make_divided_site()
+    request = ReservationRequest(
+        site.now_s, duration_s=3600, nodes="ws", flags=("IGN_JOBS",), lists={"users": ("bob",)}, uids={"bob": 1002}
+    )
+    site.do(c.SetReservation(0, "course", request, is_new=True, now_s=site.now_s))
+    site.cluster = site.cluster.with_(
+        reservations=site.cluster.reservations.set("course", site.cluster.reservations["course"].with_(has_begun=True))
+    )
+    web_ui.show(site)
+    text = WebClient(web_ui.port).get("/gpus").text
+    assert "0 of 2 free" in text and "a100 reserved" in text
+    (total,) = total_by_model(list_gpus(Viewer(web_ui.system, 0).context))
+    assert (total.allocated, total.unavailable, total.free) == (0.75, 1.25, 0)
+
+
+def test_usage_over_time_includes_parts_of_gpus():
+    hours = [
+        DbClusterAccounting(tres_rec=DbTresNoalloc(count=n, type="gres", name=name), alloc_secs=held * HOUR_S)
+        for name, n, held in (("gpu", 2, 1), ("milligpu", 0, 750))
+    ]
+    (chart,) = utilization.build_usage_charts(hours, utilization.Period(1, 1), HOUR_S)
+    assert (chart.last, chart.peak, chart.allocated) == ("1.75", "1.75", "2")

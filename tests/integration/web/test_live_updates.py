@@ -11,8 +11,9 @@ from unittest.mock import Mock
 import anyio
 import pytest
 
-from flurm.web.pages import live
+from flurm.web.pages import live, usage
 from flurm.web.pages import render_queue as page_render_queue
+from flurm.web.pages.request import PageError
 from flurm.web.viewer import ANONYMOUS_UID
 from tests.support.waiting import wait_until
 from tests.support.web.harness import TIMEOUT_S, WebClient, make_site, token_of, with_many_jobs
@@ -123,3 +124,35 @@ def test_render_queue_is_fair_to_users_and_limits_cpu_share(monkeypatch):
     assert clock.now_s == pytest.approx(
         (clock.worked_s - page_render_queue.BURST_S) / page_render_queue.MAX_CPU_SHARE, abs=5
     )
+
+
+def test_heartbeats_stop_confirming_a_page_without_a_majority(fresh_web_ui):
+    fresh_web_ui.show(make_site())
+    with WebClient(fresh_web_ui.port).events("/nodes", heartbeats=True) as events:
+        assert next(data for kind, data in events if kind == "heartbeat") is True
+        fresh_web_ui.env.published.is_alone = True
+        await_update(events, "outage", "The majority of the controllers is lost")
+        assert next(events) == ("heartbeat", False)
+
+
+def test_heartbeats_do_not_confirm_a_page_that_waits_for_its_data(fresh_web_ui, monkeypatch):
+    monkeypatch.setattr(live, "HEARTBEAT_S", 0.05)
+    monkeypatch.setattr(live.render, "gather", lambda *_: anyio.sleep_forever())
+    fresh_web_ui.show(make_site())
+    with WebClient(fresh_web_ui.port).events("/", heartbeats=True) as events:
+        assert [next(events) for _ in range(3)] == [("user", ""), ("heartbeat", False), ("heartbeat", False)]
+
+
+def test_open_usage_page_asks_accounting_again(fresh_web_ui, monkeypatch):
+    errors = iter(("first outage", "second outage"))
+
+    async def fail(*_):
+        raise PageError(503, next(errors, "later outage"))
+
+    monkeypatch.setattr(usage, "_fetch_report", fail)
+    monkeypatch.setattr(usage, "MIN_PAUSE_S", 0)
+    monkeypatch.setattr(live, "IDLE_REFRESH_S", 0)
+    fresh_web_ui.show(make_site())
+    with WebClient(fresh_web_ui.port, token_of(fresh_web_ui.env, "nobody")).events("/usage") as events:
+        updates = (parts["main"] for kind, parts in events if kind == "parts")
+        assert "first outage" in next(updates) and "second outage" in next(updates)
