@@ -10,6 +10,7 @@ from flurm.bridge.nodes.node_sets import expand_node_sets
 from flurm.core.commands import DeleteReservation, SetReservation
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import format_tasks
+from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.name_case import ascii_lower
@@ -147,6 +148,12 @@ def delete(record: wire.ReservationName, context: Context) -> Action:
     return to_job_manager(
         DeleteReservation(context.uid, reservation.name, _caller_has_access(reservation, context), now_s=context.now_s)
     )
+
+
+def may_delete_reservation(reservation: Reservation, context: Context) -> bool:
+    """Return whether `delete` would be allowed, for the web UI's button."""
+    users_can_delete = context.cluster.settings.users_delete_reservations or reservation.has_flag("USER_DEL")
+    return is_operator(context.cluster, context.uid) or (users_can_delete and _caller_has_access(reservation, context))
 
 
 def _caller_has_access(reservation: Reservation, context: Context) -> bool:

@@ -28,6 +28,7 @@ from flurm.client.sbatch.options import (
     select_flurm_options,
 )
 from flurm.client.sbatch.request import Script, build_job_description
+from flurm.client.value_formats import to_slurm_values
 from flurm.slurm.provenance import abbreviate_array_command
 from protocol.constants import MessageType
 from protocol.job_inputs import input_paths
@@ -139,7 +140,7 @@ def build_submission(
     Explicit options override SBATCH_* variables, which override the script's directives. Python's output is unbuffered
     unless the caller's environment or --export sets PYTHONUNBUFFERED. `log` and `warn` report on the upload.
     """
-    directives = parse_directives(script.text, script.name, dict(options_from_env(os.environ)))
+    directives = to_slurm_values(parse_directives(script.text, script.name, dict(options_from_env(os.environ))))
     defaults = merge_env_options(directives, dict(options_from_env(os.environ, OPTIONS)))
     if unsupported := next((name for name in _SBATCH_ONLY_OPTIONS if name in defaults), None):
         raise CommandError(f"{script.name}: --{unsupported.replace('_', '-')} is supported only by sbatch")

@@ -1,6 +1,7 @@
 """Friendlier durations and sizes, and format hints for sbatch options, used by the job commands and Python API."""
 
 import re
+from collections.abc import Iterable
 
 from protocol.job_options import parse_duration_s
 
@@ -18,6 +19,11 @@ def to_slurm_value(option: str, text: str) -> str:
     if option in _DURATION_OPTIONS:
         return slurm_duration(text)
     return _slurm_size(text) if option in _SIZE_OPTIONS else text
+
+
+def to_slurm_values(options: Iterable[tuple[str, str | None]]) -> list[tuple[str, str | None]]:
+    """Apply `to_slurm_value` to parsed options."""
+    return [(name, value and to_slurm_value(name, value)) for name, value in options]
 
 
 def _slurm_size(text: str) -> str:

@@ -4,7 +4,7 @@ All of it is stored in the job's submit line, whose privacy and place in the his
 
     flurm run python train.py  # commit=9fceb02d0ae598e95dc970b74767f19372d61af8 branch=main modified=no
 
-Nothing about the repository's remotes is recorded.
+A retry also has `# retry_of=12` before that. Nothing about the repository's remotes is recorded.
 """
 
 import re
@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 COMMIT_VARIABLE = "FLURM_GIT_COMMIT"
 MAX_ARRAY_COMMAND_CHARS = 500
+_RETRY_COMMENT = re.compile(r"  # retry_of=([0-9]{1,10})\Z")
 _COMMENT = re.compile(r"  # commit=([0-9a-f]{40,64}) branch=([^ ]*) modified=(yes|no)\Z")
 """An argument cannot imitate this, because it would end with a quote."""
 
@@ -36,17 +37,23 @@ class Provenance(NamedTuple):
 
     command: str
     git: GitState | None = None
+    retry_of: int | None = None
+    """The job or array whose failure this one retries."""
 
     @classmethod
     def parse(cls, submit_line: str | None) -> Provenance:
         """Take a submit line apart."""
-        if match := _COMMENT.search(submit_line or ""):
-            return cls(match.string[: match.start()], GitState(match[1], match[2] or None, match[3] == "yes"))
-        return cls(submit_line or "")
+        command, git = submit_line or "", None
+        if match := _COMMENT.search(command):
+            command, git = command[: match.start()], GitState(match[1], match[2] or None, match[3] == "yes")
+        if match := _RETRY_COMMENT.search(command):
+            return cls(command[: match.start()], git, int(match[1]))
+        return cls(command, git)
 
     def format(self) -> str:
         """Return the submit line."""
+        command = f"{self.command}  # retry_of={self.retry_of}" if self.retry_of else self.command
         if (git := self.git) is None:
-            return self.command
+            return command
         modified = "yes" if git.is_modified else "no"
-        return f"{self.command}  # commit={git.commit} branch={git.branch or ''} modified={modified}"
+        return f"{command}  # commit={git.commit} branch={git.branch or ''} modified={modified}"

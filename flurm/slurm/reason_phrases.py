@@ -1,4 +1,4 @@
-"""Short phrases for the pending reasons that squeue prints, which shorten the sentences of `flurm why`."""
+"""Short phrases for the reasons that squeue prints, which shorten the sentences of `flurm why`."""
 
 from collections.abc import Iterator
 
@@ -59,6 +59,22 @@ _PHRASES: dict[str, str] = {
     Reason.INVALID_QOS: "its user may not use its QOS",
     Reason.USAGE_THRESHOLD: "its user's fair share is too low for its QOS",
     Reason.MAX_POWERED_NODES: "no more nodes may be powered up",
+    Reason.LIMIT: "a limit of its user, account or QOS is reached",
+    Reason.BURST_BUFFER_RESOURCES: "waits for burst buffer space",
+    Reason.BURST_BUFFER_STAGE_IN: "its files are being staged in",
+    Reason.BURST_BUFFER_OPERATION: "a burst buffer operation failed",
+    Reason.FED_JOB_LOCK: "waits for another cluster of the federation",
+    Reason.SYSTEM_FAILURE: "the system failed",
+    Reason.LAUNCH_FAILURE: "failed to launch",
+    Reason.NON_ZERO_EXIT_CODE: "exited with an error",
+    Reason.RAISED_SIGNAL: "ended with a signal",
+    Reason.TIME_LIMIT: "reached the time limit",
+    Reason.INACTIVE_LIMIT: "was inactive for too long",
+    Reason.DEADLINE: "missed the deadline",
+    Reason.OUT_OF_MEMORY: "ran out of memory",
+    "Stalled": "stalled",
+    "IdleGPUs": "left its GPUs idle",
+    "ArrayMaxFailures": "too many tasks of its array failed",
     **dict(_limit_phrases(QOS_LIMITS, "its QOS")),
     **dict(_limit_phrases(ASSOCIATION_LIMITS, "its user or account")),
     "QOSMaxWallDurationPerJobLimit": "exceeds the time limit of its QOS",
@@ -70,6 +86,8 @@ def describe_reason(reason: str) -> str:
     """Return a pending reason such as `QOSMaxGRESPerUser` in plain words. Any other text is returned unchanged."""
     if (nodes := reason.removeprefix(DISK_FULL_TEXT)) != reason:
         return f"waits for disk space on {nodes}"
+    if (evidence := reason.removeprefix("GPUMemory: ")) != reason:
+        return f"exceeded its part of a GPU: {evidence}"
     code, _, nodes = reason.partition(", UnavailableNodes:")
     phrase = _PHRASES.get(code, code)
     return f"{phrase}: {nodes}" if nodes else phrase

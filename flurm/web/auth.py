@@ -13,6 +13,7 @@ A handler finishes before the HTTP response is written, so a slow client cannot 
 """
 
 import errno
+import hashlib
 import queue
 from collections.abc import Callable
 from weakref import WeakValueDictionary
@@ -38,7 +39,7 @@ from flurm.web.rest_api.packed import PackedReply, decode_controller_reply
 from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
 from protocol.auth.jwt import token_times
 from protocol.codec import encode_body
-from protocol.constants import HeaderFlag
+from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.extensions import Logout
 from protocol.frame import Frame, decode_frame_head, encode_frame
@@ -77,6 +78,8 @@ class HttpUser:
         self.system = system
         self.uid, self.gid = identity.uid, identity.gid
         self.peer = peer
+        self.form_key = ""
+        """Identifies the web form for which the RPCs are made, so that any controller executes each of them once."""
 
     @classmethod
     def authenticate(cls, system: ControllerSystem, request: HTTPConnection, token: str | None = None) -> HttpUser:
@@ -185,7 +188,7 @@ class HttpUser:
     def ask_packed(self, msg_type: int, record: Record | None, version: int) -> PackedReply:
         """Send an RPC as `ask` does, but return the reply undecoded, even if it reports an error."""
         frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
-        return self._dispatch(encode_frame(frame)[_LENGTH_BYTES:])
+        return self._dispatch(encode_frame(frame)[_LENGTH_BYTES:], self._choose_request_id(frame))
 
     def fetch[R: Record](
         self, expected: type[R], msg_type: int, record: Record | None = None, version: int = NEWEST
@@ -200,14 +203,20 @@ class HttpUser:
         """Revoke one of this user's tokens on all controllers. Raises `PersistentRpcError` or CredentialError."""
         ask(self.ask, _logout_request(self.system, token))
 
-    def _dispatch(self, data: bytes) -> PackedReply:
+    def _choose_request_id(self, frame: Frame) -> str:
+        if not self.form_key:
+            return self.system.env.request_ids.next() if self.system.env.request_ids else ""
+        if frame.msg_type == MessageType.REQUEST_SUBMIT_BATCH_JOB:  # Its body can depend on the time.
+            return self.form_key
+        return f"{self.form_key}/{frame.msg_type}/{hashlib.sha256(frame.body).hexdigest()[:16]}"
+
+    def _dispatch(self, data: bytes, request_id: str) -> PackedReply:
         """Pass an encoded request to the controller's RPC handlers and return the reply."""
         env = self.system.env
         if not env.listener.is_open:
             raise PersistentRpcError(Errno.ESLURM_IN_STANDBY_MODE)
         if len(data) > env.listener.max_message:
             raise PersistentRpcError(Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH)
-        request_id = env.request_ids.next() if env.request_ids else ""
         request = forwarding.ForwardedRequest(
             request_id, data, self.uid, self.gid, self.peer, may_forward=True, is_local=True
         )

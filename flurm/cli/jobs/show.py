@@ -115,7 +115,7 @@ def _describe_origin(job: JobInfo, controller: ControllerClient) -> str:
         if error.number != Errno.ESLURM_INVALID_JOB_ID:
             raise
         return ""
-    command, git = Provenance.parse(records[0].submit_line)
+    command, git, _ = Provenance.parse(records[0].submit_line)
     lines = [f"SubmitLine={command}"] if command else []
     if git:
         lines.append(f"GitCommit={git.commit} GitBranch={git.branch} GitModified={'Yes' if git.is_modified else 'No'}")

@@ -1,13 +1,15 @@
 """The history query. The controller knows a job's latest runs at once, and accounting keeps all of them for longer."""
 
 from collections import defaultdict
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Container, Sequence
 from datetime import UTC, datetime
+from itertools import islice
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.history import accounting, advice
+from flurm.client.history.last_lines import group_by_line, read_last_lines
 from flurm.client.history.report import JobHistory, RunInfo, describe_cause, describe_full_disk, exit_code
 from flurm.client.history.source import ClientSource, HistorySource
 from flurm.client.output.tail import RunOutput, read_run_output
@@ -74,10 +76,14 @@ def array_history(source: HistorySource, array_id: int, job_ids: Container[int])
     runs = [run for job in tasks for run in job.runs]
     ranked = sorted(groups, key=lambda text: -len(groups[text]))
     summary = [f"Failed runs: {sum(map(len, groups.values()))} of {len(runs)}"]
-    for text in ranked[:MAX_LISTED]:
-        ids = sorted({job.task_id or 0 for job, _ in groups[text]})
-        listed = _join_first(",", format_id_ranges(ids).split(","))
-        summary.append(f"  {len(groups[text])} {text} ({inflect('task', len(ids))} {listed})")
+    ended_so = {text: [job for job, run in groups[text] if run is job.runs[-1]] for text in ranked[:MAX_LISTED]}
+    lines = read_last_lines(source, (job for alike in ended_so.values() if len(alike) > 1 for job in alike))
+    for text, alike in ended_so.items():
+        summary.append(f"  {len(groups[text])} {text} ({_list_tasks({job.task_id or 0 for job, _ in groups[text]})})")
+        by_line = group_by_line({job.task_id: lines[job.task_id] for job in alike if job.task_id in lines})
+        summary += (
+            f"    {len(ids)} after: {line} ({_list_tasks(ids)})" for line, ids in islice(by_line.items(), MAX_LISTED)
+        )
     nodes = [f"{count} on {name}" for name, count in advice.failures_by_node(runs).most_common()]
     summary.append(f"  By node: {_join_first(', ', nodes)}")
     examples, texts = [], list(advice.advise_on_nodes(runs))
@@ -85,6 +91,10 @@ def array_history(source: HistorySource, array_id: int, job_ids: Container[int])
         examples.append(_to_run_info(job, run, read_run_output(source.output, job, run, source.uid)))
         texts += advice.advise_on_runs(job, examples[-1:])
     return JobHistory(tuple(summary), tuple(examples), tuple(dict.fromkeys(texts)))
+
+
+def _list_tasks(ids: Collection[int]) -> str:
+    return f"{inflect('task', len(ids))} {_join_first(',', format_id_ranges(sorted(ids)).split(','))}"
 
 
 def _join_first(separator: str, items: list[str]) -> str:

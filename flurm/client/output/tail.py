@@ -34,6 +34,14 @@ class RunOutput(NamedTuple):
     note: str = ""
 
 
+class RunRange(NamedTuple):
+    """The part of a file that one run wrote. Without an `end`, it extends to the end of the file."""
+
+    file: OutputFile
+    start: int
+    end: int | None
+
+
 def read_tail(file: OutputFile, start: int = 0, known_size: int = 0) -> Tail:
     """Return the last bytes of a file, but none before `start`. Raises SourceError.
 
@@ -88,20 +96,29 @@ def read_run_output(sources: Sources, job: JobRuns, run: JobRun, uid: int) -> Ru
     return RunOutput() if job.std_out == os.devnull else _read_stream(sources, job, run, "stdout")
 
 
-def _read_stream(sources: Sources, job: JobRuns, run: JobRun, stream: str) -> RunOutput:
+def locate_run(sources: Sources, job: JobRuns, run: JobRun, stream: str) -> RunRange | str:
+    """Return where the output of an ended run is, or a sentence that says why it is gone."""
     hosts = batch_hosts(job) | ({job.runs[-1].number + 1: job.running_on} if job.running_on else {})
+    if run.number not in hosts:
+        return "The run did not start."
     parts = find_parts(job, stream, hosts, sources.status_on_host)
     part = next(part for part in parts if part.run == run.number)
     ends = later_starts(parts, part)
     if ends and ends[0] is None:
-        return RunOutput(note="A later run has reused the output file.")
+        return "A later run has reused the output file."
     if 0 in ends:
-        return RunOutput(note="The run wrote no output, or a later run has overwritten it.")
+        return "The run wrote no output, or a later run has overwritten it."
     starts_so_far = [other.start for other in parts if other.file == part.file and other.run <= part.run]
     start = next((start for start in reversed(starts_so_far) if start is not None), 0)
-    file = sources.open(part)
+    return RunRange(sources.open(part), start, ends[0] if ends else None)
+
+
+def _read_stream(sources: Sources, job: JobRuns, run: JobRun, stream: str) -> RunOutput:
+    if isinstance(found := locate_run(sources, job, run, stream), str):
+        return RunOutput(note=found)
+    file, part = found.file, found.file.part
     try:
-        data = _read_last_bytes(file, start, ends[0] if ends else None)
+        data = _read_last_bytes(*found)
     except SourceError:
         cause = f" from node {part.host}" if part.is_path_ambiguous else ""
         if any(failure.number == errno.ETIMEDOUT for failure in file.failures):

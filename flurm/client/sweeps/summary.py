@@ -4,10 +4,11 @@
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from flurm.client import jobs
+from flurm.client.history.last_lines import group_by_line
 from flurm.client.history.report import describe_end
 from flurm.client.job_targets import array_task_ids
 from flurm.core.jobs.targets import format_tasks
@@ -70,6 +71,15 @@ class ArraySummary(NamedTuple):
         """The number of tasks that have not ended."""
         return sum(self.counts.get(state, 0) for state in ("running", "pending", "suspended"))
 
+    def split_failures(self, last_lines: Mapping[int, str]) -> ArraySummary:
+        """Return the summary with the failed tasks also grouped by their last line of output, as far as it is known."""
+        groups = [group for group in self.groups if group.state != "failed"]
+        for group in (group for group in self.groups if group.state == "failed"):
+            by_line = group_by_line({task: line for task, line in last_lines.items() if group.tasks >> task & 1})
+            parts = [TaskGroup("failed", f"{group.cause}: {line}", mask_of(ids)) for line, ids in by_line.items()]
+            groups += [*parts, group._replace(tasks=group.tasks - sum(part.tasks for part in parts))]
+        return _order(groups)
+
     def format(self, name: str) -> str:
         """Return the text for a terminal. `name` is the array's ID."""
         counts = ", ".join(f"{count:,} {state}" for state, count in self.counts.items())
@@ -95,7 +105,11 @@ def summarize(records: Iterable[tuple[Status, Iterable[int]]]) -> ArraySummary:
     masks = defaultdict[tuple[str, str], int](int)
     for status, task_ids in by_status.items():
         masks[_classify(status)] |= mask_of(task_ids)
-    groups = [TaskGroup(state, cause, tasks) for (state, cause), tasks in masks.items() if tasks]
+    return _order(TaskGroup(state, cause, tasks) for (state, cause), tasks in masks.items())
+
+
+def _order(groups: Iterable[TaskGroup]) -> ArraySummary:
+    groups = (group for group in groups if group.tasks)
     return ArraySummary(sorted(groups, key=lambda group: (STATES.index(group.state), -group.size, group.cause)))
 
 

@@ -35,6 +35,8 @@ from flurm.sched.queue import PendingQueue, unpacked
 _BLOCKING_PROGRAMS = {RESUME, SUSPEND, RESUME_FAIL, *(each.value for each in BufferFunction)}
 """The program kinds started during a simulation that jobs or nodes wait for."""
 NO_END_S = 1 << 62
+FORECAST_TOLERANCE = 0.1
+"""A forecast may notice a change of priorities late by this share of the time for which no job has started."""
 
 
 def run_end_s(job: Job) -> int:
@@ -82,6 +84,7 @@ class WhatIfSimulation:
             if isinstance(policy, Policy):
                 policy.use_controller_defaults()
         self._run_times_s: dict[int, int] = {}
+        self._is_forecast, self._last_start_s = False, now_s
         self._last_queue: PendingQueue | None = None
         self._simulate_effects(outstanding_effects(cluster))
         self._finish_programs({run.kind for run in cluster.programs.values()})
@@ -108,7 +111,11 @@ class WhatIfSimulation:
 
     def run_until(self, until_s: int, is_out_of_time: Callable[[], bool]) -> int | None:
         """Advance up to `until_s`. If the computation runs out of time first, return the time that it has reached."""
-        return next((time_s for time_s in self.iter_event_times(until_s=until_s) if is_out_of_time()), None)
+        self._is_forecast = True
+        for time_s in self.iter_event_times(until_s=until_s):
+            if is_out_of_time():
+                return time_s if self.cluster.pending else None
+        return None
 
     def started_runs(self) -> list[Job]:
         """Return the runs that have ended so far, and then those in progress."""
@@ -232,6 +239,8 @@ class WhatIfSimulation:
         cluster, order, _ = admit_queue(self.cluster, self._last_queue.order, self._groups_of)
         self.plan = next(filter(None, (policy.plan(cluster, unpacked(order), self.now_s) for policy in self._policies)))
         before = self.cluster.jobs
+        if self.plan.starts:
+            self._last_start_s = self.now_s
         command = self.plan.command(cluster, self.now_s)
         staged = (update for update in command.pending_updates if update.reason is Reason.BURST_BUFFER_STAGE_IN)
         self.execute(command.with_(pending_updates=tuple(staged)))
@@ -267,7 +276,9 @@ class WhatIfSimulation:
         """Yield the time of the next priority calculation, if it could let a job start."""
         cluster, priorities = self.cluster, self.cluster.scheduling.priorities
         if cluster.active and cluster.pending and (priorities.weights or cluster.accounting.enforces_limits):
-            yield self.now_s + priorities.period_s
+            # A week has 2,016 periods, and a job that a quota blocks would have a forecast compute all of them.
+            quiet_s = self.now_s - self._last_start_s if self._is_forecast else 0
+            yield self.now_s + max(1, int(quiet_s * FORECAST_TOLERANCE) // priorities.period_s) * priorities.period_s
 
 
 def _delayed_dependencies(cluster: Cluster) -> Iterator[Dependency]:

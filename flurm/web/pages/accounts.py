@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 from flurm.client.accounting.connection import AccountingClient
@@ -17,11 +18,28 @@ async def gather(page: PageRequest) -> None:
 
 
 def view(page: PageRequest) -> dict[str, Any]:
-    """Return the template values. `can_manage` only selects the buttons to show."""
-    cluster, name = page.context.cluster, _account_name(page)
+    """Return the template values. `can_manage` and `can_change` only select the buttons to show."""
+    name = _account_name(page)
+    return page.gathered | {
+        "name": name,
+        "can_manage": may_manage_account(page, name),
+        "can_change": partial(may_change_account, page),
+        "per_page": PAGE_SIZE,
+    }
+
+
+def may_manage_account(page: PageRequest, name: str) -> bool:
+    """Return whether the user may manage an account's users and subaccounts."""
+    cluster = page.context.cluster
     user, cluster_name = cluster.registry.user_by_uid(page.context.uid), ascii_lower(cluster.settings.cluster_name)
-    can_manage = page.viewer.is_administrator or cluster.registry.is_coordinator(user, cluster_name, name)
-    return page.gathered | {"name": name, "can_manage": can_manage, "per_page": PAGE_SIZE}
+    return page.viewer.is_administrator or cluster.registry.is_coordinator(user, cluster_name, ascii_lower(name))
+
+
+def may_change_account(page: PageRequest, name: str) -> bool:
+    """Return whether the user may change or delete an account itself, by managing one above it."""
+    registry, cluster_name = page.context.cluster.registry, ascii_lower(page.context.cluster.settings.cluster_name)
+    ancestors = list(registry.lineage(registry.association(cluster_name, ascii_lower(name))))[1:]
+    return may_manage_account(page, ancestors[0].account if ancestors else "")
 
 
 def _account_name(page: PageRequest) -> str:

@@ -21,13 +21,13 @@ from protocol.schema import Record
 
 _NO_STEP = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
 ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
+    "hold": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, 0)),
+    "release": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, INFINITE)),
+    "requeue": (MessageType.REQUEST_JOB_REQUEUE, lambda job: RequeueJob(job_id=NO_VAL, job_id_str=job, flags=0)),
     "cancel": (
         MessageType.REQUEST_KILL_JOB,
         lambda job: KillStep(step_id=_NO_STEP, sjob_id=job, signal=signal.SIGKILL),
     ),
-    "hold": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, 0)),
-    "release": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, INFINITE)),
-    "requeue": (MessageType.REQUEST_JOB_REQUEUE, lambda job: RequeueJob(job_id=NO_VAL, job_id_str=job, flags=0)),
 }
 
 

@@ -1,6 +1,8 @@
 """The page of an array or a sweep. Only its owner and root see the parameters and metrics, or retry its tasks."""
 
+from functools import partial, reduce
 from itertools import islice
+from operator import or_
 from typing import Any, NamedTuple
 
 from starlette.responses import RedirectResponse, Response
@@ -13,8 +15,11 @@ from flurm.client.sweeps.summary import STATES
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.jobs import Job
+from flurm.slurm.provenance import Provenance
 from flurm.web.auth import PersistentRpcError
 from flurm.web.pages import rows
+from flurm.web.pages.array_failures import fetch_last_lines
+from flurm.web.pages.array_retries import find_retries
 from flurm.web.pages.array_tasks import ArrayTasks, load_array, task_ids
 from flurm.web.pages.handlers import Form
 from flurm.web.pages.request import PageError, PageRequest
@@ -46,9 +51,13 @@ class _Selection(NamedTuple):
 
 async def gather(page: PageRequest) -> None:
     """Load the array in the URL, and for its owner the results of the selected tasks. Raises PageError."""
-    array = page.gathered["array"] = await load_array(page)
+    array, retries = await load_array(page), {}
+    if (is_owner := _is_owner(page, array)) and array.summary.select("failed"):
+        retries, lines = await find_retries(page, array), await fetch_last_lines(page, array)
+        array = array._replace(summary=await page.compute(partial(array.summary.split_failures, lines)))
+    page.gathered |= {"array": array, "retries": retries}
     selection = page.gathered["selection"] = await page.compute(lambda: _select_tasks(page, array))
-    page.gathered["results"] = await _fetch_results(page, array, selection) if _is_owner(page, array) else None
+    page.gathered["results"] = await _fetch_results(page, array, selection) if is_owner else None
 
 
 def view(page: PageRequest) -> dict[str, Any]:
@@ -74,6 +83,9 @@ def view(page: PageRequest) -> dict[str, Any]:
             state: [group for group in summary.groups if group.state == state][:MAX_CAUSES]
             for state in ("failed", "pending")
         },
+        "retries": {job_id: tasks.bit_count() for job_id, tasks in page.gathered["retries"].items()},
+        "retryable": _select_retryable(array, page.gathered["retries"]).bit_count() if is_owner else 0,
+        "retry_of": Provenance.parse(job.script.submit_line).retry_of if is_owner else None,
         "may_cancel": page.user is not None and page.context.may_modify(job),
         "is_owner": is_owner,
         "notes": results.notes if results else loading_notes,
@@ -89,14 +101,17 @@ async def retry_failed(page: PageRequest, form: Form) -> Response:
     user, array = page.require_user(), await load_array(page)
     if not _is_owner(page, array):
         raise PageError(403, "Only the array's owner and root can retry its tasks", "Nothing was submitted.")
-    if not (failed := array.summary.select("failed")):
+    if not array.summary.select("failed"):
         raise PageError(409, "No task of this array has failed", "Nothing was submitted.")
+    retries = await find_retries(page, array)
+    if not (failed := _select_retryable(array, retries)):  # The button was on a page that is out of date.
+        return RedirectResponse(f"/arrays/{max(retries)}", 303)
 
     def submit() -> SubmitResponse:
         client = UserClient(user)
         if (text := fetch_submission_text(array.id, client)) is None:
             raise CommandError("its script is no longer stored")
-        request = Submission.parse(text).build_request(list(bit_indexes(failed)))
+        request = Submission.parse(text).build_request(list(bit_indexes(failed)), retry_of=array.id)
         confirm_snapshot(request, client)
         return client.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, request)
 
@@ -105,6 +120,11 @@ async def retry_failed(page: PageRequest, form: Form) -> Response:
     except (CommandError, RpcError) as error:
         raise PageError(409, "Could not retry the failed tasks", f"Array {array.id}: {_explain(error)}.") from None
     return RedirectResponse(f"/arrays/{job_id}", 303)
+
+
+def _select_retryable(array: ArrayTasks, retries: dict[int, int]) -> int:
+    """Return the failed tasks that no retry has."""
+    return array.summary.select("failed") & ~reduce(or_, retries.values(), 0)
 
 
 def _is_owner(page: PageRequest, array: ArrayTasks) -> bool:

@@ -30,13 +30,13 @@ MAX_SIMULATED_PENDING, MAX_SIMULATED_PLANNED = 2000, 200
 
 
 class Forecast(NamedTuple):
-    """The predicted job runs in order of start time, complete up to `until_s`.
+    """The predicted job runs in order of start time, complete up to `cut_s` if that is set.
 
     `version` is that of the cluster state from which the forecast was computed.
     """
 
     runs: list[Job]
-    until_s: int
+    cut_s: int | None
     created_s: int
     version: int
 
@@ -81,21 +81,21 @@ def _forecast_in_replica(view: Any, now_s: int) -> Forecast:
 
 def _forecast(env: ControllerEnvironment, cluster: Cluster, now_s: int) -> Forecast:
     """Predict the job runs of a state, as far as a simulation gets within its CPU time limit."""
-    runs, simulated, until_s = _simulate(env, cluster, now_s, time.thread_time() + MAX_COMPUTE_S)
-    runs += _backfill_runs(cluster, simulated, until_s) if until_s < now_s + HORIZON_S else ()
-    return Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
+    runs, simulated, cut_s = _simulate(env, cluster, now_s, time.thread_time() + MAX_COMPUTE_S)
+    runs += () if cut_s is None else _backfill_runs(cluster, simulated, cut_s)
+    return Forecast(sorted(runs, key=lambda job: (job.start_s, job.id)), cut_s, now_s, cluster.version)
 
 
 def _simulate(
     env: ControllerEnvironment, cluster: Cluster, now_s: int, cpu_deadline_s: float
-) -> tuple[list[Job], Cluster, int]:
-    """Return the started runs, the last state and the time that the simulation has reached."""
+) -> tuple[list[Job], Cluster, int | None]:
+    """Return the started runs, the last state and the time that the simulation reached if it was cut."""
     if len(cluster.pending) > MAX_SIMULATED_PENDING or len(cluster.planned) > MAX_SIMULATED_PLANNED:
         return [cluster.jobs[job_id] for job_id in cluster.active], cluster, now_s
     policies = create_policies(env.config.scheduler_plugins, env.scheduler_plugins)
     replay = WhatIfSimulation(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
     cut_s = replay.run_until(now_s + HORIZON_S, lambda: time.thread_time() > cpu_deadline_s)
-    return replay.started_runs(), replay.cluster, now_s + HORIZON_S if cut_s is None else cut_s
+    return replay.started_runs(), replay.cluster, cut_s
 
 
 def _backfill_runs(cluster: Cluster, simulated: Cluster, after_s: int) -> Iterator[Job]:

@@ -13,6 +13,7 @@ from flurm.otp.specs import resolve_start
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import live, render, sessions
 from flurm.web.pages.from_replica import render_anywhere
+from flurm.web.pages.repeated_forms import ID_FIELD, form_key
 from flurm.web.pages.request import PageError, PageRequest
 from flurm.web.pages.site import Site
 
@@ -50,17 +51,23 @@ async def handle_form(site: Site, request: Request, target: str) -> Response:
         if not sessions.is_same_origin(request):
             raise PageError(403, "Form rejected because it was sent from another site", "Nothing was changed.")
         fields = await _read_form(page)
-        response: Response = await resolve_start(f"flurm.web.pages.{target}")(page, fields)
-        return response
+        handler: Callable[[PageRequest, Form], Awaitable[Response]] = resolve_start(f"flurm.web.pages.{target}")
+        if page.user is None or ID_FIELD not in fields:
+            return await handler(page, fields)
+        key = page.user.form_key = form_key(page.user.uid, page.link(), fields.multi_items())
+        return await site.forms.run_once(key, lambda: _call_handler(page, lambda _: handler(page, fields)))
 
     return await _respond(site, request, check_and_dispatch)
 
 
 async def _respond(site: Site, request: Request, handler: Callable[[PageRequest], Awaitable[Response]]) -> Response:
     """Identify the user and call `handler`, rendering an error page if it fails."""
-    page = await anyio.to_thread.run_sync(_build_page_request, site, request)
+    return await _call_handler(await anyio.to_thread.run_sync(_build_page_request, site, request), handler)
+
+
+async def _call_handler(page: PageRequest, handler: Callable[[PageRequest], Awaitable[Response]]) -> Response:
     try:
-        if site.system.env.published.is_diverged and site.fixed_uid is None:
+        if page.site.system.env.published.is_diverged and page.site.fixed_uid is None:
             raise PageError(
                 503,
                 "This controller's state is being repaired",

@@ -10,7 +10,6 @@ from starlette.responses import Response, StreamingResponse
 from flurm.bridge.authorization import nodes_hidden_from_caller
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.will_run import explain_for_caller
-from flurm.core.jobs import dependencies
 from flurm.core.jobs.arrays import cancelled_placeholder, format_job_id, sorted_records
 from flurm.core.jobs.lifecycle import OUT_OF_MEMORY
 from flurm.core.jobs.targets import Target
@@ -26,6 +25,7 @@ from flurm.slurm.step_ids import to_wire
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import job_files, purged_jobs, rows, runs
 from flurm.web.pages.charts import build_charts
+from flurm.web.pages.job_dependencies import describe_dependencies
 from flurm.web.pages.job_ids import parse_job_id
 from flurm.web.pages.probes import NodeQueryError
 from flurm.web.pages.request import PageError, PageRequest
@@ -99,7 +99,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "cause": _describe_end_cause(job),
         "exit_text": _describe_exit_status(job),
         "gres": gres_totals(job.allocation.gres) if job.allocation else {},
-        "dependencies": dependencies.format_dependencies(job.dependencies),
+        "dependencies": describe_dependencies(job),
         "planned_nodes": compress(context.cluster.names_in(job.planned_nodes & ~nodes_hidden_from_caller(context))),
         "steps": [
             (step, format_step_id(to_wire(job.id, step.id)), compress([share.node for share in step.shares]))
@@ -112,17 +112,20 @@ def view(page: PageRequest) -> dict[str, Any]:
         "origin": Provenance.parse(job.script.submit_line),
         "script": (access.script or "")[:MAX_SCRIPT_LENGTH],
         "tail": page.gathered["tail"],
+        "streams": ("stdout",) if job.script.std_err in (None, job.script.std_out) else ("stdout", "stderr"),
         "stream": _selected_stream(page),
         "charts": build_charts(samples, page.gathered["gpu_samples"], row),
     }
 
 
 async def download_output(page: PageRequest) -> Response:
-    """Stream a job's complete output from its node as a file download. Raises PageError."""
+    """Stream a job's latest output file, or the output of the query's `run`, as a download. Raises PageError."""
     job, stream, probes = await _find_job(page), _selected_stream(page), page.site.probes
     page.require_user()
     if not (await _check_access(page, job)).may_read:
         raise PageError(403, "Only the job's owner and operators can read its output")
+    if "run" in page.query:
+        return await runs.send_output(page, job, stream)
     if not _has_output(job):
         raise PageError(404, "This job has no output")
     try:

@@ -3,6 +3,7 @@
 from typing import Any
 
 from flurm.web.pages import queue, safety
+from flurm.web.pages.actions import ACTIONS
 from flurm.web.pages.nodes import Utilization
 from flurm.web.pages.request import PageRequest
 
@@ -19,6 +20,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "load": Utilization(page.viewer.nodes(context)),
         "selection": selection,
         "rows": selection.rows,
+        "actions": [name for name in ACTIONS if any(name in row.actions for row in selection.rows)],
         "per_page": queue.PAGE_SIZE,
         "partitions": [partition.name for partition in page.viewer.partitions(context)],
     }

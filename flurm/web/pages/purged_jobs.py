@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from flurm.client.history.accounting import find_first_submissions
-from flurm.client.history.recent import recent_jobs_filter
+from flurm.client.history.recent import recent_jobs_filter, select_last
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
@@ -57,7 +57,18 @@ def fetch_finished_job(user: HttpUser, target: Target) -> FinishedJob | None:
 
 def fetch_jobs_ended_since(user: HttpUser, since_s: int, selection: Selection) -> list[Job]:
     """Fetch at least the selected ones of the user's finished jobs, newest first. This blocks. Raises PageError."""
-    records, jobs = _query_finished_jobs(user, **recent_jobs_filter(user.uid, since_s, selection)), list[Job]()
+    return _unfold(user, _query_finished_jobs(user, **recent_jobs_filter(user.uid, since_s, selection)))
+
+
+def fetch_namesakes(user: HttpUser, job: Job) -> list[Job]:
+    """Fetch the owner's jobs with the same name that have ended since a job's submission. Raises PageError."""
+    conditions = recent_jobs_filter(job.spec.user_id, job.submit_s, select_last(0))
+    return _unfold(user, _query_finished_jobs(user, jobname_list=[job.script.name], **conditions))
+
+
+def _unfold(user: HttpUser, records: list[DbJob]) -> list[Job]:
+    """Return a job for each record or folded task, newest first."""
+    jobs = list[Job]()
     for record, job in zip(records, _to_jobs(user, records), strict=True):
         jobs += [_to_task(job, task) for task in totals.tasks] if (totals := find_totals(record)) else [job]
     return sorted(jobs, key=lambda job: (-job.end_s, -job.id))

@@ -125,12 +125,12 @@ def _filter_groups(groups: list[JobGroup], query: Mapping[str, str], cluster: Cl
     if node := query.get("node"):
         groups = [group.with_jobs([job for job in group.jobs if node in job.node_names]) for group in groups]
     if text := query.get("q", "").strip().casefold():
-        matches_text = _search_filter(text, cluster)
+        matches_text = search_filter(text, cluster)
         groups = [group.with_jobs(list(filter(matches_text, group.jobs))) for group in groups]
     return groups
 
 
-def _search_filter(text: str, cluster: Cluster) -> Callable[[Job], bool]:
+def search_filter(text: str, cluster: Cluster) -> Callable[[Job], bool]:
     """Return a predicate that matches a job's ID or part of its name. An array's ID matches all its tasks."""
     if (target := parse_job_id(text, cluster)) is None:
         return lambda job: text in job.script.name.casefold()

@@ -2,6 +2,7 @@
 
 import hashlib
 import importlib
+import secrets
 from functools import lru_cache
 from pathlib import Path
 from types import ModuleType
@@ -70,7 +71,8 @@ def render_document(page: PageRequest, name: str) -> Response:
 
 def render_page(page: PageRequest, name: str, values: dict[str, Any], status: int = 200) -> Response:
     """Render the template `name` as a complete HTML response."""
-    text = _jinja_environment(_web_directory()).get_template(f"{name}.html").render(_common_values(page, name) | values)
+    values = _common_values(page, name) | {"form_id": secrets.token_urlsafe(16)} | values
+    text = _jinja_environment(_web_directory()).get_template(f"{name}.html").render(values)
     return HTMLResponse(text.encode(errors="replace"), status)
 
 
@@ -122,6 +124,7 @@ def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
     return {
         "page_name": name,
         "page": page,
+        "form_id": "",  # The script gives the forms in an update the ID of their document.
         "query": page.query,
         "now_s": page.context.now_s,
         "user": login_name(page),

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from flurm.bridge.reservations import may_delete_reservation
 from flurm.core.select.node_names import compress
 from flurm.web.pages.request import PageRequest
 
@@ -18,5 +19,5 @@ def view(page: PageRequest) -> dict[str, Any]:
             (reservation, compress([name for name in reservation.nodes if name in visible_nodes]))
             for reservation in reservations
         ],
-        "users_can_delete": context.cluster.settings.users_delete_reservations,
+        "deletable": {item.name for item in reservations if may_delete_reservation(item, context)},
     }

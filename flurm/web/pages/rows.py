@@ -8,6 +8,7 @@ from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.client.history.report import describe_end
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
+from flurm.core.jobs.updates import may_replace_hold
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import Grant, count_gpus
 from flurm.core.records.jobs import Job
@@ -57,7 +58,7 @@ class JobRow:
         self.cpus, self.gpus = cpu_count(job), gpu_count(job)
         self.nodes = compress(job.node_names) if job.state is not JobState.PENDING else ""
         self.reason = job.reason_text or (str(job.reason) if job.reason is not Reason.NONE else "")
-        self.actions = _available_actions(job) if context.may_modify(job) else []
+        self.actions = _available_actions(job, context) if context.may_modify(job) else []
         """The buttons to show. The controller still authorizes each action."""
         self.folded_tasks = 0
         """The number of array tasks that the row stands for if it is folded (`array_folding`)."""
@@ -78,8 +79,20 @@ class JobRow:
         """Why the job waits or has failed, in plain words."""
         job = self.job
         if job.state.is_failure:
-            return job.reason_text or describe_end(job.state, job.exit_status)
-        return describe_reason(self.reason) if job.is_pending and self.reason else self.reason
+            return self.end_phrase or describe_end(job.state, job.exit_status)
+        return describe_reason(self.reason) if self.reason else ""
+
+    @property
+    def end_phrase(self) -> str:
+        """What ended the job in plain words, if its state and exit status do not tell."""
+        job = self.job
+        return describe_reason(job.reason_text) if job.reason_text and job.reason is not Reason.RAISED_SIGNAL else ""
+
+    @property
+    def expected_start_s(self) -> int:
+        """When the scheduler expects a pending job to start, or 0 if that is unknown."""
+        job = self.job
+        return job.start_s if job.priority and job.start_s >= self._now_s and not self.is_start_unknown else 0
 
     @property
     def is_start_unknown(self) -> bool:
@@ -142,9 +155,11 @@ def matches_target(job: Job, target: Target) -> bool:
     return is_in_array or target.job_id in (job.id, *job.het_components[:1])
 
 
-def _available_actions(job: Job) -> list[str]:
+def _available_actions(job: Job, context: Context) -> list[str]:
     """Return which of "hold", "release", "requeue" and "cancel" apply to the job's state."""
     if job.state is JobState.PENDING:
-        return ["hold" if job.priority else "release", "cancel"]
+        if job.priority:
+            return ["hold", "cancel"]
+        return ["release", "cancel"] if may_replace_hold(context.cluster, job, context.uid) else ["cancel"]
     requeue = ["requeue"] if job.is_batch and job.can_requeue and not job.is_completing else []
     return requeue if job.state.is_finished else [*requeue, "cancel"]

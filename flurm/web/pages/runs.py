@@ -1,17 +1,23 @@
 """The run history on the job page, which is the query of `flurm why` made as the logged-in user."""
 
+from collections.abc import AsyncIterator, Iterator
+from itertools import chain
 from typing import NamedTuple
 
 import anyio.from_thread
+from starlette.responses import Response, StreamingResponse
 
-from flurm.client.history.query import job_history
+from flurm.client.history.query import fetch_runs, job_history
 from flurm.client.history.report import JobHistory, RunInfo, describe_usage
-from flurm.client.output.sources import NODE_UNREACHABLE, Sources
+from flurm.client.output.sources import NODE_UNREACHABLE, SourceError, Sources
+from flurm.client.output.spans import Position, Span
+from flurm.client.output.tail import locate_run
+from flurm.core.jobs.arrays import format_job_id
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import purged_jobs
-from flurm.web.pages.probes import NodeProbes
+from flurm.web.pages.probes import NodeProbes, NodeQueryError
 from flurm.web.pages.request import PageError, PageRequest
 from protocol import messages as wire
 from protocol.constants import MessageType
@@ -49,8 +55,7 @@ async def fetch_history(page: PageRequest, job: Job) -> JobHistory | None:
     """Return the job's cached history, or None if it has none or the query is still in progress."""
     if (user := page.user) is None or not (job.restarts or (job.state.is_finished and job.node_names)):
         return None
-    source = _WebSource(user, page.site.probes, job)
-    task_id = job.array.task_id if job.array and job.array.job_id == job.id else None
+    source, task_id = WebSource(user, page.site.probes, job), _task_id(job)
 
     async def fetch(previous: JobHistory | None) -> JobHistory | None:
         try:  # The page already shows the output of a job's only run.
@@ -65,21 +70,60 @@ async def fetch_history(page: PageRequest, job: Job) -> JobHistory | None:
     return history
 
 
-class _WebSource:
+async def send_output(page: PageRequest, job: Job, stream: str) -> Response:
+    """Stream all output of the ended run in the query, from its own node or a copy. Raises PageError."""
+    user, number = page.require_user(), page.query["run"]
+    if user.uid != 0 and not page.context.owns(job):
+        raise PageError(403, "Only the job's owner and root can read the output of each run")
+    source = WebSource(user, page.site.probes, job)
+
+    def start_reading() -> Iterator[bytes]:
+        known = fetch_runs(source, job.id, _task_id(job)).get(job.id)
+        run = next((run for run in known.runs if str(run.number + 1) == number), None) if known else None
+        if known is None or run is None or not known.is_batch:
+            raise PageError(404, "The job has no such run")
+        if isinstance(found := locate_run(source.output, known, run, stream), str):
+            raise PageError(404, "The run's output is not available", found)
+        chunks = Span(found.file, Position(found.start), found.end).read_new(lambda: None)
+        try:
+            return chain([next(chunks, b"")], chunks)
+        except SourceError as error:
+            reason = NodeQueryError(found.file.part.host, error.number)
+            raise PageError(404, "The run's output is not available", str(reason)) from None
+
+    chunks = await user.run_in_thread(start_reading)
+
+    async def read_chunks() -> AsyncIterator[bytes]:
+        while (chunk := await user.run_in_thread(lambda: next(chunks, None))) is not None:
+            yield chunk
+
+    disposition = f'attachment; filename="job-{format_job_id(job)}-run-{number}.{stream.removeprefix("std")}"'
+    return StreamingResponse(read_chunks(), media_type="text/plain", headers={"Content-Disposition": disposition})
+
+
+def _task_id(job: Job) -> int | None:
+    """Return the task ID that narrows a query for the task that has its array's job ID."""
+    return job.array.task_id if job.array and job.array.job_id == job.id else None
+
+
+class WebSource:
     """The `HistorySource` of a logged-in user, for use on a worker thread."""
 
     def __init__(self, user: HttpUser, probes: NodeProbes, job: Job) -> None:
+        """Sign the requests to nodes as the owner of `job`, if the user is that owner or root."""
         self.uid, self._user, self._probes, self._job = user.uid, user, probes, job
         self.tres_ids = {name: row.id for name, row in user.system.env.published.cluster.registry.tres.items()}
         self.output = Sources(self._call_node, find_holders=probes.find_holders)
 
     def ask_controller(self, request: wire.ForwardData) -> str | None:
+        """Return the controller's JSON reply, or None if it refuses."""
         try:
             return self._user.fetch(wire.BatchScript, MessageType.REQUEST_FORWARD_DATA, request).data
         except PersistentRpcError:
             return None
 
     def ask_accounting(self, selector: wire.SelectedStep, flags: JobCondFlag) -> list[wire.DbJob]:
+        """Return the matching job records, or none if accounting is unavailable."""
         try:
             return purged_jobs.query_jobs(self._user, flags, step_list=[selector])
         except PageError:

@@ -9,6 +9,7 @@ from flurm.web.pages.forecast import ForecastCache
 from flurm.web.pages.job_groups import JobGroupCache, copies_key
 from flurm.web.pages.probes import NodeProbes, RefreshingCache
 from flurm.web.pages.render_queue import RenderQueue
+from flurm.web.pages.repeated_forms import RecentForms
 from flurm.web.pages.usage_sampler import UsageSampler
 
 OIDC_THREADS = 8
@@ -39,4 +40,5 @@ class Site:
         self.results = RefreshingCache()
         self.controllers = RefreshingCache()
         self.gpu_listings = RefreshingCache()
+        self.forms = RecentForms()
         self.forecasts = ForecastCache(system.env)

@@ -21,7 +21,7 @@ from flurm.client.sbatch.environment import exported_env, option_env
 from flurm.client.sbatch.options import OPTIONS, collect_options, resolve_options, select_flurm_options
 from flurm.client.sbatch.request import Script, build_base_description
 from flurm.client.text_files import to_unix_text
-from flurm.client.value_formats import add_format_hint, to_slurm_value
+from flurm.client.value_formats import add_format_hint, to_slurm_values
 from flurm.slurm.name_service import identity_of
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import render
@@ -131,10 +131,9 @@ def job_from_form(form: Form, user: HttpUser, now_s: int) -> JobDescription:
     if operands:
         raise CommandError(f"“{operands[0]}” is not an sbatch option")
     parsed = [(name, _expand_home(value, home) if value and name in PATH_OPTIONS else value) for name, value in parsed]
-    parsed = [(name, value and to_slurm_value(name, value)) for name, value in parsed]
-    options = resolve_options(
-        collect_options(parse_directives(text, "the script", dict(parsed))), collect_options(parsed)
-    )
+    parsed = to_slurm_values(parsed)
+    directives = to_slurm_values(parse_directives(text, "the script", dict(parsed)))
+    options = resolve_options(collect_options(directives), collect_options(parsed))
     if unsupported := [name for name in UNSUPPORTED_OPTIONS if name in options]:
         raise CommandError(
             f"--{unsupported[0].replace('_', '-')} is not supported in the web UI; use sbatch in a shell"

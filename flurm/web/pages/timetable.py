@@ -19,7 +19,7 @@ from flurm.web.viewer import filter_visible_jobs
 HOUR_S = 3600
 SPANS = {"1": 600, "6": HOUR_S, "24": 4 * HOUR_S, "72": 12 * HOUR_S, "168": 24 * HOUR_S}
 """Maps each allowed value of the `hours` query parameter to the seconds between axis ticks."""
-MAX_WINDOWS = 50
+MAX_WINDOWS, MAX_UNPLANNED = 50, 50
 
 
 class ScheduleRow(NamedTuple):
@@ -52,10 +52,13 @@ def view(page: PageRequest) -> dict[str, Any]:
     ]
     # Planned jobs come first, in order of start time.
     runs.sort(key=lambda job: job.end_s if _is_current_run(page, job) else 0)
+    unplanned = list(islice(_unplanned_jobs(page, runs), MAX_UNPLANNED + 1)) if forecast else []
     visible_nodes = {node.name for node in page.viewer.nodes(context)}
     offset = page.list_offset(len(runs), PAGE_SIZE)
     return {
         "forecast": forecast,
+        "unplanned": [rows.JobRow(job, context) for job in unplanned[:MAX_UNPLANNED]],
+        "has_more_unplanned": len(unplanned) > MAX_UNPLANNED,
         "rows": [
             *_reservation_rows(page, until_s, visible_nodes),
             *(_job_row(page, job, visible_nodes, until_s) for job in runs[offset : offset + PAGE_SIZE]),
@@ -68,6 +71,14 @@ def view(page: PageRequest) -> dict[str, Any]:
         "until_s": until_s,
         "ticks": list(_axis_ticks(context.now_s, until_s, SPANS[hours])),
     }
+
+
+def _unplanned_jobs(page: PageRequest, runs: list[Job]) -> Iterator[Job]:
+    """Yield the pending jobs that have no run on the timeline, such as those that a quota or a hold blocks."""
+    planned, matches_names = {job.id for job in runs}, name_filter(page.query)
+    for group in page.site.job_groups.visible_groups(page.context):
+        if group.first.is_pending and matches_names(group.first):
+            yield from (job for job in group.jobs if job.id not in planned)
 
 
 def _is_current_run(page: PageRequest, job: Job) -> bool:

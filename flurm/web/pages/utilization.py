@@ -67,7 +67,7 @@ def build_usage_charts(hours: list[DbClusterAccounting], period: Period, end_s: 
     by_tres = defaultdict[tuple[str, str], list[DbClusterAccounting]](list)
     for row in hours:
         if start_s <= row.period_start < end_s:
-            by_tres[row.tres_rec.type, row.tres_rec.name or ""].append(row)
+            by_tres[row.tres_rec.type or "", row.tres_rec.name or ""].append(row)
     for key, (name, format_amount) in _RESOURCES.items():
         rows = by_tres[key]
         if not any(row.tres_rec.count or row.alloc_secs for row in rows):

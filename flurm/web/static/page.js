@@ -167,6 +167,8 @@ async function loadScriptFile(area, file, name) {
 
 document.addEventListener("submit", (event) => {
   const question = event.submitter?.dataset.asks;
+  const formId = event.target.elements["form-id"];
+  if (formId) formId.value = document.body.dataset.formId;
   if (event.target.id === "filters") applyFilters(event.target);
   if (event.target.id === "filters" || (question && !confirm(question))) event.preventDefault();
 });
@@ -210,6 +212,9 @@ function consumeLoginToken() {
 queryOne("#with-keys").checked = !localStorage.withoutKeys;
 queryOne("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 document.addEventListener("visibilitychange", resumeStream);
+// Whoever goes back to a form and sends it again means another action.
+addEventListener("pageshow", ({ persisted }) => persisted && (document.body.dataset.formId += Date.now()));
+queryOne("textarea#script")?.setSelectionRange(1e9, 1e9);
 addEventListener("hashchange", consumeLoginToken);
 consumeLoginToken();
 scrollToEnd();

@@ -263,7 +263,7 @@ def test_truncated_forecast_falls_back_to_backfill_reservations(fresh_web_ui, mo
     site.submit(name="second", num_tasks=4, time_limit_min=15)
     site.schedule()
     fresh_web_ui.show(site)
-    assert re.search(r"the queue is long.* second \S+ n\[1-2\]", await_forecast(WebClient(fresh_web_ui.port)).text)
+    assert re.search(r"forecast is incomplete.* second \S+ n\[1-2\]", await_forecast(WebClient(fresh_web_ui.port)).text)
 
 
 def await_forecast(client: WebClient, path: str = "/timetable"):
@@ -393,14 +393,14 @@ def test_job_page_shows_nodes_powering_up(web_ui):
     assert "is waiting for its allocated nodes to be powered up" in WebClient(web_ui.port).get(f"/jobs/{job}").text
 
 
-def test_requeued_held_job_has_no_expected_start(web_ui):
+def test_requeued_held_job_has_an_unknown_start(web_ui):
     site = CloudSite()
     job = site.allocate("n1")
     site.do(c.RequeueJob(0, Target(job), hold=True, now_s=site.now_s))
     site.do(c.EpilogDone(job, "n1", now_s=site.now_s))
     web_ui.show(site)
     text = WebClient(web_ui.port).get(f"/jobs/{job}").text
-    assert ("is held" in text, "Expected" in text) == (True, False)
+    assert "is held" in text and "Expected start unknown" in text
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,15 @@ from urllib.parse import quote
 
 from starlette.responses import RedirectResponse, Response
 
+from flurm.bridge.reservations import may_delete_reservation
 from flurm.client.errors import CommandError
 from flurm.client.sacctmgr.changes import NothingChangedError
+from flurm.core.outcome import is_administrator, is_operator
+from flurm.core.records.name_case import ascii_lower
 from flurm.net.rpc import UnreachableError
 from flurm.web.auth import PersistentRpcError
 from flurm.web.pages import render
+from flurm.web.pages.accounts import may_change_account, may_manage_account
 from flurm.web.pages.admin import sacctmgr, scontrol
 from flurm.web.pages.admin.forms import AdminForm, Submission, Values
 from flurm.web.pages.handlers import Form
@@ -53,7 +57,32 @@ def view(page: PageRequest) -> dict[str, Any]:
         "entered": before if form.load else page.query,
         "back": _back_url(page, form),
         "failure": None,
+        "may_submit": _is_offered(page),
+        "who_may": WHO_MAY[page.request.path_params["form"]],
     }
+
+
+def _is_offered(page: PageRequest) -> bool:
+    """Return whether to show the form's button, as `WHO_MAY` describes it."""
+    context, name, query = page.context, page.request.path_params["form"], page.query
+    if name in _ALLOWED["administrators"]:
+        return is_administrator(context.cluster, context.uid)
+    if is_operator(context.cluster, context.uid):
+        return True
+    match name:
+        case "delete-reservation":
+            reservation = context.cluster.reservations.get(query.get("reservation", ""))
+            return reservation is not None and may_delete_reservation(reservation, context)
+        case "create-reservation" | "change-reservation":
+            return False
+        case "set-default-account":
+            return ascii_lower(query.get("user", "")) == ascii_lower(page.require_user().name)
+        case "create-account":  # The parent is still to be entered.
+            user = context.cluster.registry.user_by_uid(context.uid)
+            return user is not None and bool(user.coordinates)
+        case "change-account" | "delete-account":
+            return may_change_account(page, query.get("account", ""))
+    return may_manage_account(page, query.get("account", ""))
 
 
 async def submit_form(page: PageRequest, posted: Form) -> Response:

@@ -11,6 +11,7 @@ from flurm.client.sacctmgr import fields
 from flurm.client.sacctmgr.changes import request_change
 from flurm.client.value_formats import slurm_duration
 from flurm.core.outcome import is_operator
+from flurm.slurm import name_service
 from flurm.web.auth import HttpUser
 from flurm.web.pages import registry
 from flurm.web.pages.admin.forms import AdminForm, Field, Submission, Values
@@ -19,6 +20,7 @@ from flurm.web.pages.request import PageError
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
+MAX_USERS = 1000
 _KINDS = {spec.keyword: spec.kind for spec in (*ASSOCIATION_LIMITS, *QOS_SETTINGS)}
 _CLEARED_BY_EMPTY_VALUE = (fields.TEXT, fields.QOS_LIST, fields.PREEMPT_LIST, fields.PREEMPT_MODE)
 _EXAMPLES = {
@@ -36,6 +38,7 @@ def _command(template: str) -> Callable[[HttpUser, Submission], None]:
 
     def run(user: HttpUser, submission: Submission) -> None:
         _check_target(submission.target)
+        _check_users_exist(submission.changes.get(_USERS.name, ""))
         with registry.connect_as(user) as client:
             verb, *args = (word.format(cluster=client.cluster, **submission.target) for word in template.split())
             for keyword, text in submission.changes.items():
@@ -51,6 +54,16 @@ def _check_target(target: Values) -> None:
     for kind, name in target.items():
         if (name or kind != "partition") and (split_commas(strip_quotes(name)) != [name] or not name.isprintable()):
             raise ValueError(f"“{name}” is not the name of a single {kind}.")
+
+
+def _check_users_exist(text: str) -> None:
+    """Raise ValueError for a name that no host knows. sacctmgr would ask before it adds one."""
+    names = split_commas(strip_quotes(text))
+    if len(names) > MAX_USERS:
+        raise ValueError(f"A form takes at most {MAX_USERS} users.")
+    for name in names:
+        if not (name_service.user_exists(name) or (name.islower() and name_service.uid_ignoring_case(name))):
+            raise ValueError(f"There is no user “{name[:80]}”. Check the spelling, or create the user first.")
 
 
 def _new_value(keyword: str, before: str, after: str) -> str:
