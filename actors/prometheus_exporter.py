@@ -1,7 +1,8 @@
 """The HTTP actor, which serves Prometheus metrics, the web UI and the console.
 
 `http_port` and the users' socket are open to all users. The control socket is restricted to the controller's user and
-has its own application, which includes the console. Both sockets are in the state directory.
+has its own application, which includes the console. So is the gateway's socket, which serves only the pages.
+All sockets are in the state directory.
 
 Calls: "status" -> dict.
 Infos: RestartServers.
@@ -23,7 +24,7 @@ import structlog
 
 from flurm.config import Config
 from flurm.config.addresses import uses_ipv6
-from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
+from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET, UI_SOCKET
 from flurm.config.records import bracket_ipv6
 from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.published import WebUiStatus
@@ -37,10 +38,11 @@ if TYPE_CHECKING:
 APP_BY_SOCKET = {
     CONTROL_SOCKET: ("flurm.web.app:create_control_app", "ControlSocketConnection"),
     REST_SOCKET: ("flurm.web.app:create_public_app", "UserSocketConnection"),
+    UI_SOCKET: ("flurm.web.app:create_gateway_app", "GatewayConnection"),
     None: ("flurm.web.app:create_public_app", "LimitedHttpConnection"),
 }
 """Maps a socket's file name (None for TCP) to its application and the `http_servers` class that controls access."""
-SOCKET_MODES = {CONTROL_SOCKET: 0o600, REST_SOCKET: 0o666}
+SOCKET_MODES = {CONTROL_SOCKET: 0o600, REST_SOCKET: 0o666, UI_SOCKET: 0o600}
 APP_MODULES = (
     "flurm.web.app",
     "flurm.web.console",

@@ -32,7 +32,7 @@ from flurm.app.startup import StartupError
 from flurm.bridge.admin_requests import AdminRequest
 from flurm.config import Config, load
 from flurm.config.accounting import accounting_backend
-from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET
+from flurm.config.discovery import CONTROL_SOCKET, REST_SOCKET, UI_SOCKET
 from flurm.controller import messages as m
 from flurm.controller import sack_socket
 from flurm.controller.accounting.dbd_agent import DbdAgent
@@ -445,7 +445,7 @@ class Application:
             if self.listener.is_open and is_running:
                 leave_service(self.config, Membership(self.system), self.listener)
             self._stop_tree()
-            for name in (REST_SOCKET, CONTROL_SOCKET):
+            for name in (REST_SOCKET, UI_SOCKET, CONTROL_SOCKET):
                 with contextlib.suppress(OSError):
                     Path(self.config.state_dir, name).unlink()
         if self.join_server is not None:

@@ -36,6 +36,7 @@ COMMAND_GROUPS = {
         "ssh": "Open a shell or run a command in one of your jobs.",
         "ssh-config": "Set up SSH for VS Code, scp and rsync.",
         "forward": "Forward a local port to a port or Jupyter in a job.",
+        "ui": "Open the web UI in your browser, also from a laptop.",
         "plan": "Show when and where jobs are expected to run.",
         "gpus": "List the GPUs with their jobs and measured use.",
         "quota": "Show and change the GPU quotas of users and accounts.",

@@ -1,8 +1,8 @@
-"""The controller's two HTTP applications: the public one and the one on the control socket.
+"""The controller's HTTP applications: the public one, the one on the control socket, and the gateway's.
 
-Both serve the web UI, `/metrics`, `/health`, and the JSON endpoints `/api/status`, `/api/tree` and `/api/trace` (recent
-spans of requests, scheduling cycles and node RPCs). Routes that change the controller or evaluate code are under
-`/control/` and exist only on the control socket, which also shows private data.
+The gateway's has only the web UI. The others also serve `/metrics`, `/health`, and the JSON endpoints `/api/status`,
+`/api/tree` and `/api/trace` (recent spans of requests, scheduling cycles and node RPCs). Routes that change the
+controller or evaluate code are under `/control/` and exist only on the control socket, which also shows private data.
 """
 
 import contextlib
@@ -47,6 +47,12 @@ def create_public_app(system: ControllerSystem) -> Starlette:
     ]
     middleware = [Middleware(SecurityHeadersMiddleware), Middleware(RequestLimits), Middleware(AccessControl, system)]
     return Starlette(routes=routes, middleware=middleware)
+
+
+def create_gateway_app(system: ControllerSystem) -> Starlette:
+    """Create the application for `flurm ui`. It has no login and no REST API, so it issues no credential."""
+    routes = [route for route in web_routes.web_ui_routes(system) if not route.path.startswith(("/login", "/logout"))]
+    return Starlette(routes=routes, middleware=[Middleware(SecurityHeadersMiddleware), Middleware(RequestLimits)])
 
 
 def create_control_app(system: ControllerSystem) -> Starlette:

@@ -1,9 +1,9 @@
 """Authentication of HTTP users, and Slurm RPCs made on their behalf.
 
-A user is identified by a signed token (`scontrol token`) or by peer credentials on the users' socket. Each RPC is
-passed to the connection handlers like one forwarded by another controller. It therefore gets the same permission
-checks, PrivateData filtering, leader forwarding, job_submit plugins and auditing as an RPC over TCP. The HTTP layer
-does not duplicate those decisions.
+A user is identified by a signed token (`scontrol token`) or by peer credentials on the users' socket, or the
+gateway has identified them. Each RPC is passed to the connection handlers like one forwarded by another controller.
+It therefore gets the same permission checks, PrivateData filtering, leader forwarding, job_submit plugins and auditing
+as an RPC over TCP. The HTTP layer does not duplicate those decisions.
 
     async def cancel(request):
         user = HttpUser.authenticate(system, request)
@@ -21,16 +21,18 @@ from weakref import WeakValueDictionary
 import anyio
 import anyio.lowlevel
 import anyio.to_thread
+import msgspec
 from starlette.requests import HTTPConnection
 
 from flurm.client.extensions import ask
 from flurm.config import Config
 from flurm.controller.environment import ControllerSystem
+from flurm.controller.gateway.messages import UiUser
 from flurm.controller.rpc import forwarding
 from flurm.controller.rpc.dispatch import CALL_TIMEOUT_S, RATE_LIMITED
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.server.http_callers import ACCOUNT
-from flurm.net.server.http_servers import PEER
+from flurm.net.server.http_servers import GATEWAY_USER, PEER
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
 from flurm.slurm.name_service import user_name
 from flurm.util.user_names import FIRST_UID, RESERVED_UIDS
@@ -53,6 +55,7 @@ __all__ = [
     "TOKEN_HEADER",
     "HttpUser",
     "PersistentRpcError",
+    "gateway_user",
     "is_missing_tls",
     "is_system_uid",
 ]
@@ -78,6 +81,8 @@ class HttpUser:
         self.system = system
         self.uid, self.gid = identity.uid, identity.gid
         self.peer = peer
+        self.is_remote = False
+        """Whether the user has presented a laptop's credential, which does not allow administration."""
         self.form_key = ""
         """Identifies the web form for which the RPCs are made, so that any controller executes each of them once."""
 
@@ -87,8 +92,19 @@ class HttpUser:
 
         The first available credential is used: `token` (such as a cookie's), slurmrestd's token header, `Authorization:
         Bearer`, then the peer credentials of the REST API's Unix socket. Root and SlurmUser may act as another user
-        through slurmrestd's user name header.
+        through slurmrestd's user name header. On a connection from the gateway, none of these counts.
         """
+        if (relayed := gateway_user(request)) is not None:
+            user = cls(system, system.env.authority.check_access(relayed.caller.identity), relayed.peer)
+            user.is_remote = relayed.caller.is_remote
+        else:
+            user = cls._verify_credential(system, request, token)
+        if account := request.scope.get("state", {}).get(ACCOUNT):
+            account.uid = user.uid
+        return user
+
+    @classmethod
+    def _verify_credential(cls, system: ControllerSystem, request: HTTPConnection, token: str | None) -> HttpUser:
         if is_missing_tls(system.env.config, request):
             raise NoCredential(HTTPS_REQUIRED)
         authority, username = system.env.authority, _requested_user_name(request)
@@ -104,12 +120,9 @@ class HttpUser:
         else:
             raise NoCredential("the request has no authentication token; create one with `flurm scontrol token`")
         peer = THIS_HOST if socket_peer is not None or request.client is None else request.client
-        user = cls(
+        return cls(
             system, authority.check_access(authority.resolve_effective_user(holder, username)), (peer[0], peer[1])
         )
-        if account := request.scope.get("state", {}).get(ACCOUNT):
-            account.uid = user.uid
-        return user
 
     @classmethod
     def try_authenticate(
@@ -230,6 +243,12 @@ class HttpUser:
             raise PersistentRpcError(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
         header = decode_frame_head(reply[0])
         return PackedReply(header.msg_type, header.version, reply[1])
+
+
+def gateway_user(request: HTTPConnection) -> UiUser | None:
+    """Return the user whom the gateway has named for this connection, or None if it is not from the gateway."""
+    line = request.scope.get("state", {}).get(GATEWAY_USER)
+    return None if line is None else msgspec.json.decode(line, type=UiUser)
 
 
 def is_missing_tls(config: Config, request: HTTPConnection) -> bool:

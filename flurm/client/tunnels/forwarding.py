@@ -41,7 +41,7 @@ async def forward(
         nonlocal last_problem
         with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError):
             try:
-                _require_own_user(writer)
+                require_own_user(writer)
                 async with open_tunnel(gateway, job_id, service) as tunnel:
                     last_problem = ""
                     await tunnel.relay(reader, writer)
@@ -62,7 +62,7 @@ async def forward(
                     return job
 
 
-def _require_own_user(writer: asyncio.StreamWriter) -> None:
+def require_own_user(writer: asyncio.StreamWriter) -> None:
     """Refuse the other users of this host. Only Linux tells who owns a TCP connection."""
     if sys.platform == "linux":
         peer, local = writer.get_extra_info("peername"), writer.get_extra_info("sockname")

@@ -32,9 +32,12 @@ class Tunnel:
         """Take a WebSocket whose first message has been read."""
         self._connection, self.greeting = connection, greeting
 
-    async def relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
-        """Copy a local stream in both directions. Return False if the tunnel broke before the service had finished."""
-        sending = asyncio.create_task(self._send(reader))
+    async def relay(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, first: bytes = b"") -> bool:
+        """Copy a local stream in both directions. Return False if the tunnel broke before the service had finished.
+
+        `first` is sent before what `reader` still has.
+        """
+        sending = asyncio.create_task(self._send(reader, first))
         closed = asyncio.create_task(self._connection.wait_closed())
         try:
             while data := await self._connection.recv(decode=False):
@@ -51,9 +54,11 @@ class Tunnel:
             closed.cancel()
         return True
 
-    async def _send(self, reader: asyncio.StreamReader) -> bool:
+    async def _send(self, reader: asyncio.StreamReader, first: bytes) -> bool:
         """Send the local stream and then its end. Return False if the tunnel has closed meanwhile."""
         try:
+            if first:
+                await self._connection.send(first)
             while data := await reader.read(tunnels.CHUNK_BYTES):
                 await self._connection.send(data)
             await self._connection.send(b"")
@@ -64,26 +69,38 @@ class Tunnel:
         return True
 
 
-@contextlib.asynccontextmanager
-async def open_tunnel(gateway: GatewayClient, job_id: int, service: str, key: str = "") -> AsyncIterator[Tunnel]:
-    """Open a tunnel through the first gateway that can serve it. Raises CommandError."""
+def open_tunnel(
+    gateway: GatewayClient, job_id: int, service: str, key: str = ""
+) -> contextlib.AbstractAsyncContextManager[Tunnel]:
+    """Open a tunnel to a service in a job. Raises CommandError."""
     path = tunnels.PATH.format(job=job_id, service=service) + (f"?{urlencode({'key': key})}" if key else "")
+    return open_path(gateway, path, f"job {job_id}")
+
+
+@contextlib.asynccontextmanager
+async def open_path(gateway: GatewayClient, path: str, description: str) -> AsyncIterator[Tunnel]:
+    """Open a tunnel through the first gateway that can serve it. Raises CommandError."""
     async with await _connect_to_any(gateway, path) as connection:
         try:
             greeting = msgspec.json.decode(await connection.recv(), type=tunnels.Greeting)
         except (ConnectionClosed, msgspec.DecodeError) as error:
-            raise CommandError(f"the gateway closed the tunnel to job {job_id}") from error
+            raise CommandError(f"the gateway closed the tunnel to {description}") from error
         yield Tunnel(connection, greeting)
 
 
 def probe(gateway: GatewayClient, job_id: int, service: str, key: str = "") -> tunnels.Greeting:
     """Open and close a tunnel, which starts its service, and return the greeting. Raises CommandError."""
+    return asyncio.run(_greet(open_tunnel(gateway, job_id, service, key)))
 
-    async def greet() -> tunnels.Greeting:
-        async with open_tunnel(gateway, job_id, service, key) as tunnel:
-            return tunnel.greeting
 
-    return asyncio.run(greet())
+def probe_path(gateway: GatewayClient, path: str, description: str) -> None:
+    """Open and close a tunnel of `open_path`. Raises CommandError."""
+    asyncio.run(_greet(open_path(gateway, path, description)))
+
+
+async def _greet(opening: contextlib.AbstractAsyncContextManager[Tunnel]) -> tunnels.Greeting:
+    async with opening as tunnel:
+        return tunnel.greeting
 
 
 def require_reachable(gateway: GatewayClient) -> None:

@@ -10,7 +10,7 @@ the controller to run a function.
     accounts    the routes that log in and that describe users
     relay       the routes that carry Slurm requests, of which `allowed` has the list
     on_behalf   makes those requests as the caller, in the controller
-    tunnels     the route that joins a WebSocket to a service in a job
+    tunnels     the routes that join a WebSocket to a service in a job, or to the web UI
     job_access  finds that job and adds its step, in the controller
     messages    the values that pass between the two processes
 

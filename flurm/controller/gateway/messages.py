@@ -39,6 +39,13 @@ class Caller(msgspec.Struct, frozen=True):
         return Identity(self.uid, self.gid, name=self.compared_name)
 
 
+class UiUser(msgspec.Struct, frozen=True):
+    """The user of a connection to the web UI, and the client's address. It is sent first, as a line of JSON."""
+
+    caller: Caller
+    peer: tuple[str, int]
+
+
 class Serve(msgspec.Struct, frozen=True):
     """The gateway's configuration, and with the first such message its listening socket."""
 

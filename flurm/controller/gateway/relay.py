@@ -7,7 +7,7 @@ forwarding list are dropped, and no credential of the cluster reaches the client
 import re
 from functools import partial
 
-from starlette.requests import Request
+from starlette.requests import HTTPConnection, Request
 from starlette.responses import Response
 
 from flurm.controller.gateway import allowed, on_behalf
@@ -74,7 +74,7 @@ async def to_accounting(request: Request, caller: Caller) -> Response:
     return Response(await in_controller(request, on_behalf.ask_accounting, caller, *query))
 
 
-def peer_of(request: Request) -> tuple[str, int]:
+def peer_of(request: HTTPConnection) -> tuple[str, int]:
     """Return the client's address, which is this host's on a Unix socket."""
     return (request.client.host, request.client.port) if request.client else ("127.0.0.1", 0)
 

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from protocol import code_snapshots as code
 from protocol import tunnels
+from protocol.gateway import UI_PATH
 
 WEBSOCKET = "WEBSOCKET"
 """The method of a route whose handler is an async context manager, which yields an object with `relay`."""
@@ -39,6 +40,7 @@ ROUTES = (
     GatewayRoute("POST", "/v1/accounting", f"{_PACKAGE}.relay:to_accounting", Access.USER),
     GatewayRoute("GET", "/v1/account", f"{_PACKAGE}.accounts:describe_caller", Access.USER),
     GatewayRoute(WEBSOCKET, tunnels.PATH, f"{_PACKAGE}.tunnels:open_tunnel", Access.USER),
+    GatewayRoute(WEBSOCKET, UI_PATH, f"{_PACKAGE}.tunnels:open_web_ui", Access.USER),
     GatewayRoute("GET", code.LIMITS_PATH, f"{_CODE}:get_limits", Access.USER),
     GatewayRoute("PUT", code.SNAPSHOT_PATH, f"{_CODE}:put_manifest", Access.USER),
     GatewayRoute("POST", code.UPLOAD_PATH, f"{_CODE}:upload_chunks", Access.USER),

@@ -1,4 +1,4 @@
-"""The gateway's route that joins a WebSocket to a service in one of the caller's jobs (`protocol.tunnels`).
+"""The gateway's routes that join a WebSocket to the web UI, or to a service in a caller's job (`protocol.tunnels`).
 
 The controller only signs the request for the node and, if the job has no tunnel server, adds a step. The data passes
 through this process alone.
@@ -11,6 +11,7 @@ import socket
 import struct
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
 
 import anyio
 import msgspec
@@ -18,8 +19,11 @@ from anyio.abc import ByteStream, SocketAttribute
 from anyio.streams.buffered import BufferedByteReceiveStream
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
+from flurm.config.discovery import UI_SOCKET
 from flurm.controller.gateway import job_access, on_behalf
-from flurm.controller.gateway.handling import Caller, HttpError, in_controller
+from flurm.controller.gateway.handling import Caller, HttpError, config_of, in_controller
+from flurm.controller.gateway.messages import UiUser
+from flurm.controller.gateway.relay import peer_of
 from flurm.controller.gateway.tls_stream import TlsStream
 from flurm.net import rpc
 from flurm.net.tls_client import DaemonClient
@@ -90,6 +94,20 @@ async def open_tunnel(websocket: WebSocket, caller: Caller) -> AsyncIterator[Tun
         stream, if_closed = await _reach_server(websocket, caller, int(job), request)
         async with stream:
             yield await _await_greeting(stream, if_closed)
+
+
+@contextlib.asynccontextmanager
+async def open_web_ui(websocket: WebSocket, caller: Caller) -> AsyncIterator[Tunnel]:
+    """Connect to this controller's web UI as the caller. Raises HttpError."""
+    with _counted(caller.uid):
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                path = Path(config_of(websocket).state_dir, UI_SOCKET)
+                stream = await stack.enter_async_context(await anyio.connect_unix(path))
+                await stream.send(msgspec.json.encode(UiUser(caller, peer_of(websocket))) + b"\n")
+            except _STREAM_ERRORS:
+                raise HttpError(503, "the controller's web UI is not running") from None
+            yield Tunnel(stream, BufferedByteReceiveStream(stream), b"{}")
 
 
 @contextlib.contextmanager

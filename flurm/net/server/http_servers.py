@@ -35,6 +35,9 @@ PING_TIMEOUT_S = 120.0
 ROOT_UID = 0
 PEER = "peer"
 """The request state key for the peer credentials of a request on the users' socket."""
+GATEWAY_USER = "gateway user"
+"""The request state key for the line in which the gateway has named a connection's user."""
+MAX_GATEWAY_USER_BYTES = 4096
 TRANSPORT = "transport"
 """The request state key for the connection's asyncio transport."""
 
@@ -112,6 +115,25 @@ class ControlSocketConnection(LimitedHttpConnection):
         if peer_credentials(transport.get_extra_info("socket")).uid not in (ROOT_UID, owner := os.geteuid()):
             self.app = _forbidden_app(owner)
         super().connection_made(transport)
+
+
+class GatewayConnection(ControlSocketConnection):
+    """A connection from the gateway. Its first line names the user who sends all the rest, so no request can."""
+
+    cancels_requests = True
+    _first_line = b""
+
+    def data_received(self, data: bytes) -> None:
+        """Store the first line in the state of this connection's requests, and parse what follows as HTTP."""
+        if GATEWAY_USER not in self.app_state:
+            self._first_line, newline, data = (self._first_line + data).partition(b"\n")
+            if len(self._first_line) > MAX_GATEWAY_USER_BYTES:
+                self.transport.abort()
+                return
+            if newline:
+                self.app_state[GATEWAY_USER] = self._first_line
+        if data:
+            super().data_received(data)
 
 
 class HttpServer(NamedTuple):

@@ -32,7 +32,8 @@ def may_manage_account(page: PageRequest, name: str) -> bool:
     """Return whether the user may manage an account's users and subaccounts."""
     cluster = page.context.cluster
     user, cluster_name = cluster.registry.user_by_uid(page.context.uid), ascii_lower(cluster.settings.cluster_name)
-    return page.viewer.is_administrator or cluster.registry.is_coordinator(user, cluster_name, ascii_lower(name))
+    is_coordinator = cluster.registry.is_coordinator(user, cluster_name, ascii_lower(name))
+    return page.may_administer and (page.viewer.is_administrator or is_coordinator)
 
 
 def may_change_account(page: PageRequest, name: str) -> bool:

@@ -31,6 +31,8 @@ class _Visit(NamedTuple):
     identity: Identity | None
     fixed_uid: int | None
     gathered: dict[str, Any]
+    is_from_gateway: bool
+    may_administer: bool
 
 
 def render_anywhere[T](renderer: Callable[[PageRequest, str], T], page: PageRequest, name: str) -> T:
@@ -38,7 +40,8 @@ def render_anywhere[T](renderer: Callable[[PageRequest, str], T], page: PageRequ
     replica = page.site.system.env.read_replica
     if render.shows_only_state(name) and replica.is_available():
         scope, user = {key: page.request.scope[key] for key in _SCOPE_KEYS}, page.user
-        visit = _Visit(scope, Identity(user.uid, user.gid) if user else None, page.site.fixed_uid, page.gathered)
+        identity = Identity(user.uid, user.gid) if user else None
+        visit = _Visit(scope, identity, page.site.fixed_uid, page.gathered, page.is_from_gateway, page.may_administer)
         if (answer := replica.ask(_render_in_replica, renderer, visit, name)) is not None and not answer.has_failed:
             if isinstance(answer.value, PageError):
                 raise answer.value
@@ -55,6 +58,7 @@ def _render_in_replica(view: ReplicaView, renderer: Callable[[PageRequest, str],
         user = HttpUser(system, visit.identity) if visit.identity else None
         page = PageRequest(site, Request(visit.scope), user)
         page.gathered = visit.gathered
+        page.is_from_gateway, page.may_administer = visit.is_from_gateway, visit.may_administer
         try:
             return renderer(page, name)
         except PageError as error:

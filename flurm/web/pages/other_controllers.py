@@ -21,11 +21,11 @@ def list_other_controllers(page: PageRequest) -> list[OtherController]:
         return []
     is_open = config.http_port and config.http_host not in ("", "localhost") and not is_loopback(config.http_host)
     scheme, own = "https" if config.uses_https else "http", config.local_controller
-    return [
+    return sorted(
         OtherController(
             entry.name or entry.host,
             f"{scheme}://{bracket_ipv6(entry.host)}:{config.http_port}{page.return_url}" if is_open else "",
         )
         for entry in config.controllers
         if entry != own
-    ]
+    )

@@ -130,7 +130,7 @@ def _common_values(page: PageRequest, name: str) -> dict[str, Any]:
         "user": login_name(page),
         "is_operator": is_operator(page.context.cluster, page.context.uid),
         "is_administrator": is_administrator(page.context.cluster, page.context.uid),
-        "login_enabled": page.site.fixed_uid is None,
+        "login_enabled": page.site.fixed_uid is None and not page.is_from_gateway,
         "config": env.config,
         "health": page.viewer.filter_health(env.published.health),
         "lacks_majority": env.published.is_alone,

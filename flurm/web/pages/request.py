@@ -7,7 +7,7 @@ from urllib.parse import quote, urlencode
 from starlette.requests import Request
 
 from flurm.net.server.http_callers import caller_of
-from flurm.web.auth import HttpUser
+from flurm.web.auth import HttpUser, gateway_user
 from flurm.web.viewer import ANONYMOUS_UID, Viewer
 
 if TYPE_CHECKING:
@@ -36,6 +36,9 @@ class PageRequest:
         """
         self.site, self.request, self.user, self.token = site, request, user, token
         self.query = request.query_params
+        self.is_from_gateway = gateway_user(request) is not None
+        self.may_administer = user is not None and not user.is_remote
+        """Whether the kind of login allows the administration forms. The user's role must allow each of them too."""
         uid = site.fixed_uid if site.fixed_uid is not None else user.uid if user else ANONYMOUS_UID
         self.viewer = Viewer(site.system, uid)
         self.context = self.viewer.context

@@ -1,11 +1,13 @@
 """The schedule page, which shows running jobs, planned jobs and reservations on a timeline."""
 
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import islice, takewhile
 from typing import Any, NamedTuple
 
 from flurm.core.jobs.arrays import format_squeue_id
+from flurm.core.records.bits import as_mask
 from flurm.core.records.jobs import Job
 from flurm.core.select.node_names import compress
 from flurm.sched.diagnostics.pending_reason import has_unknown_end
@@ -75,10 +77,20 @@ def view(page: PageRequest) -> dict[str, Any]:
 
 def _unplanned_jobs(page: PageRequest, runs: list[Job]) -> Iterator[Job]:
     """Yield the pending jobs that have no run on the timeline, such as those that a quota or a hold blocks."""
-    planned, matches_names = {job.id for job in runs}, name_filter(page.query)
+    planned, planned_tasks, matches_names = (
+        {job.id for job in runs},
+        defaultdict[int, int](int),
+        name_filter(page.query),
+    )
+    for array in (job.array for job in runs if job.array):
+        planned_tasks[array.job_id] |= 1 << (array.task_id or 0)
     for group in page.site.job_groups.visible_groups(page.context):
         if group.first.is_pending and matches_names(group.first):
-            yield from (job for job in group.jobs if job.id not in planned)
+            for job in (job for job in group.jobs if job.id not in planned):
+                array = job.array and job.array.with_(
+                    waiting=as_mask(job.array.waiting & ~planned_tasks[job.array.job_id])
+                )
+                yield job.with_(array=array)
 
 
 def _is_current_run(page: PageRequest, job: Job) -> bool:

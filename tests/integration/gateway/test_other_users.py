@@ -1,7 +1,9 @@
 """Each route of the gateway, used by bob on what belongs to alice. `test_remote_access.py` has the strangers."""
 
+import asyncio
 import contextlib
 import os
+import socket
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,6 +24,7 @@ from protocol import code_snapshots as code
 from protocol import messages as wire
 from protocol import tunnels
 from protocol.constants import NO_VAL, MessageType
+from protocol.gateway import UI_PATH
 from tests.support.code_snapshots import snapshot_of, upload
 from tests.support.controller.gateway import USERS, controller_with_remote_access, log_in_as
 from tests.support.waiting import wait_until
@@ -59,7 +62,31 @@ def find_job_for_tunnel(client, hers):
     return "is not running" in str(refusal.value)
 
 
+def request_page(client, request):
+    """Send an HTTP request to the web UI through the gateway, with a header that claims to be from alice."""
+
+    async def exchange():
+        headers = "Host: x", "Origin: http://x", "X-SLURM-USER-NAME: alice", "Connection: close"
+        head = "\r\n".join([f"{request} HTTP/1.1", *headers, "", ""])
+        ours, theirs = socket.socketpair()
+        (reader, writer), (replies, browser) = [await asyncio.open_connection(sock=sock) for sock in (ours, theirs)]
+        async with websocket.open_path(client.gateway(), UI_PATH, "the web UI") as tunnel:
+            relay = asyncio.create_task(tunnel.relay(reader, writer, head.encode()))
+            reply = await replies.read()
+            browser.close()
+            await relay
+        writer.close()
+        return reply.decode()
+
+    return asyncio.run(exchange())
+
+
+def see_her_job_page(client, hers):
+    return 'id="script"' in request_page(client, f"GET /jobs/{hers.job_id}")
+
+
 ATTEMPTS = {
+    (WEBSOCKET, UI_PATH): see_her_job_page,
     (WEBSOCKET, tunnels.PATH): find_job_for_tunnel,
     ("POST", "/v1/controller"): cancel,
     ("POST", "/v1/nodes/{name}"): find_directory,
@@ -135,3 +162,14 @@ def test_route_serves_only_the_owner(application, hers, route, monkeypatch):
     bob = client_for_login(log_in_as(application, "bob"))
     with contextlib.suppress(CommandError, GatewayError, RpcError):
         assert not ATTEMPTS[route](bob, hers)
+
+
+@thorough_only
+def test_web_ui_route_neither_administers_nor_issues_a_credential(application, hers, monkeypatch):
+    monkeypatch.setattr(users, "remote", None)
+    client = client_for_login(hers.login)
+    for request in ("GET /admin/drain-nodes", "POST /admin/drain-nodes"):
+        assert "Administration is not available from a laptop" in request_page(client, request)
+    for request in ("POST /login", "GET /login/oidc", "GET /slurm/v0.0.42/ping", "POST /control/stop"):
+        assert request_page(client, request).startswith("HTTP/1.1 404")
+    assert Path(application.config.state_dir, "ui.sock").stat().st_mode & 0o777 == 0o600

@@ -104,6 +104,8 @@ async def submit_form(page: PageRequest, posted: Form) -> Response:
 def _find_form(page: PageRequest) -> AdminForm:
     if (form := ADMIN_FORMS.get(page.request.path_params["form"])) is None:
         raise PageError(404, "Page not found")
+    if page.user and not page.may_administer:
+        raise PageError(403, "Administration is not available from a laptop", "Run `flurm login` on a cluster host.")
     return form
 
 
