@@ -77,20 +77,18 @@ def view(page: PageRequest) -> dict[str, Any]:
 
 def _unplanned_jobs(page: PageRequest, runs: list[Job]) -> Iterator[Job]:
     """Yield the pending jobs that have no run on the timeline, such as those that a quota or a hold blocks."""
-    planned, planned_tasks, matches_names = (
-        {job.id for job in runs},
-        defaultdict[int, int](int),
-        name_filter(page.query),
-    )
+    matches_names, planned = name_filter(page.query), {job.id for job in runs}
+    planned_tasks = defaultdict[int, int](int)
     for array in (job.array for job in runs if job.array):
         planned_tasks[array.job_id] |= 1 << (array.task_id or 0)
-    for group in page.site.job_groups.visible_groups(page.context):
-        if group.first.is_pending and matches_names(group.first):
-            for job in (job for job in group.jobs if job.id not in planned):
-                array = job.array and job.array.with_(
-                    waiting=as_mask(job.array.waiting & ~planned_tasks[job.array.job_id])
-                )
-                yield job.with_(array=array)
+    groups = page.site.job_groups.visible_groups(page.context)
+    pending = (job for first, jobs, _ in groups if first.is_pending and matches_names(first) for job in jobs)
+    for job in (job for job in pending if job.id not in planned):
+        if job.array is None:
+            yield job
+        else:
+            waiting = as_mask(job.array.waiting & ~planned_tasks[job.array.job_id])
+            yield job.with_(array=job.array.with_(waiting=waiting))
 
 
 def _is_current_run(page: PageRequest, job: Job) -> bool:
