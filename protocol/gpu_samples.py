@@ -150,6 +150,7 @@ def _total(model: str, gpus: list[GpuInfo]) -> ModelTotal:
     counts: dict[str, Any] = {state.value: sum(gpu.state is state for gpu in gpus) for state in GpuState}
     free, unavailable = sum(gpu.free_fraction for gpu in gpus), sum(gpu.unavailable_fraction for gpu in gpus)
     for state, change in (("allocated", -free - unavailable), ("free", free), ("unavailable", unavailable)):
-        counts[state] = round(counts[state] + change, 3)
+        amount = round(counts[state] + change, 3)
+        counts[state] = amount if amount % 1 else int(amount)
     mean = round(sum(measured) / len(measured)) if measured else None
     return ModelTotal(model, len(gpus), **counts, utilization_percent=mean)

@@ -51,4 +51,4 @@ def test_starting_controller_does_not_report_job_as_gone(fresh_web_ui):
     fresh_web_ui.env.listener = SimpleNamespace(is_open=False)
     assert WebClient(fresh_web_ui.port).get("/jobs/1").status == 503
     with WebClient(fresh_web_ui.port).events("/jobs/1") as events:
-        assert [kind for kind, _ in events] == ["user"]
+        assert [kind for kind, _ in events] == ["user", "parts"]
