@@ -4,7 +4,8 @@ All of it is stored in the job's submit line, whose privacy and place in the his
 
     flurm run python train.py  # commit=9fceb02d0ae598e95dc970b74767f19372d61af8 branch=main modified=no
 
-A retry also has `# retry_of=12` before that. Nothing about the repository's remotes is recorded.
+A job that retries or continues another names it before that, as in `flurm run python train.py  # continues=18`.
+Nothing about the repository's remotes is recorded.
 """
 
 import re
@@ -12,9 +13,10 @@ from typing import NamedTuple
 
 COMMIT_VARIABLE = "FLURM_GIT_COMMIT"
 MAX_ARRAY_COMMAND_CHARS = 500
-_RETRY_COMMENT = re.compile(r"  # retry_of=([0-9]{1,10})\Z")
 _COMMENT = re.compile(r"  # commit=([0-9a-f]{40,64}) branch=([^ ]*) modified=(yes|no)\Z")
 """An argument cannot imitate this, because it would end with a quote."""
+RETRIES, CONTINUES = "retries", "continues"
+_LINK = re.compile(rf"  # ({RETRIES}|{CONTINUES})=([0-9]{{1,10}})\Z")
 
 
 def abbreviate_array_command(command: str) -> str:
@@ -32,28 +34,43 @@ class GitState(NamedTuple):
     is_modified: bool
 
 
+class Link(NamedTuple):
+    """The earlier job that a job retries or continues. In an array, each task follows the task with its number."""
+
+    kind: str
+    job_id: int
+
+    def __str__(self) -> str:
+        """Return the comment in the submit line."""
+        return f"  # {self.kind}={self.job_id}"
+
+
 class Provenance(NamedTuple):
-    """The command that submitted a job, and the repository that it ran in, if any."""
+    """The command that submitted a job, the repository that it ran in, and the job that it follows."""
 
     command: str
     git: GitState | None = None
-    retry_of: int | None = None
-    """The job or array whose failure this one retries."""
+    link: Link | None = None
 
     @classmethod
     def parse(cls, submit_line: str | None) -> Provenance:
         """Take a submit line apart."""
-        command, git = submit_line or "", None
+        command, git, link = submit_line or "", None, None
         if match := _COMMENT.search(command):
             command, git = command[: match.start()], GitState(match[1], match[2] or None, match[3] == "yes")
-        if match := _RETRY_COMMENT.search(command):
-            return cls(command[: match.start()], git, int(match[1]))
-        return cls(command, git)
+        if match := _LINK.search(command):
+            command, link = command[: match.start()], Link(match[1], int(match[2]))
+        return cls(command, git, link)
 
     def format(self) -> str:
         """Return the submit line."""
-        command = f"{self.command}  # retry_of={self.retry_of}" if self.retry_of else self.command
+        line = f"{self.command}{self.link or ''}"
         if (git := self.git) is None:
-            return command
+            return line
         modified = "yes" if git.is_modified else "no"
-        return f"{command}  # commit={git.commit} branch={git.branch or ''} modified={modified}"
+        return f"{line}  # commit={git.commit} branch={git.branch or ''} modified={modified}"
+
+
+def with_link(submit_line: str | None, link: Link | None) -> str:
+    """Return a submit line that names another earlier job, or none."""
+    return Provenance.parse(submit_line)._replace(link=link).format()

@@ -48,7 +48,7 @@ def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bo
         if name == str(original_id) and (purged := submission.tasks - len(known)) > 0:
             job_commands.print_notice(f"the results of {purged} tasks have been purged; those tasks are left out")
         tasks = sorted({task for job in _select_failed(name, records, cancelled) for task in array_task_ids(job)})
-        request = submission.build_request(tasks, retry_of=original_id)
+        request = submission.build_request(tasks)
         confirm_snapshot(request, controller)
         job_id = job_commands.submit_job(request, controller)
     retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id

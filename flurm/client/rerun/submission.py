@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
-from flurm.slurm.provenance import Provenance
 from flurm.unpacking import submission_files
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
@@ -38,11 +37,10 @@ class Submission(NamedTuple):
         except (KeyError, TypeError) as error:
             raise ValueError(f"it is not the record of a submission: {error}") from None
 
-    def build_request(self, tasks: list[int], retry_of: int | None = None) -> JobDescription:
+    def build_request(self, tasks: list[int]) -> JobDescription:
         """Return the description that submits the job again, or these tasks of an array."""
         request = JobDescription(**self.description)
         request.alloc_sid = os.getsid(0)
-        request.submit_line = Provenance.parse(request.submit_line)._replace(retry_of=retry_of).format() or None
         if tasks:
             request.array_inx = jobs.format_id_ranges(tasks) + (f"%{self.max_running}" if self.max_running else "")
         return request

@@ -15,7 +15,7 @@ from flurm.client.sweeps.summary import STATES
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.jobs import Job
-from flurm.slurm.provenance import Provenance
+from flurm.slurm.provenance import RETRIES, Link, Provenance, with_link
 from flurm.web.auth import PersistentRpcError
 from flurm.web.pages import rows
 from flurm.web.pages.array_failures import fetch_last_lines
@@ -85,7 +85,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         },
         "retries": {job_id: tasks.bit_count() for job_id, tasks in page.gathered["retries"].items()},
         "retryable": _select_retryable(array, page.gathered["retries"]).bit_count() if is_owner else 0,
-        "retry_of": Provenance.parse(job.script.submit_line).retry_of if is_owner else None,
+        "link": Provenance.parse(job.script.submit_line).link if is_owner else None,
         "may_cancel": page.user is not None and page.context.may_modify(job),
         "is_owner": is_owner,
         "notes": results.notes if results else loading_notes,
@@ -111,7 +111,8 @@ async def retry_failed(page: PageRequest, form: Form) -> Response:
         client = UserClient(user)
         if (text := fetch_submission_text(array.id, client)) is None:
             raise CommandError("its script is no longer stored")
-        request = Submission.parse(text).build_request(list(bit_indexes(failed)), retry_of=array.id)
+        request = Submission.parse(text).build_request(list(bit_indexes(failed)))
+        request.submit_line = with_link(request.submit_line, Link(RETRIES, array.id))
         confirm_snapshot(request, client)
         return client.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, request)
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from flurm.core.records.jobs import Job
 from flurm.core.select.free_resources import mask_of
-from flurm.slurm.provenance import Provenance
+from flurm.slurm.provenance import RETRIES, Link, Provenance
 from flurm.web.pages import purged_jobs
 from flurm.web.pages.array_tasks import ArrayTasks, task_ids
 from flurm.web.pages.request import PageRequest
@@ -32,12 +32,12 @@ async def find_retries(page: PageRequest, array: ArrayTasks) -> dict[int, int]:
 
 
 def _group_retries(array_id: int, jobs: Iterable[Job]) -> dict[int, int]:
-    tasks, retry_of = defaultdict[int, list[int]](list), dict[int, int | None]()
+    tasks, links = defaultdict[int, list[int]](list), dict[int, Link | None]()
     for job in jobs:
         if job.array is None:
             continue
-        if job.array.job_id not in retry_of:
-            retry_of[job.array.job_id] = Provenance.parse(job.script.submit_line).retry_of
-        if retry_of[job.array.job_id] == array_id:
+        if job.array.job_id not in links:
+            links[job.array.job_id] = Provenance.parse(job.script.submit_line).link
+        if links[job.array.job_id] == Link(RETRIES, array_id):
             tasks[job.array.job_id] += task_ids(job)
     return {job_id: mask_of(tasks[job_id]) for job_id in sorted(tasks)}

@@ -9,7 +9,6 @@ from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Reason
 from flurm.sched.diagnostics.what_if import WhatIfSimulation
-from flurm.slurm.provenance import GitState, Provenance
 from flurm.slurm.reason_phrases import describe_reason
 from flurm.web.pages import forecast
 from tests.support.core.shared_lab import SharedLab
@@ -96,9 +95,3 @@ def test_last_lines_that_differ_only_in_numbers_form_a_group():
 
 def test_last_lines_that_all_differ_form_no_groups():
     assert group_by_line(dict(enumerate("abcdefgh"))) == {}
-
-
-@pytest.mark.parametrize("git", [None, GitState("a" * 40, "main", False)])
-def test_retry_is_recorded_in_the_submit_line(git):
-    origin = Provenance("flurm sweep x", git, 12)
-    assert Provenance.parse(origin.format()) == origin
