@@ -57,6 +57,30 @@ def shell_launcher(
 
 
 def install_for_jobs(config: Config, spool_dir: str) -> str:
+    """Return the directories for the end of jobs' PATH, separated by colons."""
+    directories = _install_commands(config, spool_dir), _install_uv(spool_dir) if config.slurm_conf is None else ""
+    return ":".join(filter(None, directories))
+
+
+def _install_uv(spool_dir: str) -> str:
+    """Return a directory with links to FLURM's uv and uvx, or "". Their own directory has FLURM's Python too."""
+    from uv import find_uv_bin
+
+    directory = Path(spool_dir, "uv").absolute()
+    try:
+        directory.mkdir(exist_ok=True)
+        directory.chmod(0o755)
+        for name in ("uv", "uvx"):
+            (link := directory / f".{name}").unlink(missing_ok=True)
+            link.symlink_to(Path(find_uv_bin()).with_name(name))
+            link.replace(directory / name)  # Jobs keep running while the daemon restarts.
+    except OSError as error:
+        log.warning("cannot install uv for jobs", path=str(directory), reason=str(error))
+        return ""
+    return str(directory)
+
+
+def _install_commands(config: Config, spool_dir: str) -> str:
     """Return a directory for jobs' PATH with the commands that Slurm does not provide on this host, or "".
 
     A personal cluster and root's `flurm start` change nothing outside their own directories, so this writes the

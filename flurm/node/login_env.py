@@ -40,7 +40,7 @@ class LoginEnvironmentError(Exception):
 def login_environment(plan: StepPlan, timeout_s: float = LOGIN_TIMEOUT_S) -> dict[str, str]:
     """Run the user's login shell and return the variables it exports. Raises LoginEnvironmentError."""
     shell, home = plan["shell"] or "/bin/sh", plan["home"]
-    base = {"PATH": "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"} | _system_variables()
+    base = {"PATH": "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"} | system_variables()
     base |= {"HOME": home, "USER": plan["user"], "LOGNAME": plan["user"], "SHELL": shell}
     try:
         process = subprocess.Popen(
@@ -68,11 +68,11 @@ def login_environment(plan: StepPlan, timeout_s: float = LOGIN_TIMEOUT_S) -> dic
     return extend_path(_parse_environment(output), plan["programs"].get("command_dir", ""))
 
 
-def extend_path(variables: dict[str, str], directory: str) -> dict[str, str]:
-    """Return the variables with `directory` at the end of PATH, provided that neither is empty."""
+def extend_path(variables: dict[str, str], directories: str) -> dict[str, str]:
+    """Return the variables with some directories, separated by colons, at the end of PATH unless that is empty."""
     path = variables.get("PATH", "")
-    is_missing = path and directory and directory not in path.split(":")
-    return variables | {"PATH": f"{path}:{directory}"} if is_missing else variables
+    missing = [directory for directory in directories.split(":") if directory and directory not in path.split(":")]
+    return variables | {"PATH": ":".join([path, *missing])} if path and missing else variables
 
 
 def _read_shell_output(fd: int, timeout_s: float) -> bytes:
@@ -111,7 +111,7 @@ def _parse_environment(output: bytes) -> dict[str, str]:
     return {name: value for name, equals, value in pairs if equals and name != "_"}
 
 
-def _system_variables() -> dict[str, str]:
+def system_variables() -> dict[str, str]:
     """Return the system-wide login variables from the files that pam_env(8) reads."""
     variables: dict[str, str] = {}
     for path in _SYSTEM_FILES:

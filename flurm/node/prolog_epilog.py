@@ -35,7 +35,7 @@ class ProgramSettings(msgspec.Struct, frozen=True, kw_only=True):
     user_state_dir: str = ""
     """The state directory of an unprivileged flurmd, where the controller writes a slurm.conf for the user's jobs."""
     command_dir: str = ""
-    """A directory with srun and the other commands, for the end of jobs' PATH."""
+    """The directories with uv, srun and the other commands, for the end of jobs' PATH."""
     conf_dir: str = ""
     """The directory of oci.conf, gres.conf and related files."""
     prolog: tuple[str, ...] = ()

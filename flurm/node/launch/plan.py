@@ -47,7 +47,7 @@ class StepdSettings(msgspec.Struct, frozen=True, kw_only=True):
     slurm_conf: str = ""
     conf_dir: str = ""
     command_dir: str = ""
-    """A directory for the end of the tasks' PATH."""
+    """The directories for the end of the tasks' PATH, separated by colons."""
     ram_percent: float = 100.0
     min_ram_mib: int = 0
     swap_percent: float | None = 0.0
