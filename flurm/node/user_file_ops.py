@@ -23,6 +23,7 @@ from flurm.node.job_directory import copy_files, remove_tree, write_free_bytes
 from flurm.node.output_records import append_error, read_output_chunk
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.node.small_files import read_small_files
+from flurm.node.venvs.cache import measure_cache
 from flurm.portable.sockets import NO_SIGNAL
 from flurm.unpacking import submission_files
 
@@ -45,6 +46,7 @@ _OPERATIONS: dict[str, Callable[[dict[str, Any], int], None]] = {
     "read_small": read_small_files,
     "batch": partial(run_batch, {"read": read_output_chunk, "copy": copy_files}),
     "measure": measure_trees,
+    "measure_uv_cache": measure_cache,
     "remove_all": remove_trees,
     "move_submissions": submission_files.move_out,
     "free": write_free_bytes,
