@@ -4,12 +4,14 @@ A `Request` travels in `protocol.extensions.CleanDirectories`. A node works for 
 client asks again for the rest.
 """
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
 MAX_DIRECTORIES = 500
 """The limit on the directories in one request, and in a reply about a node's own."""
+CacheVariable = Literal["UV_CACHE_DIR", "XDG_CACHE_HOME"]
+_Path = Annotated[str, msgspec.Meta(pattern=r"\A/[^\0]{0,4095}\Z")]
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -23,6 +25,8 @@ class Request(msgspec.Struct, frozen=True):
     """The name of the directories' owner, by which a node of a joined cluster finds its own uid."""
     for_copies: bool = False
     """Whether the request is about the copies that the node holds for others, instead of its own directories."""
+    uv_variables: dict[CacheVariable, _Path] | msgspec.UnsetType = msgspec.UNSET
+    """If this is set, the last page of a listing also has the `UvCache` that the user has with these variables."""
 
 
 class Directory(msgspec.Struct, frozen=True):
@@ -43,9 +47,18 @@ class Directory(msgspec.Struct, frozen=True):
     is_copy: bool = False
 
 
+class UvCache(msgspec.Struct, frozen=True):
+    """The cache in which uv keeps a user's downloads on one node. No job's directory includes it."""
+
+    path: str = ""
+    size: int | None = None
+    """The disk space in bytes, or None if uv has failed or taken too long."""
+
+
 class Reply(msgspec.Struct, frozen=True):
     """The first directories of the listing, or the outcomes for the first of those to delete."""
 
     directories: list[Directory] = []
     is_last: bool = True
     error: str = ""
+    uv_cache: UvCache | msgspec.UnsetType = msgspec.UNSET

@@ -1,10 +1,11 @@
 """Listing and deleting a user's job directories on the nodes, for `flurm clean` (`protocol.directory_cleanup`)."""
 
+import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_targets import parse_job_target
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
-from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request
+from protocol.directory_cleanup import MAX_DIRECTORIES, CacheVariable, Directory, Reply, Request, UvCache
 from protocol.extensions import CleanDirectories
 from protocol.job_directory import job_of_directory
 
@@ -55,11 +56,22 @@ class Nodes:
         fail: Callable[[str], None],
         *,
         for_copies: bool = False,
+        measures_uv_cache: bool = False,
     ) -> None:
         """Prepare to ask the nodes with these names, about their own directories or the copies that they hold."""
         self._for_copies = for_copies
         self.answering: list[str] = []
         """The nodes that have listed all of their directories."""
+        self.uv_caches: dict[str, UvCache] = {}
+        """The user's cache on each node, after `find` with `measures_uv_cache`."""
+        # Jobs inherit these variables, except from a computer outside the cluster.
+        is_inherited = controller.session is None and uid == controller.uid
+        variables: dict[CacheVariable, str] = {
+            name: path
+            for name in get_args(CacheVariable)
+            if is_inherited and (path := os.environ.get(name, ""))[:1] == "/"
+        }
+        self._uv_variables = variables if measures_uv_cache else UNSET
         self._ends, self._uid, self._fail = {name: NodeFiles(controller, name) for name in names}, uid, fail
         self._user = users.find_name(uid) or UNSET
 
@@ -121,8 +133,10 @@ class Nodes:
     def _list(self, job_ids: list[int], node: str) -> Iterator[Directory]:
         after, count = "", 0
         while True:
-            reply = self._ask(node, Request(after, job_ids=job_ids))
+            reply = self._ask(node, Request(after, job_ids=job_ids, uv_variables=self._uv_variables))
             yield from reply.directories
+            if reply.uv_cache is not UNSET:
+                self.uv_caches[node] = reply.uv_cache
             if reply.is_last:
                 self.answering.append(node)
                 return

@@ -2,8 +2,10 @@
 
 import json
 import re
+import shlex
 import sys
 import time
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -18,9 +20,14 @@ from flurm.client.directory_cleanup import Found, Nodes, select_named, sort_by_j
 from flurm.client.errors import CommandError
 from flurm.client.nodes import fetch_node, load_nodes
 from flurm.client.source_jobs import find_dependents
+from flurm.util.terminal_text import sanitize_text
 from protocol import hostlist
+from protocol.directory_cleanup import UvCache
 from protocol.job_options import parse_duration_s
 from protocol.sizes import format_size
+
+MIN_SHOWN_CACHE_BYTES = 1 << 20
+"""An empty cache of uv still has a few files."""
 
 
 def _parse_age_s(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
@@ -58,7 +65,8 @@ def command(
     Each job with a snapshot (--sync) has a directory, which holds its results and output. Another node has a copy of it
     and of every job's output, which is deleted too. Without JOB or --older-than, the command only lists them. It never
     deletes the files of a job that is running or waiting to run again. A Python environment is deleted with the last
-    directory of a job that used it. The exit status is 1 if a node is off or a selected directory stays.
+    directory of a job that used it. For uv's downloads, the command shows their size on each node and how to delete
+    them. The exit status is 1 if a node is off or a selected directory stays.
 
     \b
     Examples:
@@ -71,7 +79,7 @@ def command(
     with job_commands.connect(config_path) as controller:
         records = load_nodes(controller) if node is None else [fetch_node(controller, node)]
         uid = _find_uid(user, controller)
-        nodes = Nodes(controller, [item.name or "" for item in records], uid, failures.append)
+        nodes = Nodes(controller, [item.name or "" for item in records], uid, failures.append, measures_uv_cache=True)
         own = nodes.find(jobs)
         holders = Nodes(controller, sorted(nodes.answering), uid, failures.append, for_copies=True)
         chosen = sort_by_job([*own, *holders.find(jobs)])
@@ -88,10 +96,24 @@ def command(
         _print_table(shown)
     for text in failures:
         job_commands.print_notice(text)
+    _print_uv_caches(nodes.uv_caches)
     verb = "deleted" if is_deleting else "would delete" if is_selecting else "found"
     advice = "; `flurm clean JOB` or --older-than deletes some" if shown and not is_selecting else ""
     job_commands.print_notice(f"{verb} {_describe_amounts(shown)}{advice}")
     return int(bool(failures))
+
+
+def _print_uv_caches(caches: dict[str, UvCache]) -> None:
+    alike = defaultdict[UvCache, list[str]](list)  # Nodes that share a home directory give the same answer.
+    for node, cache in sorted(caches.items()):
+        if cache.size is None or cache.size >= MIN_SHOWN_CACHE_BYTES:
+            alike[cache].append(node)
+    for cache, names in alike.items():
+        amount = "could not be measured" if cache.size is None else f"has {format_size(cache.size)}"
+        where = [f"--cache-dir={cache.path}"] if cache.path else []
+        line = shlex.join(["flurm", "run", "--no-sync", "-w", names[0], "uv", "cache", "clean", *where])
+        text = f"uv's cache on {hostlist.fold_sorted(names)} {amount}; `{line}` empties it on {names[0]}"
+        job_commands.print_notice(sanitize_text(text))
 
 
 def _is_on_terminal() -> bool:

@@ -8,13 +8,14 @@ another node in the same directory.
 import json
 import os
 import time
-from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import islice, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from flurm.node import job_directory
 from flurm.node.copies.service import serve_cleanup
@@ -26,9 +27,10 @@ from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.job_directories import note_phase
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.user_file_ops import request_file_op
+from flurm.slurm.local_accounts import describe_local_user
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
-from protocol.directory_cleanup import MAX_DIRECTORIES, Directory, Reply, Request
+from protocol.directory_cleanup import MAX_DIRECTORIES, CacheVariable, Directory, Reply, Request, UvCache
 from protocol.errno import Errno
 from protocol.extensions import CleanDirectories
 from protocol.job_directory import job_of_directory
@@ -36,6 +38,7 @@ from protocol.messages.launch import ForwardData
 
 QUERY_TIME_S, FILE_TIME_S = 2.0, 10.0
 """How long one request may ask the leader about jobs, and how long it may then work on files."""
+CACHE_TIME_S = 5.0
 
 Record = dict[str, Any]
 
@@ -101,7 +104,19 @@ class Cleaner(NamedTuple):
         phases = self.list_phases({record["job_id"] for record in records if not record.get("is_purged")})
         page = list(self._refresh(records[:MAX_DIRECTORIES], phases, trusts_purge=True))
         directories = self._run("measure", page)
-        return Reply(directories, is_last=len(directories) == len(records))
+        if len(directories) < len(records) or request.uv_variables is UNSET:
+            return Reply(directories, is_last=len(directories) == len(records))
+        return Reply(directories, uv_cache=self._measure_uv_cache(request.uv_variables))
+
+    def _measure_uv_cache(self, variables: Mapping[CacheVariable, str]) -> UvCache | UnsetType:
+        """Ask uv as the user, who may have no directories left, or no account here."""
+        from uv import find_uv_bin  # Most node daemons never need it.
+
+        if (user := describe_local_user(self.uid)) is None or not user["home"]:
+            return UNSET
+        request = {"do": "measure_uv_cache", "uv": find_uv_bin(), "variables": variables, "time_limit_s": CACHE_TIME_S}
+        error_number, data = self.run_as_user(user | request, b"")
+        return UvCache() if error_number else msgspec.json.decode(data, type=UvCache)
 
     def _delete(self, names: list[str]) -> Reply:
         """Reply with the outcome for each name that is settled. One without a record is gone already."""

@@ -88,11 +88,26 @@ class Lab:
 @pytest.fixture
 def lab(tmp_path, monkeypatch):
     lab = Lab(tmp_path)
-    monkeypatch.setattr(clean.job_commands, "connect", lambda _: contextlib.nullcontext(SimpleNamespace(uid=ALICE)))
+    controller = SimpleNamespace(uid=ALICE, session=None)
+    monkeypatch.setattr(clean.job_commands, "connect", lambda _: contextlib.nullcontext(controller))
+    monkeypatch.setattr(directory_cleanup, "describe_local_user", lambda uid: None)
     monkeypatch.setattr(clean, "load_nodes", lambda _: [SimpleNamespace(name=name) for name in ("n1", "n2")])
     monkeypatch.setattr(clean, "find_dependents", lambda controller, uid: {})
     monkeypatch.setattr(NodeFiles, "ask", lambda end, request: lab.ask(end, request))
     return lab
+
+
+@pytest.mark.parametrize("variable", ["", "UV_CACHE_DIR"])
+def test_cache_of_uv_is_measured_as_its_user_also_without_directories(lab, monkeypatch, variable):
+    monkeypatch.setattr(directory_cleanup, "describe_local_user", lambda uid: {"uid": uid, "home": str(lab.root)})
+    for name in ("UV_CACHE_DIR", "XDG_CACHE_HOME"):
+        monkeypatch.delenv(name, raising=False)
+    cache = write_tree(lab.root / ("scratch" if variable else ".cache/uv"), {"wheel": os.urandom(3 << 20)})
+    if variable:
+        monkeypatch.setenv(variable, str(cache))
+    lab.clean()
+    assert f"n[1-2] has 3 MiB; `flurm run --no-sync -w n1 uv cache clean --cache-dir={cache}`" in lab.notices
+    assert lab.acted_as == {ALICE}
 
 
 def test_directories_do_not_expire_by_default():
