@@ -71,6 +71,7 @@ class Account(msgspec.Struct, frozen=True):
     uid: int
     gid: int
     home: str
+    has_slurm_conf: bool = False
 
 
 def signed_text(method: str, target: str) -> bytes:

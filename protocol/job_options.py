@@ -1,8 +1,8 @@
 """FLURM's own options of a job: their names, their values and the `#FLURM` lines that set them.
 
 `OPTIONS` declares those for fault tolerance. The command line, the Python API, the web form, `#FLURM` lines and
-partition defaults are derived from it. `NOTIFY_OPTIONS`, `INPUT_OPTIONS` and `IMAGE_OPTIONS` have no partition
-defaults. Slurm's job description has no fields for any of them, so they travel as text in the syntax of a command line.
+partition defaults are derived from it. The other tables have no partition defaults.
+Slurm's job description has no fields for any of them, so they travel as text in the syntax of a command line.
 """
 
 import contextlib
@@ -133,6 +133,13 @@ def _events(value: object) -> tuple[str, ...]:
     return events
 
 
+def _package_names(value: object) -> tuple[str, ...]:
+    names = tuple(dict.fromkeys(str(value).split(",")))
+    if not all(re.fullmatch(r"(?a)[^\W_][\w.-]{0,99}", name) for name in names):
+        raise ValueError("expected a name from pyproject.toml")
+    return names
+
+
 def _flag(value: object) -> bool:
     if not isinstance(value, bool):
         raise ValueError("expected true or false")
@@ -190,7 +197,16 @@ IMAGE_OPTIONS = (
         "Appear as root in the container, without gaining any rights on the node."),
     Option("container-pull", "container_pull", _flag, "", "", "Pull the image again, even if the node has it."),
 )  # fmt: skip
-_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *INPUT_OPTIONS, *IMAGE_OPTIONS)
+UV_OPTIONS = (
+    Option("extra", "extras", _package_names, "NAME", "gpu",
+        "Install this extra of the uv project. Implies --sync. May be repeated. Under a slurm.conf, the option has "
+        "Slurm's meaning, except in a #FLURM line."),
+    Option("all-extras", "all_extras", _flag, "", "", "Install all extras of the uv project."),
+    Option("group", "groups", _package_names, "NAME", "train",
+        "Install this dependency group of the uv project. Implies --sync. May be repeated."),
+    Option("dev", "dev", _flag, "", "", "Install the dev group of the uv project, as is uv's default, or not."),
+)  # fmt: skip
+_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *INPUT_OPTIONS, *IMAGE_OPTIONS, *UV_OPTIONS)
 BY_ARGUMENT = {f"--{option.name}": option for option in _ALL_OPTIONS}
 BY_ARGUMENT |= {f"--no-{option.name}": option for option in _ALL_OPTIONS if not option.metavar}
 
@@ -222,6 +238,20 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
     container_remap_root: bool | None = None
     container_pull: bool | None = None
 
+    extras: tuple[str, ...] = ()
+    all_extras: bool | None = None
+    groups: tuple[str, ...] = ()
+    dev: bool | None = None
+
+    def uv_arguments(self) -> tuple[str, ...]:
+        """Return the arguments with which uv selects the job's packages."""
+        return (
+            *(["--all-extras"] if self.all_extras else []),
+            *(f"--extra={name}" for name in self.extras),
+            *(f"--group={name}" for name in self.groups),
+            *([] if self.dev is None else ["--dev" if self.dev else "--no-dev"]),
+        )
+
     @property
     def container(self) -> str | None:
         """The image, or else the name of the kept container."""
@@ -234,7 +264,7 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
         return {option.field: value for option in among if (value := getattr(self, option.field)) not in (None, ())}
 
     def merge(self, later: JobOptions) -> JobOptions:
-        """Return the values of both. The later value of an option wins, but mounts, variables and inputs accumulate."""
+        """Return the values of both. The later value of an option wins, but those that may be repeated accumulate."""
         if self is NO_OPTIONS:
             return later
         return replace(
@@ -243,7 +273,14 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
             from_jobs=_join(self.from_jobs, later.from_jobs),
             container_mounts=_merge_lists(self.container_mounts, later.container_mounts),
             container_env=_merge_lists(self.container_env, later.container_env),
+            extras=_join(self.extras, later.extras),
+            groups=_join(self.groups, later.groups),
         )
+
+    def override(self, later: JobOptions) -> JobOptions:
+        """Merge the options of another source. Its extras and groups replace these, with which they may conflict."""
+        earlier = replace(self, extras=(), all_extras=None) if later.extras or later.all_extras else self
+        return (replace(earlier, groups=()) if later.groups else earlier).merge(later)
 
 
 NO_OPTIONS = JobOptions()
@@ -340,7 +377,7 @@ def requested_options(script: str | None, spank_job_env: Iterable[str | None]) -
     values = parse_directives(script or "")
     for entry in spank_job_env:
         if entry and entry.startswith(SPANK_PREFIX):
-            return values.merge(parse_arguments(entry.removeprefix(SPANK_PREFIX)))
+            return values.override(parse_arguments(entry.removeprefix(SPANK_PREFIX)))
     return values
 
 

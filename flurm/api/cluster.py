@@ -90,7 +90,8 @@ class Cluster:
                 and so is `preemptible=True`. `notify=True` reports on the job to your notification destinations, and
                 `notify="slack"` to one. `sync=True` runs the job in a snapshot of the current directory, and
                 `sync=path` in one of another directory. The job gets the Python environment of the snapshot's
-                `uv.lock`, or that of `requirements=path`, unless `venv=False`.
+                `uv.lock`, or that of `requirements=path`, unless `venv=False`. `extra="gpu"`, `group=["train"]`,
+                `all_extras=True` and `dev=False` select the lock's packages as in uv.
                 `data="corpus"` shows a data set in the job's directory, and `from_=f"{job}:tokens"` copies another
                 job's files there. Both also take a list.
 
@@ -113,7 +114,9 @@ class Cluster:
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
         variables = {**controller.variables, **(env or {})}
         return submit_or_snapshot(
-            lambda added: build_job_description(command, options | dict(added), variables, controller, after),
+            lambda added: build_job_description(
+                command, options | {name: value or True for name, value in added}, variables, controller, after
+            ),
             controller,
         )
 

@@ -50,9 +50,10 @@ JOB_OPTIONS = (
     ("-o, --output FILE", "File for the job's output (default: slurm-JOBID.out)."),
     (
         "--sync [DIR], --no-sync",
-        "Run the job in a snapshot of DIR (default: the current directory), without what git ignores and "
-        ".flurmignore lists. This is the default on a computer outside the cluster, and if the job needs nodes that "
-        "lack the directory, but never in the home directory. With --no-sync, the job may run on any node.",
+        "Run the job in a snapshot of DIR (default: the current directory, or the uv project around it), without what "
+        "git ignores and .flurmignore lists. This is the default on a computer outside the cluster, and if the job "
+        "needs nodes that lack the directory, but never in the home directory. With --no-sync, the job may run on any "
+        "node.",
     ),
     (
         "--requirements FILE, --no-venv",
@@ -61,7 +62,12 @@ JOB_OPTIONS = (
     ),
     *(
         (f"--{option.name} {option.metavar}" if option.metavar else f"--{option.name}, --no-{option.name}", option.help)
-        for option in (*job_options.INPUT_OPTIONS, *job_options.IMAGE_OPTIONS, *job_options.OPTIONS)
+        for option in (
+            *job_options.UV_OPTIONS,
+            *job_options.INPUT_OPTIONS,
+            *job_options.IMAGE_OPTIONS,
+            *job_options.OPTIONS,
+        )
     ),
     *(
         (f"--{option.name}[={option.metavar}]" if option.implied else f"--{option.name} {option.metavar}", option.help)

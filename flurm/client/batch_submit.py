@@ -140,6 +140,7 @@ def build_submission(
     Explicit options override SBATCH_* variables, which override the script's directives. Python's output is unbuffered
     unless the caller's environment or --export sets PYTHONUNBUFFERED. `log` and `warn` report on the upload.
     """
+    given = fault_tolerance.interpret_extra(given, controller)
     directives = to_slurm_values(parse_directives(script.text, script.name, dict(options_from_env(os.environ))))
     defaults = merge_env_options(directives, dict(options_from_env(os.environ, OPTIONS)))
     if unsupported := next((name for name in _SBATCH_ONLY_OPTIONS if name in defaults), None):
@@ -158,15 +159,16 @@ def build_submission(
     if not any(item and item.startswith(f"{_UNBUFFERED}=") for item in job.environment):
         job.environment.append(f"{_UNBUFFERED}={os.environ.get(_UNBUFFERED, '1')}")
     inputs = _check_inputs(requested, controller)
-    if (directory := _sync_directory(given, options.get("chdir"), controller, warn, inputs)) is not None:
-        attach_project(job, requested, directory, options, given, controller, log, warn)
-    elif "requirements" in options:
-        raise CommandError("--requirements needs a snapshot; add --sync")
+    venv_options = ["--requirements"] if "requirements" in options else requested.uv_arguments()
+    if has_snapshot := _wants_snapshot(given, options.get("chdir"), controller, warn, bool(inputs or venv_options)):
+        attach_project(job, requested, options, given, controller, log, warn)
+    elif venv_options:
+        raise CommandError(f"{venv_options[0]} needs a snapshot; add --sync")
     elif inputs and options.get("chdir"):
         raise CommandError("a job with --data or --from runs in a directory of its own, so --chdir must lie in --sync")
     elif "FLURM_GIT_COMMIT" in os.environ:  # The commit of the job that submits this one.
         job.environment = [item for item in job.environment if item and not item.startswith("FLURM_GIT_")]
-    if directory is None and not inputs:
+    if not has_snapshot and not inputs:
         work_directory.add_note(job, controller, is_chosen="chdir" in options or "no_sync" in dict(given))
     return job
 
@@ -174,20 +176,20 @@ def build_submission(
 def attach_project(
     job: JobDescription,
     requested: JobOptions,
-    directory: str,
     options: Mapping[str, str | None],
     given: ParsedOptions,
     controller: ControllerClient,
     log: Callable[[str], object],
     warn: Callable[[str], object],
 ) -> None:
-    """Give a job a snapshot of a directory, with its commit and Python environment. Raises CommandError or RpcError."""
+    """Give a job the snapshot of --sync, with its commit and Python environment. Raises CommandError or RpcError."""
     from flurm.client.sync import origin, roots, upload, venv
 
-    tree = upload.attach_snapshot(job, directory, options, controller, log, warn, _input_paths(requested))
+    plan = venv.plan_venv(job, requested, given, options.get("chdir"), warn, is_remote=controller.session is not None)
+    tree = upload.attach_snapshot(job, str(plan.root), options, controller, log, warn, _input_paths(requested))
     roots.record_roots(job, tree.root)
-    origin.record_origin(job, tree.root, is_snapshot=True)
-    venv.attach_venv(job, tree, given)
+    origin.record_origin(job, tree.root, is_snapshot=True, project=plan.project)
+    venv.attach_venv(job, tree, plan)
 
 
 def _check_inputs(requested: JobOptions, controller: ControllerClient) -> list[str]:
@@ -207,23 +209,22 @@ def _input_paths(requested: JobOptions) -> list[str]:
         raise CommandError(str(error)) from None
 
 
-def _sync_directory(
+def _wants_snapshot(
     given: ParsedOptions,
     chdir: str | None,
     controller: ControllerClient,
     warn: Callable[[str], object],
-    inputs: Sequence[str] = (),
-) -> str | None:
-    """Return the directory to snapshot, or None.
+    is_implied: bool,
+) -> bool:
+    """Return whether a job gets a snapshot.
 
-    A remote login and a job with inputs send the current directory by default, unless --chdir names no directory inside
-    it, or the home directory would be sent.
+    That is the default for a remote login and if other options imply it, unless --chdir names no directory inside the
+    current one, or the home directory would be sent.
     """
-    for name, value in reversed(given):
+    for name, _ in reversed(given):
         if name in ("sync", "no_sync"):
-            return None if name == "no_sync" else "." if value is None else os.path.expanduser(value)  # noqa: PTH111
-    is_default = controller.session is not None or inputs or "requirements" in dict(given)
-    return "." if is_default and can_sync_by_default(chdir, warn) else None
+            return name == "sync"
+    return (controller.session is not None or is_implied) and can_sync_by_default(chdir, warn)
 
 
 def can_sync_by_default(chdir: str | None, warn: Callable[[str], object]) -> bool:

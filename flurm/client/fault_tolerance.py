@@ -7,6 +7,7 @@ from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.options import ParsedOptions, flag, optional_arg, with_arg
+from flurm.config.discovery import has_lab_defaults
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.container_images import KEEP_VARIABLE, NO_IMAGE
@@ -18,6 +19,7 @@ from protocol.job_options import (
     INPUT_OPTIONS,
     SPANK_PREFIX,
     STOP_WAITING_FLAG,
+    UV_OPTIONS,
     JobOptions,
     format_arguments,
     parse_arguments,
@@ -26,15 +28,26 @@ from protocol.job_options import (
 
 OPTIONS = tuple(
     (optional_arg if option.implied else with_arg if option.metavar else flag)(name[2:].replace("-", "_"))._replace(
-        is_recent=option in IMAGE_OPTIONS + INPUT_OPTIONS
+        is_recent=option in IMAGE_OPTIONS + INPUT_OPTIONS + UV_OPTIONS
     )
     for name, option in BY_ARGUMENT.items()
+    if name != "--extra"  # It is parsed as Slurm's option, and `interpret_extra` decides.
 )
+UV_EXTRA = "uv_extra"
+
+
+def interpret_extra(given: ParsedOptions, controller: ControllerClient) -> ParsedOptions:
+    """Give --extra the meaning that it has to uv, unless the cluster has a slurm.conf."""
+    if "extra" not in dict(given):
+        return given
+    session = controller.session
+    is_lab = not session.login.account.has_slurm_conf if session else has_lab_defaults(controller.config)
+    return [(UV_EXTRA if name == "extra" and is_lab else name, value) for name, value in given]
 
 
 def add_options(job: wire.JobDescription, given: ParsedOptions) -> JobOptions:
     """Add FLURM's own options among `given` to a job, and return them with its script's. Raises CommandError."""
-    names = {option.dest: f"--{option.longs[0]}" for option in OPTIONS}
+    names = {option.dest: f"--{option.longs[0]}" for option in OPTIONS} | {UV_EXTRA: "--extra"}
     words = [names[dest] + ("" if value is None else f"={value}") for dest, value in given if dest in names]
     try:
         if words:

@@ -71,7 +71,7 @@ def submit_or_snapshot[T](
             if not is_refusal(error):
                 raise
         log("taking a snapshot, because the job needs nodes that do not have this directory")
-    job = build([("sync", str(directory or "."))])
+    job = build([("sync", str(directory) if directory else None)])
     return send(job), job
 
 

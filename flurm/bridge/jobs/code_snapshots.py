@@ -9,14 +9,16 @@ import secrets
 
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.identities import job_user_identity
+from flurm.core.compat.capabilities import supports_venv_selection
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
 from flurm.slurm.sanitize import sanitize_text
 from protocol.code_snapshots import InvalidSnapshotError, is_inner_path, requested_snapshot
 from protocol.job_directory import EMPTY_SNAPSHOT, job_directory_name
+from protocol.job_options import requested_options
 from protocol.messages import JobDescription
-from protocol.venvs import requested_venv
+from protocol.venvs import requested_resolution, requested_venv
 
 
 def with_code_snapshot(
@@ -42,10 +44,26 @@ def with_code_snapshot(
     base = sanitize_text(re.sub("^~|%u", lambda match: values[match[0]], config.job_directory)).rstrip("/")
     directory = f"{base}/{job_directory_name(JOB_ID_PLACEHOLDER, secrets.token_hex(3))}"
     digest, inner = requested or (EMPTY_SNAPSHOT, "")
-    venv = requested_venv(record.spank_job_env) or None
-    if venv and not is_inner_path(venv.encode(errors="replace")):
-        return Rejected(Refusal.INVALID_ARGUMENT, "the job's lock or requirements file is not in its snapshot")
-    return (
-        spec.with_(code=CodeSnapshot(digest, config.job_directory_is_shared, venv)),
-        script.with_(job_dir=directory, work_dir=f"{directory}/{inner}" if inner else directory),
+    code = _with_venv(CodeSnapshot(digest, config.job_directory_is_shared), record, context)
+    if isinstance(code, Rejected):
+        return code
+    return spec.with_(code=code), script.with_(
+        job_dir=directory, work_dir=f"{directory}/{inner}" if inner else directory
     )
+
+
+def _with_venv(code: CodeSnapshot, record: JobDescription, context: Context) -> CodeSnapshot | Rejected:
+    if not (venv := requested_venv(record.spank_job_env)):
+        return code
+    if not is_inner_path(venv.encode(errors="replace")):
+        return Rejected(Refusal.INVALID_ARGUMENT, "the job's lock or requirements file is not in its snapshot")
+    try:
+        resolution = requested_resolution(record.spank_job_env)
+    except ValueError as error:
+        return Rejected(Refusal.INVALID_ARGUMENT, f"the job's resolved Python packages are malformed: {error}")
+    arguments = requested_options(record.script, record.spank_job_env).uv_arguments()
+    if supports_venv_selection(context.cluster):
+        return code.with_(venv=venv, venv_arguments=arguments, venv_resolution=resolution)
+    if arguments:
+        return Rejected(Refusal.NOT_SUPPORTED, f"{arguments[0]} needs this release on all controllers")
+    return code.with_(venv=venv)  # The nodes check the lock, or resolve the requirements.

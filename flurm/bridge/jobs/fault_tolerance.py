@@ -4,6 +4,8 @@ The command line overrides the script's `#FLURM` lines, which override the defau
 leader logs the result, so a later change of the defaults or of the job's partition does not affect the job.
 """
 
+import posixpath
+
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.container_images import with_image
 from flurm.bridge.jobs.fair_sharing import make_preemptible
@@ -28,6 +30,7 @@ from protocol.job_options import (
     script_warnings,
 )
 from protocol.messages import JobDescription, JobDescriptionList
+from protocol.venvs import LOCK_NAME, requested_venv
 
 MIN_VOTERS_TO_FENCE = 3
 _CAN_ALL_FENCE = StateCache[None, bool](NODE_TABLES)
@@ -39,6 +42,8 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
         requested = requested_options(record.script, record.spank_job_env)
     except ValueError as error:
         return Rejected(Refusal.NOT_SUPPORTED, str(error))
+    if refusal := _refuse_selection_without_lock(requested, record):
+        return refusal
     in_image = with_image(spec, requested, record, context)
     if isinstance(in_image, Rejected):
         return in_image
@@ -67,6 +72,16 @@ def with_fault_tolerance(spec: JobSpec, record: JobDescription, context: Context
     if (limit := context.config.max_retries) is not None and requested.retries and requested.retries > limit:
         return Rejected(Refusal.NOT_SUPPORTED, f"--retries may be at most {limit} on this cluster (max_retries)")
     return spec.with_(fault_tolerance=options, requeue=spec.requeue or bool(options.retries))
+
+
+def _refuse_selection_without_lock(requested: JobOptions, record: JobDescription) -> Rejected | None:
+    if requested is NO_OPTIONS or not (arguments := requested.uv_arguments()):
+        return None
+    venv = requested_venv(record.spank_job_env)
+    if venv == "" or posixpath.basename(venv or "") == LOCK_NAME:  # --no-venv overrides the script.
+        return None
+    text = f"{arguments[0]} needs a snapshot with a {LOCK_NAME}; submit the job from a uv project with `flurm submit`"
+    return Rejected(Refusal.NOT_SUPPORTED, text)
 
 
 def with_default_fence(command: SubmitJob, context: Context) -> SubmitJob:

@@ -5,9 +5,9 @@ from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.gres import GPU, SHARED_GRES
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import CodeSnapshot, Job
 from flurm.core.records.registry import GPU_USAGE_TRES
-from flurm.slurm.launch.sections import RunOptions
+from flurm.slurm.launch.sections import CodeSection, RunOptions
 from flurm.slurm.sanitize import restore_text
 from protocol.constants import OpenMode
 from protocol.hostlist import fold
@@ -30,7 +30,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
     if job.spec.code is not None and job.script.job_dir:
         options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
         if job.spec.code.venv:
-            options["code"]["venv"] = restore_text(job.spec.code.venv)
+            _add_venv(options["code"], job.spec.code)
             options["code"]["work_dir"] = restore_text(job.script.work_dir or job.script.job_dir)
         if cluster.settings.has_lab_defaults and not job.spec.code.is_on_shared_storage:
             options["code"]["nodes"] = fold(job.node_names)
@@ -49,6 +49,14 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         return {}
     options["number"] = job.restarts
     return options
+
+
+def _add_venv(section: CodeSection, code: CodeSnapshot) -> None:
+    section["venv"] = restore_text(" ".join((code.venv or "", *code.venv_arguments)))
+    if code.venv_arguments:
+        section["venv_arguments"] = list(code.venv_arguments)
+    if code.venv_resolution is not None:
+        section["venv_resolution"] = code.venv_resolution
 
 
 def awaits_output_start(job: Job, cluster: Cluster) -> bool:

@@ -62,6 +62,7 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
         if expired := [each for each in submission.shell_names if each not in variables]:
             is_remote_login = controller.is_remote_login
             job_variables.supply_expired_variables(request, expired, names.required, is_remote_login=is_remote_login)
+        given = fault_tolerance.interpret_extra(given, controller)
         options = apply_overrides(request, given)
         job_variables.set_explicit_variables(request, variables, names)
         # Without the entry, the supplied variables would count as explicit, because they come last.
@@ -156,7 +157,11 @@ def _override_venv(request: JobDescription, given: ParsedOptions) -> None:
     elif name and not (snapshot := code_snapshots.requested_snapshot(request.spank_job_env)):
         raise CommandError(f"the job had no snapshot, so --{name} needs --sync")
     elif name and snapshot:
-        venv.set_venv(request, posixpath.normpath(posixpath.join(snapshot[1], value or venvs.LOCK_NAME)))
+        path = posixpath.normpath(posixpath.join(snapshot[1], value or venvs.LOCK_NAME))
+        earlier = venvs.requested_venv(request.spank_job_env) or ""
+        is_same = path == earlier or (name == "venv" and posixpath.basename(earlier) == venvs.LOCK_NAME)
+        if not is_same:  # Otherwise the job keeps its versions.
+            venv.set_venv(request, path)
 
 
 def _replace_code(
@@ -166,8 +171,8 @@ def _replace_code(
     directory, earlier = os.path.expanduser(options["sync"] or "."), venvs.requested_venv(request.spank_job_env)  # noqa: PTH111
     if earlier is not None and posixpath.basename(earlier) != venvs.LOCK_NAME:
         given = [("requirements", f"{directory}/{earlier}") if earlier else ("no_venv", None), *given]
-    prefixes = code_snapshots.SPANK_PREFIX, venvs.SPANK_PREFIX
+    prefixes = code_snapshots.SPANK_PREFIX, venvs.SPANK_PREFIX, venvs.RESOLUTION_PREFIX
     request.spank_job_env = [entry for entry in request.spank_job_env if entry and not entry.startswith(prefixes)]
     notice = job_commands.print_notice
     requested = requested_options(request.script, request.spank_job_env)
-    batch_submit.attach_project(request, requested, directory, options, given, controller, notice, notice)
+    batch_submit.attach_project(request, requested, options, given, controller, notice, notice)

@@ -12,7 +12,7 @@ from flurm.slurm.run_records import JobRuns
 from protocol.container_images import START_FAILED_TEXT
 from protocol.errno import Errno
 from protocol.job_directory import MISSING_DIRECTORY_TEXT, UNPACK_FAILED, find_job_directory
-from protocol.venvs import BUILD_FAILED_TEXT
+from protocol.venvs import BUILD_FAILED_TEXT, UNREACHABLE_TEXT
 
 NEAR_LIMIT = 0.9
 IDLE_GPU_PERCENT, MIN_GPU_TIME = 10, timedelta(minutes=2)
@@ -100,7 +100,9 @@ def _advise_on_files(job: JobRuns, run: RunInfo) -> str:
     if START_FAILED_TEXT in output:
         return "The container did not start. Check the image's name and tag, and your registry login on the node."
     if BUILD_FAILED_TEXT in output:
-        return "uv could not build the job's environment. Run `uv lock`, and check that the node reaches your index."
+        if match := re.search(rf"(?m)^flurm: (\S+ {UNREACHABLE_TEXT} .*)", output):
+            return f"Node {match[1]}."
+        return "uv could not build the job's environment. Its message in the output says what the node lacks."
     if find_job_directory(job.work_dir or "", job.display_id):
         if run.exit_code == UNPACK_FAILED and re.search("--(from|data) ", output):
             return "The job did not get one of its inputs. `flurm retry` submits it again."

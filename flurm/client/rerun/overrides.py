@@ -119,6 +119,6 @@ def _merge_flurm_options(job: JobDescription, given: ParsedOptions) -> None:
     """Combine FLURM's own options, such as --retries, as on one command line."""
     added = fault_tolerance.add_options(new := JobDescription(), given)
     if new.spank_job_env:
-        values = requested_options(None, job.spank_job_env).merge(added).given()
+        values = requested_options(None, job.spank_job_env).override(added).given()
         others = (entry for entry in job.spank_job_env if entry and not entry.startswith(SPANK_PREFIX))
         job.spank_job_env = [*others, SPANK_PREFIX + format_arguments(values)]

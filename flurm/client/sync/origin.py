@@ -15,14 +15,20 @@ _DESCRIPTION = re.compile(r"(?:.*?[-/_])??v?(\d+(?:\.\d+)*(?:(?:a|b|rc|\.post)\d
 """The output of `git describe --long` for a tag such as v1.2, 1.2rc1 or name-1.2."""
 
 
-def record_origin(job: JobDescription, directory: Path, *, is_snapshot: bool) -> None:
+def record_origin(job: JobDescription, directory: Path, *, is_snapshot: bool, project: Path | None = None) -> None:
     """Add the state of the repository around a directory to a job. If git cannot tell, the job has none.
 
     Untracked files count as changes only if a snapshot takes them along. Otherwise the output of earlier jobs would.
+    `project` is the directory of the job's lock, whose repository counts, since a snapshot may hold several.
     """
+    directory = project if project and find_top(project) != find_top(directory) else directory
     state = _read_state(directory, counts_untracked=is_snapshot)
     variables = {COMMIT_VARIABLE: state.commit} if state else {}
-    if state and is_snapshot and any((directory / name).exists() for name in ("pyproject.toml", "setup.py")):
+    if (
+        state
+        and is_snapshot
+        and any(((project or directory) / name).exists() for name in ("pyproject.toml", "setup.py"))
+    ):
         variables[VERSION_VARIABLE] = _derive_version(directory, state)
     job.submit_line = Provenance(Provenance.parse(job.submit_line).command, state).format()
     kept = (

@@ -3,8 +3,9 @@
 For each entry, the first of these that has an answer decides:
 
 1. `.flurmignore`, which can also bring back what the others leave out.
-2. The built-in exclusions: the data of version control, and the hidden entries of the home directory.
-3. git in a repository, and `.gitignore` files elsewhere. A submodule or nested repository answers for its own files.
+2. The built-in exclusions: the data of version control, a `.venv`, and the hidden entries of the home directory.
+3. The files beside a `pyproject.toml` that decide on its packages, which git is often told to ignore.
+4. git in a repository, and `.gitignore` files elsewhere. A submodule or nested repository answers for its own files.
 
 The directory is walked, because git lists no empty directories and would search those that `.flurmignore` leaves out.
 Untracked entries are collected, so that git is asked about many at once.
@@ -20,11 +21,14 @@ from flurm.client.errors import CommandError
 from flurm.client.sync.git import Repository, find_top
 from flurm.client.sync.ignore import FLURM_FILE, GIT_FILE, IgnoreFile, ignores, read_ignore_file
 from flurm.util.file_copy.pages import TEMP_PREFIX
+from flurm.util.uv_projects import PROJECT_NAME, PYTHON_PIN_NAMES
 from protocol.job_directory import OWN_NAMES, SUBMISSION_NAME
+from protocol.venvs import LINK_NAME, LOCK_NAME
 
 MAX_UNTRACKED = 20_000
 """The number of untracked entries after which git is asked, even if the walk could go on."""
 _VERSION_CONTROL = frozenset((".git", ".hg", ".svn"))
+_UV_FILES = frozenset((LOCK_NAME, *PYTHON_PIN_NAMES))
 
 
 class _Rules(NamedTuple):
@@ -92,6 +96,10 @@ class _Walk:
         # The hidden files of a home directory hold keys and tokens.
         if name in _VERSION_CONTROL or name.startswith("." if directory == self._home else TEMP_PREFIX):
             return None
+        if name == LINK_NAME and (entry.is_symlink() or os.path.lexists(f"{entry.path}/pyvenv.cfg")):
+            return None
+        if name in _UV_FILES and os.path.lexists(f"{directory}/{PROJECT_NAME}"):
+            return _Candidate(entry, rules)
         if rules.repository is None:
             return None if ignores(rules.git_files, entry.path, is_directory) else _Candidate(entry, rules)
         if entry.path in rules.repository.tracked:

@@ -96,4 +96,5 @@ def find_account(system: ControllerSystem, caller: Caller) -> Account:
         home = name_service.get_passwd_entry(caller.name).pw_dir
     except KeyError:
         home = "/"
-    return Account(system.env.config.cluster_name, caller.name, caller.uid, caller.gid, home)
+    config = system.env.config
+    return Account(config.cluster_name, caller.name, caller.uid, caller.gid, home, config.slurm_conf is not None)

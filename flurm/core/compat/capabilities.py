@@ -23,6 +23,11 @@ def supports_file_conversions(cluster: Cluster) -> bool:
     return cluster.machine_version >= 9
 
 
+def supports_venv_selection(cluster: Cluster) -> bool:
+    """Return whether a job can record its extras and groups, and what the submitter's uv has resolved."""
+    return cluster.machine_version >= 9
+
+
 def supports_damaged_disks(cluster: Cluster) -> bool:
     """Return whether the state can record that a node has found stored files damaged."""
     return cluster.machine_version >= 9

@@ -62,6 +62,10 @@ class CodeSnapshot(Record, frozen=True):
     """Whether all nodes see the same job directory, so that a retry need not return to the nodes of its last run."""
     venv: str | None = None
     """The snapshot's file from which nodes build the job's Python environment. None before machine version 8."""
+    venv_arguments: tuple[str, ...] = ()
+    """The arguments with which uv selects extras and groups. Empty before machine version 9."""
+    venv_resolution: str | None = None
+    """A `protocol.venvs.Resolution` in JSON. None before machine version 9."""
 
 
 class X11(Record, frozen=True):

@@ -7,13 +7,15 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from flurm.node.job_directory import may_use_cache
-from flurm.node.venvs.store import Store, read_stamp
+from flurm.node.venvs.store import Store
 from flurm.util.interpreter import package_environment
-from protocol.venvs import BUILD_FAILED_TEXT, READY_NOTICE
+from protocol.venvs import BUILD_FAILED_TEXT, NO_SYNC_GUARD, READY_NOTICE, resolved_variables
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
+
+_FOREIGN_VARIABLES = ("UV_PROJECT", "UV_PROJECT_ENVIRONMENT", "UV_WORKING_DIR")
+"""The submitter's values would lead uv away from the snapshot and its environment."""
 
 
 class VenvError(Exception):
@@ -26,9 +28,8 @@ def activate(plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
         return environment
     store, run = Store(Path(code["directory"])), plan["run"]["number"]
     try:
-        # Each run builds the job's own layer again, because a power failure may have cut its files short.
-        is_built = store.exists() and read_stamp(store.own) == str(run)
-        if not (is_built or (may_use_cache(plan) and _build_without_uv(plan, environment))):
+        is_built = store.exists() and store.is_built(run)
+        if not (is_built or (run == 0 and _build_without_uv(plan, environment))):
             _build({"code": code, "run": run, "node": plan["node"], "environment": environment})
     except (OSError, VenvError) as error:
         raise VenvError(f"{BUILD_FAILED_TEXT} of {code['venv']} on {plan['node']}: {error}") from None
@@ -39,12 +40,13 @@ def activate(plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
 
 def activated_variables(plan: StepPlan, environment: dict[str, str]) -> dict[str, str]:
     """Return a task's variables in the environment of its job, as the job's user."""
-    store = Store(Path(plan["run"]["code"]["directory"]))
-    return {name: value for name, value in environment.items() if name != "PYTHONHOME" or "tunnel_server" in plan} | {
-        "PATH": f"{store.own}/bin:{environment.get('PATH', os.defpath)}",
-        "VIRTUAL_ENV": str(store.own),
-        "UV_PROJECT_ENVIRONMENT": str(store.own),  # Otherwise `uv run` would build another in the job's directory.
-    }
+    code = plan["run"]["code"]
+    store, variables = Store(Path(code["directory"])), resolved_variables(code.get("venv_resolution")) | environment
+    removed = _FOREIGN_VARIABLES if "tunnel_server" in plan else (*_FOREIGN_VARIABLES, "PYTHONHOME")
+    kept = {name: value for name, value in variables.items() if name not in removed}
+    path = f"{store.tools}:{store.own}/bin:{environment.get('PATH', os.defpath)}"
+    guard = NO_SYNC_GUARD if "venv_arguments" in code else {}
+    return guard | kept | {"PATH": path, "VIRTUAL_ENV": str(store.own)}
 
 
 def _build_without_uv(plan: StepPlan, environment: dict[str, str]) -> bool:

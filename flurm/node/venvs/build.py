@@ -4,13 +4,13 @@
 
 Each layer is built under its lock and stamped when it is complete, so one of many tasks builds it while the others
 wait, and an interrupted build starts again. If the shared layer exists, the program prints nothing.
-Array tasks first try `build_without_uv`, which saves the start of the program.
+A task first tries `build_without_uv`, which saves the start of the program.
 """
 
 import contextlib
 import json
 import os
-import shutil
+import re
 import subprocess
 import sys
 import threading
@@ -18,15 +18,16 @@ import time
 from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
-from urllib.parse import quote
 
 from uv import find_uv_bin
 
-from flurm.node.venvs.editables import install_once
-from flurm.node.venvs.recipe import Recipe, load_recipe
+from flurm.node.venvs.editables import Templates, has_dynamic_metadata, install_once, locate_templates
+from flurm.node.venvs.layers import create_layer_over
+from flurm.node.venvs.recipe import load_recipe
 from flurm.node.venvs.store import Store, lock, read_stamp, remove_layer, write_stamp
+from flurm.node.venvs.wrapper import WrappedJob, digest_files, install_wrapper
 from flurm.portable.files import sync_file_system
-from protocol.venvs import VERSION_VARIABLE
+from protocol.venvs import LINK_NAME, UNREACHABLE_TEXT, VERSION_VARIABLE, resolved_variables
 
 if TYPE_CHECKING:
     from flurm.slurm.launch.sections import CodeSection
@@ -43,7 +44,9 @@ _VERSION_OVERRIDES = (
     "POETRY_DYNAMIC_VERSIONING_BYPASS",
 )  # fmt: skip
 """How build backends take a version in place of git's. They apply to any package that is built meanwhile."""
-_HEAD_BYTES = 1 << 16
+_FAILED_DOWNLOAD = re.compile(r"(?m)^\s*(?:error|cause): .*?(\w[\w+]*://[^\s`'\")]+|(?<=`)/[^`]+\.(?:whl|gz|zip)(?=`))")
+"""A line of uv's error with the address or the path of a package."""
+_MAX_ERROR_BYTES = 1 << 16
 
 _uv_path = cache(find_uv_bin)
 
@@ -51,44 +54,52 @@ _uv_path = cache(find_uv_bin)
 class Builder:
     """Builds both layers for one job. Methods raise OSError, or CalledProcessError if uv fails."""
 
-    def __init__(self, store: Store, recipe: Recipe, node: str, environment: dict[str, str]) -> None:
+    def __init__(self, code: CodeSection, node: str, environment: dict[str, str]) -> None:
         """Prepare to run uv with the job's variables, which hold the user's index settings."""
-        self._store, self._recipe, self._node = store, recipe, node
+        self._store, self._recipe = Store(Path(code["directory"])), load_recipe(code)
+        self._node, self._digest = node, code["digest"]
+        environment = resolved_variables(code.get("venv_resolution")) | environment
         self._environment = {name: value for name, value in environment.items() if name not in _IGNORED_VARIABLES}
         # FLURM's interpreter is the last choice before uv downloads one.
         self._environment["PATH"] = f"{environment.get('PATH', os.defpath)}:{sys.base_prefix}/bin"
-        version = environment.get(VERSION_VARIABLE)
-        self._versions = dict.fromkeys(_VERSION_OVERRIDES, version) if version else {}
+        self._version = environment.get(VERSION_VARIABLE, "")
+        self._versions = dict.fromkeys(_VERSION_OVERRIDES, self._version) if self._version else {}
 
     @cached_property
     def _shared(self) -> Path:
         return self._store.root / self._recipe.key(self._environment)
 
-    def is_prepared(self, digest: str) -> bool:
+    @cached_property
+    def _templates(self) -> Templates:
+        packages = self._recipe.local_packages(self._shared)
+        return locate_templates(self._shared, self._recipe.job_dir, packages, self._digest, self._version)
+
+    def is_prepared(self) -> bool:
         """Return whether an earlier job has left everything that the first run of this one needs."""
         if not self._store.exists() or read_stamp(self._shared) is None:
             return False
-        return not self._recipe.own_command(self._shared) or self._template(digest).exists()
+        return not self._recipe.own_command(self._shared) or self._templates.exist()
 
-    def build(self, digest: str, run: int) -> None:
+    def build(self, run: int) -> None:
         """Complete the job's layer for this run, unless another task has done so."""
         self._store.create()
         with lock(own := self._store.own):
-            if read_stamp(own) != str(run):
+            if not self._store.is_built(run):
                 shared = self._provide_shared()
-                remove_layer(own)
-                _create_layer_over(shared, own)
-                if not shutil.which("uv", path=f"{own}/bin:{self._environment['PATH']}"):
-                    (own / "bin/uv").symlink_to(_uv_path())
+                self._store.remove_own_layer()
+                create_layer_over(shared, own)
                 if arguments := self._recipe.own_command(shared):
-                    self._add_own_packages(arguments, digest, run)
+                    self._add_own_packages(arguments, run)
+                install_wrapper(self._describe_for_wrapper())
+                _create_link(self._recipe.workspace / LINK_NAME, own)
                 write_stamp(own, str(run))
 
     def _provide_shared(self) -> Path:
         with lock(shared := self._shared):
             self._store.add_job(shared)
             if read_stamp(shared) is None:
-                _say(f"building the Python environment of {self._recipe.file.name} on {self._node}")
+                source = " ".join([self._recipe.file.name, *self._recipe.arguments])
+                _say(f"building the Python environment of {source} on {self._node}")
                 remove_layer(shared)
                 variables = self._versions if self._recipe.builds_local_packages else {}
                 self._recipe.fill_shared(shared, partial(self._run_uv, shared, variables))
@@ -96,16 +107,12 @@ class Builder:
                 write_stamp(shared, "")
         return shared
 
-    def _add_own_packages(self, arguments: list[str], digest: str, run: int) -> None:
+    def _add_own_packages(self, arguments: list[str], run: int) -> None:
         install = partial(self._install_own_packages, arguments)
         if run:  # An earlier run may have changed the snapshot's files.
             install()
         else:
-            install_once(self._template(digest), self._recipe.job_dir, self._store.own, install)
-
-    def _template(self, digest: str) -> Path:
-        version = quote(self._environment.get(VERSION_VARIABLE, ""), safe="")
-        return self._shared / f"editables-{digest}-{version}"
+            install_once(self._templates, self._recipe.job_dir, self._store.own, install)
 
     def _install_own_packages(self, arguments: list[str]) -> None:
         own = self._store.own
@@ -115,46 +122,59 @@ class Builder:
         except subprocess.CalledProcessError:
             run()
 
+    def _describe_for_wrapper(self) -> WrappedJob:
+        recipe = self._recipe
+        checked_files = [*map(str, recipe.checked_files())]
+        needs_version = any(map(has_dynamic_metadata, filter(Path.is_dir, recipe.local_packages(self._shared))))
+        return WrappedJob(
+            directory=str(recipe.job_dir),
+            shared=str(self._shared),
+            workspace=str(recipe.workspace),
+            member=str(recipe.member),
+            arguments=recipe.arguments,
+            checked_files=checked_files,
+            checked_digest=digest_files(checked_files),
+            python_request=self._environment.get("UV_PYTHON"),
+            build_variables=self._versions if needs_version else {},
+            bundled_uv=_uv_path(),
+        )
+
     def _run_uv(self, layer: Path, variables: dict[str, str], *arguments: str, is_silent: bool = False) -> None:
-        subprocess.run(
+        with subprocess.Popen(
             [_uv_path(), *arguments],
             env=variables | self._environment | {"UV_PROJECT_ENVIRONMENT": str(layer)}, cwd=self._recipe.work_dir,
-            stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL if is_silent else None, check=True,
-        )  # fmt: skip
+            stdin=subprocess.DEVNULL, stderr=subprocess.PIPE,
+        ) as process:  # fmt: skip
+            assert process.stderr is not None
+            tail = b""
+            while chunk := os.read(process.stderr.fileno(), _MAX_ERROR_BYTES):
+                tail = (tail + chunk)[-_MAX_ERROR_BYTES:]
+                if not is_silent:
+                    sys.stderr.buffer.write(chunk)
+                    sys.stderr.flush()
+        if process.returncode:
+            raise subprocess.CalledProcessError(process.returncode, process.args, stderr=tail.decode(errors="replace"))
 
 
-def _create_layer_over(shared: Path, own: Path) -> None:
-    """Create a virtual environment with the interpreter, packages and commands of the shared layer.
-
-    Its commands are copies that name its own interpreter, so that `torchrun`, for example, finds the job's packages.
-    """
-    (packages,) = shared.glob("lib/*/site-packages")
-    (own_packages := own / packages.relative_to(shared)).mkdir(parents=True)
-    # .pth files are read in order, and the job's own packages must come first.
-    (own_packages / "~shared.pth").write_text(f"import site; site.addsitedir({str(packages)!a})\n")
-    shutil.copyfile(shared / "pyvenv.cfg", own / "pyvenv.cfg")
-    for name in ("etc", "include", "share"):  # Jupyter, for example, looks for its files below sys.prefix.
-        if (shared / name).exists():
-            (own / name).symlink_to(shared / name)
-    (own / "bin").mkdir()
-    for command in (shared / "bin").iterdir():
-        copy = own / "bin" / command.name
-        if command.is_symlink():
-            copy.symlink_to(command.readlink())
-        elif (text := _read_script(command)) and bytes(shared) in text:
-            copy.write_bytes(text.replace(bytes(shared), bytes(own)))
-            shutil.copymode(command, copy)
+def _create_link(link: Path, own: Path) -> None:
+    """Make `.venv` lead to a job's layer, unless the job has put something else there or may not write there."""
+    with contextlib.suppress(OSError):
+        if link.is_symlink():
+            link.unlink()
         else:
-            copy.symlink_to(command)
+            link.rmdir()  # A snapshot of release 0.4.0 has the directory without its files.
+    with contextlib.suppress(FileExistsError, PermissionError):
+        link.symlink_to(own)
 
 
-def _read_script(path: Path) -> bytes:
-    """Return the text of a script, or nothing for any other file."""
-    if not path.is_file():
-        return b""
-    with path.open("rb") as file:
-        head = file.read(_HEAD_BYTES)
-        return b"" if b"\0" in head else head + file.read()
+def _describe_failure(error: subprocess.CalledProcessError, node: str) -> str:
+    addresses = _FAILED_DOWNLOAD.findall(error.stderr) if re.search("Failed to (download|fetch)", error.stderr) else []
+    if addresses and "build backend" not in error.stderr:
+        return (
+            f"{node} {UNREACHABLE_TEXT} {addresses[-1]}; make it reachable from there, pass its credentials with "
+            "--env, or lock against an index that the nodes can use"
+        )
+    return f"uv {error.cmd[1]} ended with status {error.returncode}"
 
 
 def _show_progress(node: str, heartbeat_file: str | None) -> None:
@@ -172,11 +192,6 @@ def _say(text: str) -> None:
     print(f"flurm: {text}", file=sys.stderr, flush=True)
 
 
-def _open_job(code: CodeSection) -> tuple[Store, Recipe]:
-    job_dir = Path(code["directory"])
-    return Store(job_dir), load_recipe(job_dir, code["venv"], Path(code["work_dir"]))
-
-
 class _BuilderWithoutUv(Builder):
     def _run_uv(self, layer: Path, variables: dict[str, str], *arguments: str, is_silent: bool = False) -> None:
         raise FileNotFoundError(f"{layer} needs uv")
@@ -185,8 +200,8 @@ class _BuilderWithoutUv(Builder):
 def build_without_uv(code: CodeSection, node: str, environment: dict[str, str]) -> bool:
     """Build the environment of a first run if earlier jobs have done uv's part, and return whether it is complete."""
     with contextlib.suppress(OSError):  # The program then tries again, and reports the error.
-        if (builder := _BuilderWithoutUv(*_open_job(code), node, environment)).is_prepared(code["digest"]):
-            builder.build(code["digest"], 0)
+        if (builder := _BuilderWithoutUv(code, node, environment)).is_prepared():
+            builder.build(0)
             return True
     return False
 
@@ -197,9 +212,9 @@ def main() -> int:
     code, node, environment = request["code"], request["node"], request["environment"]
     threading.Thread(target=_show_progress, args=(node, environment.get(_HEARTBEAT_VARIABLE)), daemon=True).start()
     try:
-        Builder(*_open_job(code), node, environment).build(code["digest"], request["run"])
+        Builder(code, node, environment).build(request["run"])
     except subprocess.CalledProcessError as error:
-        _say(f"{Path(error.cmd[0]).name} {error.cmd[1]} ended with status {error.returncode}")
+        _say(_describe_failure(error, node))
     except OSError as error:
         _say(str(error))
     else:

@@ -5,23 +5,28 @@ tools, so that editing those needs no new layer. Packages that lie in the snapsh
 """
 
 import abc
+import contextlib
 import hashlib
 import json
 import os
 import re
+import subprocess
 import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
-from protocol.venvs import LOCK_NAME
+from flurm.util.uv_projects import PROJECT_NAME, PYTHON_PIN_NAMES, find_nearest_project, list_local_sources
+from protocol.venvs import LOCK_NAME, Resolution, parse_resolution
+
+if TYPE_CHECKING:
+    from flurm.slurm.launch.sections import CodeSection
 
 Uv = Callable[..., None]
 """Runs uv with these arguments on one layer."""
-_LOCAL_SOURCE = re.compile(r'^source = \{ (editable|directory|path|virtual) = "(.*)" \}$', re.MULTILINE)
-"""A package of a lock that lies in the project. Parsing a large lock as TOML would take longer than the job's start."""
 _PROJECT_KEYS = ("name", "version", "requires-python", "dependencies", "optional-dependencies", "dynamic")
-_SETTINGS_FILES = ("pyproject.toml", "uv.toml", ".python-version", ".python-versions")
+_SETTINGS_FILES = (PROJECT_NAME, "uv.toml", *PYTHON_PIN_NAMES)
 _PACKAGE_FILES = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt")
 _SELECTING_VARIABLE = re.compile(r"UV_(?!RUN_|INTERNAL_|.*(USERNAME|PASSWORD|TOKEN)$).*")
 _INCLUDE = re.compile(r"\s*(?:-r|-c|--requirements?|--constraints?)[\s=]*(\S+)")
@@ -34,9 +39,13 @@ _LOCAL_PACKAGES = "local-packages.json"
 class Recipe(abc.ABC):
     """The environment that a file of a job's snapshot describes. Methods raise OSError."""
 
-    def __init__(self, job_dir: Path, file: Path, work_dir: Path) -> None:
-        """Describe the environment that uv would build for a user who is in `work_dir`."""
-        self.job_dir, self.file, self.work_dir = job_dir, file, work_dir
+    def __init__(self, code: CodeSection, file: Path) -> None:
+        """Describe the environment that uv would build for a user who is in the job's working directory."""
+        self.job_dir, self.file, self.work_dir = Path(code["directory"]), file, Path(code["work_dir"])
+        self.arguments = code.get("venv_arguments", [])
+        self.workspace = self.member = self.work_dir
+        """The directory in which uv looks for a `.venv`, and that of the project whose packages the job gets."""
+        self._resolution = parse_resolution(code["venv_resolution"]) if "venv_resolution" in code else None
 
     @property
     def builds_local_packages(self) -> bool:
@@ -49,7 +58,9 @@ class Recipe(abc.ABC):
         files = {os.path.relpath(path, self.job_dir): _essence(path) for path in (*settings, *self._inputs())}
         variables = {name: value for name, value in environment.items() if _SELECTING_VARIABLE.fullmatch(name)}
         system = os.uname().machine, _essence(Path("/etc/os-release"))  # Different nodes may share a home directory.
-        facts = [os.path.relpath(path, self.job_dir) for path in (self.file, self.work_dir)], files, variables, system
+        paths = [os.path.relpath(path, self.job_dir) for path in (self.file, self.work_dir)]
+        resolved = self._resolution and (self._resolution.pins, self._resolution.pythons)
+        facts = paths, files, variables, system, self.arguments, resolved
         return hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()[:24]
 
     @abc.abstractmethod
@@ -61,6 +72,14 @@ class Recipe(abc.ABC):
         """Return the arguments with which uv adds the snapshot's packages to the job's layer, or [] if it has none."""
 
     @abc.abstractmethod
+    def local_packages(self, shared: Path) -> list[Path]:
+        """Return the packages that `own_command` may install."""
+
+    def checked_files(self) -> list[Path]:
+        """Return the lock and the projects that it is known to match."""
+        return []
+
+    @abc.abstractmethod
     def _inputs(self) -> Iterable[Path]:
         """Return the files that uv reads besides its settings."""
 
@@ -69,24 +88,34 @@ class Recipe(abc.ABC):
 
 
 class LockRecipe(Recipe):
-    """A uv project. `--locked` refuses a stale lock, and never changes it."""
+    """A uv project. Its lock is installed as it is if the submitter has checked it, and is never changed."""
 
-    def __init__(self, job_dir: Path, file: Path, work_dir: Path) -> None:
-        """Choose the member of the workspace that contains `work_dir`."""
-        super().__init__(job_dir, file, work_dir)
-        sources = _LOCAL_SOURCE.findall(file.read_text(errors="replace"))
-        self._sources = {Path(os.path.normpath(file.parent / path)): kind for kind, path in sources}
-        self.work_dir = next((path for path in self._work_dir_and_parents() if path in self._sources), file.parent)
+    def __init__(self, code: CodeSection, file: Path) -> None:
+        """Use the same layer for all working directories in which uv has the same settings."""
+        super().__init__(code, file)
+        self._sources = [source for source in list_local_sources(file) if source.kind != "registry"]
+        configured = (
+            path for path in self._work_dir_and_parents() if any((path / n).exists() for n in _SETTINGS_FILES)
+        )
+        self.work_dir = next((path for path in configured if path.is_relative_to(file.parent)), file.parent)
+        self.workspace, self.member = file.parent, find_nearest_project(self.work_dir) or file.parent
+        self._sync = ["sync", "--locked" if self._resolution is None else "--frozen", *self.arguments]
 
     def fill_shared(self, layer: Path, uv: Uv) -> None:
-        uv("sync", "--locked", "--no-install-local")
+        uv(*self._sync, "--no-install-local")
 
     def own_command(self, shared: Path) -> list[str]:
-        has_packages = any(kind != "virtual" for kind in self._sources.values())
-        return ["sync", "--locked", "--only-install-local"] if has_packages else []
+        return [*self._sync, "--only-install-local"] if self.local_packages(shared) else []
+
+    def local_packages(self, shared: Path) -> list[Path]:
+        return [source.path for source in self._sources if source.kind != "virtual"]
+
+    def checked_files(self) -> list[Path]:
+        return [*self._inputs()]
 
     def _inputs(self) -> Iterable[Path]:
-        return self.file, *(path / "pyproject.toml" for path in self._sources)
+        projects = self.workspace, *(source.path for source in self._sources)
+        return self.file, *dict.fromkeys(path / PROJECT_NAME for path in projects)
 
 
 class RequirementsRecipe(Recipe):
@@ -97,8 +126,17 @@ class RequirementsRecipe(Recipe):
         return any(path.is_dir() for path in self._inputs())
 
     def fill_shared(self, layer: Path, uv: Uv) -> None:
-        uv("venv", "--quiet", str(layer))
-        uv("pip", "install", "--python", str(layer), "--requirements", str(self.file))
+        resolution = self._resolution or Resolution()
+        _create_venv(layer, resolution.pythons, uv)
+        uv(
+            "pip",
+            "install",
+            "--python",
+            str(layer),
+            "--requirements",
+            str(self.file),
+            *_write_pins(layer, resolution.pins),
+        )
         if packages := dict(self._find_local_packages(layer)):
             uv("pip", "uninstall", "--quiet", "--python", str(layer), *packages)
         (layer / _LOCAL_PACKAGES).write_text(json.dumps([word for words in packages.values() for word in words]))
@@ -106,6 +144,9 @@ class RequirementsRecipe(Recipe):
     def own_command(self, shared: Path) -> list[str]:
         words = json.loads((shared / _LOCAL_PACKAGES).read_text())
         return ["pip", "install", "--no-deps", *words] if words else []
+
+    def local_packages(self, shared: Path) -> list[Path]:
+        return [self.work_dir / word for word in self.own_command(shared) if word.startswith("./")]
 
     def _inputs(self) -> Iterator[Path]:
         pending, seen = [self.file], set[Path]()
@@ -131,10 +172,31 @@ class RequirementsRecipe(Recipe):
                 yield record.parent.name.partition("-")[0], [*editable, f"./{relative}"]
 
 
-def load_recipe(job_dir: Path, path: str, work_dir: Path) -> Recipe:
-    """Return the recipe for a file of a job's snapshot. Raises OSError."""
-    file = job_dir / path
-    return (LockRecipe if file.name == LOCK_NAME else RequirementsRecipe)(job_dir, file, work_dir)
+def load_recipe(code: CodeSection) -> Recipe:
+    """Return the recipe of a job. Raises OSError."""
+    suffix = "".join(f" {word}" for word in code.get("venv_arguments", []))
+    file = Path(code["directory"], code["venv"].removesuffix(suffix))
+    return (LockRecipe if file.name == LOCK_NAME else RequirementsRecipe)(code, file)
+
+
+def _create_venv(layer: Path, pythons: list[str], uv: Uv) -> None:
+    """Create an empty environment with the first of these interpreters that uv can provide."""
+    for python in pythons[:-1]:
+        with contextlib.suppress(subprocess.CalledProcessError):
+            return uv("venv", "--quiet", f"--python={python}", str(layer), is_silent=True)
+    return uv("venv", "--quiet", *(f"--python={python}" for python in pythons[-1:]), str(layer))
+
+
+def _write_pins(layer: Path, pins: list[str]) -> list[str]:
+    """Return the arguments that make uv choose these versions and commits."""
+    commits = [pin for pin in pins if " @ " in pin]  # As a constraint, a commit would conflict with its branch.
+    versions = [re.sub(r"^([\w.-]+)\[.*?\]", r"\1", pin) for pin in pins if pin not in commits]
+    arguments = []
+    for kind, lines in (("constraints", versions), ("overrides", commits)):
+        if lines:
+            (file := layer / f"{kind}.txt").write_text("\n".join(lines))
+            arguments += [f"--{kind}", str(file)]
+    return arguments
 
 
 def _essence(path: Path) -> str:

@@ -2,6 +2,7 @@
 
     flurm-jobs/job-12-5f3a9c/                   a job's directory
     flurm-jobs/.venvs-UID/job-12-5f3a9c/        its own layer, which is not copied to other machines
+    flurm-jobs/.venvs-UID/job-12-5f3a9c.tools/  its wrapper of uv
     flurm-jobs/.venvs-UID/KEY/                  a shared layer
     flurm-jobs/.venvs-UID/KEY.jobs/job-12-...   an empty file for each job that uses it
     flurm-jobs/.venvs-UID/NAME.lock             locked while a layer is built, gains a job or is removed
@@ -18,6 +19,9 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
+from flurm.util.atomic_write import replace_file
+
+TOOLS_SUFFIX = ".tools"
 _READY = ".flurm-ready"
 
 
@@ -29,6 +33,7 @@ class Store:
         self.root = job_dir.parent / f".venvs-{os.geteuid()}"
         self.own = self.root / job_dir.name
         """The job's own layer."""
+        self.tools = self.own.with_suffix(TOOLS_SUFFIX)
 
     def exists(self) -> bool:
         """Return whether the store exists. One that another user has put there, with any code, is refused."""
@@ -46,6 +51,22 @@ class Store:
             self.root.mkdir(0o700)
         self.exists()
 
+    def is_built(self, run: int) -> bool:
+        """Return whether the job's layer is there for this run. A power failure may have damaged an earlier one's."""
+        with contextlib.suppress(FileNotFoundError):
+            return (self.tools / _READY).read_text() == str(run)
+        return read_stamp(self.own) == str(run)
+
+    def keep_own_layer(self) -> None:
+        """Keep the job's layer, which must be locked, for the rest of this run, even if the job has uv replace it."""
+        if (stamp := read_stamp(self.own)) is not None:
+            replace_file(self.tools / _READY, stamp.encode())
+
+    def remove_own_layer(self) -> None:
+        """Remove the job's layer and its wrapper."""
+        remove_layer(self.tools)
+        remove_layer(self.own)
+
     def add_job(self, shared: Path) -> None:
         """Record that the job uses a shared layer, which must be locked."""
         (jobs := shared.with_suffix(".jobs")).mkdir(exist_ok=True)
@@ -56,7 +77,7 @@ class Store:
         with contextlib.suppress(PermissionError):
             if not self.exists():
                 return
-            remove_layer(self.own)
+            self.remove_own_layer()
             self.own.with_suffix(".lock").unlink(missing_ok=True)
             for jobs in self.root.glob("*.jobs"):
                 (jobs / self.own.name).unlink(missing_ok=True)

@@ -11,7 +11,13 @@ class CodeSection(TypedDict):
     digest: str
     directory: str
     venv: NotRequired[str]
-    """The snapshot's file that describes the job's Python environment."""
+    """The snapshot's file that describes the job's Python environment, followed by the `venv_arguments`.
+
+    A node of release 0.4.0, which would ignore those, thus fails the job instead of installing other packages.
+    """
+    venv_arguments: NotRequired[list[str]]
+    venv_resolution: NotRequired[str]
+    """A `protocol.venvs.Resolution` in JSON."""
     work_dir: NotRequired[str]
     """With `venv`, the working directory of the job, which that of a step need not be."""
     nodes: NotRequired[str]

@@ -98,13 +98,19 @@ def test_sessions_get_the_environment(project):
     project.check(f"flurm cancel {job}; flurm cancel --name dev")
 
 
-def test_stale_lock_fails_with_the_message_of_uv(project):
+def test_stale_lock_is_refused_with_the_message_of_uv(project):
     lock(project, "editables")
     project.write("pyproject.toml", pyproject(WHEELS, "pathspec"))
-    job = finish(project, "true")
-    assert "needs to be updated" in (why := project.check(f"flurm why {job}")) and "Run `uv lock`" in why
-    assert "exited with code 121" in why
-    assert (result := project.run("flurm dev")).exit == 1 and "needs to be updated" in result.stderr
+    for command in ("flurm submit true", "flurm dev"):
+        assert (result := project.run(command)).exit == 1 and "needs to be updated" in result.stderr
+        assert "run `uv lock`" in result.stderr
+
+
+def test_failed_build_ends_the_job_with_the_message_of_uv(project):
+    lock(project, "editables")
+    job = finish(project, "--env UV_PYTHON=/missing true")
+    assert "/missing" in (why := project.check(f"flurm why {job}")) and "exited with code 121" in why
+    assert (result := project.run("flurm dev --env UV_PYTHON=/missing")).exit == 1 and "/missing" in result.stderr
 
 
 @pytest.mark.parametrize("backend", BACKENDS)

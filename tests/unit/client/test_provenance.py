@@ -1,4 +1,4 @@
-"""A submission's record of its git repository and its Python environment."""
+"""A submission's record of its git repository."""
 
 import shlex
 from types import SimpleNamespace
@@ -6,15 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.batch_submit import build_submission, wrap_command
-from flurm.client.errors import CommandError
 from flurm.client.sync.origin import record_origin
-from flurm.client.sync.scan import scan
-from flurm.client.sync.venv import attach_venv
 from flurm.config.records import Config
 from flurm.slurm.provenance import GitState, Provenance
 from protocol.messages import JobDescription
-from protocol.venvs import requested_venv
-from tests.support.code_snapshots import LIMITS, git, needs_git, write_tree
+from tests.support.code_snapshots import git, needs_git, write_tree
 
 LONG_COMMAND = f"flurm sweep --grid s={','.join(map(str, range(3000)))} python train.py {{s}}"
 
@@ -78,43 +74,6 @@ def test_version_follows_the_tags(repository, tag, commits, version):
 def test_argument_cannot_imitate_a_commit():
     line = shlex.join(["flurm", "run", Provenance("x", GitState("0" * 40, "main", False)).format()])
     assert Provenance.parse(line) == Provenance(line)
-
-
-def choose_venv(root, given=(), work_dir="", script=""):
-    job = JobDescription(script=script, spank_job_env=[f"_FLURM_CODE={'0' * 64}/{work_dir}"])
-    attach_venv(job, scan(root, LIMITS), list(given))
-    return requested_venv(job.spank_job_env)
-
-
-def test_nearest_lock_is_used_unless_an_option_or_an_image_says_otherwise(tmp_path):
-    write_tree(tmp_path, {"uv.lock": "", "a/uv.lock": "", "a/b/needs.txt": "", "c/d": ""})
-    assert [choose_venv(tmp_path, work_dir=name) for name in ("", "a/b", "c")] == ["uv.lock", "a/uv.lock", "uv.lock"]
-    assert choose_venv(tmp_path, [("requirements", f"{tmp_path}/a/b/needs.txt")]) == "a/b/needs.txt"
-    assert choose_venv(tmp_path, [("no_venv", None)]) == ""
-    assert choose_venv(tmp_path, script="#FLURM --container-image ubuntu") is None
-    assert choose_venv(tmp_path / "c") is None
-
-
-@pytest.mark.parametrize(
-    ("name", "script", "text"),
-    [
-        ("typo", "", "is not a file"),
-        ("ignored", "", "snapshot lacks it"),
-        ("a", "#FLURM --container-image x", "container"),
-    ],
-)
-def test_unusable_requirements_are_refused(tmp_path, name, script, text):
-    write_tree(tmp_path, {".flurmignore": "ignored", "ignored": "", "a": ""})
-    with pytest.raises(CommandError, match=text):
-        choose_venv(tmp_path, [("requirements", str(tmp_path / name))], script=script)
-
-
-def test_requirements_need_a_snapshot():
-    given = [("requirements", "a"), ("no_sync", None)]
-    with pytest.raises(CommandError, match="needs a snapshot"):
-        build_submission(
-            wrap_command(["true"], is_shell_line=False), given, "", SimpleNamespace(session=None, config=Config())
-        )
 
 
 @pytest.mark.parametrize(

@@ -65,7 +65,7 @@ def test_jobs_share_dependencies_but_import_their_own_code(node, capfd):
     node.start(1)
     write_tree(node.project, {"src/model/__init__.py": "NAME = 'b'"})
     assert (node.run(2, SHOW), node.run(1, SHOW)) == ("1 b", "1 a")
-    assert len(list(node.shared_layers()[0].glob("editables-*"))) == 1  # The second job did not run the backend.
+    assert len(list(node.shared_layers()[0].glob("template-*"))) == 1  # The second job did not run the backend.
     assert capfd.readouterr().err.count(BUILDING) == 1
 
 
@@ -109,9 +109,10 @@ def test_tasks_that_start_together_install_once(node, capfd):
 
 
 @thorough_only
-def test_nothing_is_written_to_the_jobs_directory(node):
+def test_only_a_link_is_written_to_the_jobs_directory(node):
     node.lock()
     node.run(1, "uv run python -B -c 'import dep'")
+    (node.directory(1) / ".venv").unlink()
     assert subprocess.run(["diff", "-r", node.project, node.directory(1)], check=False).returncode == 0
 
 
@@ -133,7 +134,7 @@ def test_what_a_job_installs_does_not_reach_other_jobs(node):
     assert node.run(2, "dep VERSION") == "1"
 
 
-def test_stale_lock_fails_even_if_its_layer_exists(node, capfd):
+def test_stale_lock_that_no_client_has_checked_fails_even_if_its_layer_exists(node, capfd):
     node.lock(extra="")
     node.start(1)
     write_tree(node.project, {"pyproject.toml": pyproject(node.wheels, "dep==2")})
