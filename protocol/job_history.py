@@ -39,6 +39,7 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
         array_id: The only array that is needed, or 0.
         fold: The use for which records may be folded.
         day_starts_s: For `Fold.DAYS`, the start of each day in the client's time zone, in order.
+        follows: The job that the needed ones retry or continue (`flurm.slurm.provenance`), or 0.
     """
 
     last: Annotated[int, msgspec.Meta(ge=0, le=MAX_LAST)] = 0
@@ -47,6 +48,7 @@ class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
     array_id: Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)] = 0
     fold: Fold | None = None
     day_starts_s: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_DAYS)] = ()
+    follows: Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)] = 0
 
     def to_format_list(self) -> list[str | None]:
         """Return the `format_list` of a filter with this selection."""

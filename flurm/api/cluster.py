@@ -139,7 +139,8 @@ class Cluster:
 
         Args:
             command: A list of a program and its arguments, or a command line for `/bin/sh`. `{name}` is replaced by
-                the task's value, which is never read as shell syntax.
+                the task's value, which is never read as shell syntax. An argument that is only `{name}` is dropped if
+                its value is empty and all other values start with `-`.
             grid: The values of each parameter. The last one varies fastest.
             rows: Mappings with the same keys, one for each task. Each is combined with the whole `grid`.
             max_running: The number of tasks that may run at once, or `None` for no limit.

@@ -270,7 +270,9 @@ def _build_sweep_script(command: Command, sweep: Sweep) -> Script:
     if isinstance(command, os.PathLike) or str(command).lstrip().startswith("#!"):
         raise ValueError("a sweep runs a command, not a batch script; pass a list such as ['bash', 'job.sh', '{lr}']")
     try:
-        return sweep_script.build_script(sweep, _split_command(command), is_shell_line=isinstance(command, str))
+        return sweep_script.build_script(
+            sweep, _split_command(command), is_shell_line=isinstance(command, str), allows_empty=True
+        )
     except CommandError as error:
         raise ValueError(str(error)) from None
 

@@ -13,15 +13,13 @@ _UNKNOWN_COMMAND = re.compile(r"No such command '(.*?)'\.", re.S)
 _SYNONYMS = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
 """Command names from other tools, mapped to their FLURM equivalents."""
 _RECONFIGURE = "To reload the configuration, run `flurm scontrol reconfigure`."
-_DRAIN = "To drain one node, run `flurm scontrol update nodename=NODE state=drain reason=WHY`."
 _RESUME = "To resume one node, run `flurm scontrol update nodename=NODE state=resume`."
 _ADVICE = {
     "restore": "`flurm backup restore FILE` restores a backup.",
     "restart": "To restart the controller, run `flurm stop`, then `flurm start`. Running jobs continue.",
     "reconfigure": _RECONFIGURE,
     "reload": _RECONFIGURE,
-    "drain": _DRAIN,
-    "nodes drain": _DRAIN,
+    "nodes drain": "To drain one node, run `flurm drain NODE`.",
     "resume": _RESUME,
     "nodes resume": _RESUME,
     "stop": "`flurm stop` stops the controller. To stop a job, run `flurm cancel JOB`.",

@@ -168,7 +168,7 @@ def _expand_short_help(command: click.Command) -> click.Command:
 def group() -> None:
     """FLURM is a fault-tolerant, Slurm-compatible workload manager.
 
-    Run `flurm COMMAND --help` for the options of a command.
+    Run `flurm COMMAND --help` for the options of a command. JOB is an ID, or the name of your latest such job.
 
     \b
     Examples:

@@ -1,12 +1,13 @@
 """Shared code of the job commands: `run`, `submit`, `logs`, `wait`, `queue`, `show` and `cancel`."""
 
 import contextlib
+import json
 import os
 import re
 import shlex
 import shutil
 import signal
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from pathlib import Path
 
 import click
@@ -208,6 +209,8 @@ def _require_command(options: ParsedOptions, command: list[str]) -> None:
         raise click.UsageError(
             "--wait is only supported by `flurm sbatch`; use `flurm run` or `flurm wait` to wait for a job"
         )
+    if "json" in dict(options) and click.get_current_context().command.name == "run":
+        raise click.UsageError("`flurm run` prints the job's output, so it has no --json; use `flurm submit --json`")
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
 
@@ -319,7 +322,8 @@ def _read_batch_script(command: list[str]) -> Script:
 
     script = read_script(command, convert)
     if len(split_hetjob_script(script.text)) > 1:
-        raise CommandError(f"{script.name} is a heterogeneous job; submit it with `flurm sbatch {shlex.join(command)}`")
+        advice = f"submit it with `flurm sbatch {shlex.join(command)}` on a host of the cluster"
+        raise CommandError(f"{script.name} is a heterogeneous job; {advice}")
     return script
 
 
@@ -359,9 +363,18 @@ def cancel_job(job_id: str, controller: ControllerClient) -> None:
         signal.signal(signal.SIGINT, previous_handler)
 
 
-def wants_parsable(args: Sequence[str]) -> bool:
-    """Return whether the job options include --parsable."""
-    return "parsable" in dict(parse_job_args(args)[0])
+def print_for_programs(options: Container[str], job_id: int | str, **facts: object) -> bool:
+    """Print a job's ID if the options include --parsable, or with --json also other facts. Return whether they do."""
+    if "json" in options:
+        click.echo(json.dumps({"job_id": job_id, **facts}))
+    elif "parsable" in options:
+        click.echo(job_id)
+    return "json" in options or "parsable" in options
+
+
+def name_flags(*, parsable: bool, as_json: bool) -> ParsedOptions:
+    """Return the options that click has parsed, in the form of those that follow a job option."""
+    return [(name, None) for name, is_given in (("parsable", parsable), ("json", as_json)) if is_given]
 
 
 def parse_job_args(args: Sequence[str], extra: Sequence[Option] = ()) -> tuple[ParsedOptions, list[str]]:
@@ -386,8 +399,8 @@ def _is_sync_directory(words: list[str]) -> bool:
 def _parse_options(args: Sequence[str], extra: Sequence[Option]) -> tuple[ParsedOptions, list[str]]:
     # Click stops parsing at the first unknown value, so the command's own options are accepted here too.
     extra_options = (flag("parsable"), flag("help"), with_arg("config"), recent(with_arg("env")), flag("wait", "W"))
-    name_option = recent(with_arg("job_name", "", "name"))
-    return parse("flurm", (*batch_submit.OPTIONS, *extra_options, name_option, *extra), args, stop_at_operand=True)
+    later_options = (recent(with_arg("job_name", "", "name")), recent(flag("json")))
+    return parse("flurm", (*batch_submit.OPTIONS, *extra_options, *later_options, *extra), args, stop_at_operand=True)
 
 
 def _export_config_path(config_path: Path | None) -> None:

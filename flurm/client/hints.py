@@ -1,5 +1,6 @@
-"""Hints appended to Slurm's error messages, only at a terminal so that scripts never see them."""
+"""Advice for the user. Hints follow Slurm's error messages only at a terminal, so that scripts never see them."""
 
+import re
 import sys
 from collections.abc import Iterable
 
@@ -18,3 +19,11 @@ def did_you_mean(typed: str, known: Iterable[str]) -> str:
 
     suggestion = closest_match(typed, known)
     return terminal_hint(f"Did you mean '{suggestion}'?") if suggestion else ""
+
+
+def for_laptop(advice: str) -> str:
+    """Adapt the controller's advice to a computer that has only `flurm`, and reaches only the gateway."""
+    advice = re.sub(
+        r"`(scontrol show (?:topology|burst)|sacctmgr [^`]*)`", r"`flurm \1` on a host of the cluster", advice
+    )
+    return re.sub(r"`(?=(?:scontrol|scancel|squeue|sinfo|sacct) )", "`flurm ", advice)

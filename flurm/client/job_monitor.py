@@ -36,6 +36,10 @@ PENDING_NOTICE_DELAY_S = 1.0
 """How long to wait before printing why a job is pending."""
 
 
+class WaitTimeoutError(CommandError):
+    """Jobs have not ended in the time that the caller has allowed."""
+
+
 class _WholeArrayError(CommandError):
     """The ID of an array was given where one task is needed."""
 
@@ -109,13 +113,15 @@ def min_poll_delay_s(record_count: int, controller: ControllerClient) -> float:
     return min(record_count / RECORDS_POLLED_PER_S, MAX_ARRAY_POLL_DELAY_S, before_purge_s)
 
 
-def wait_for_jobs(names: list[str], controller: ControllerClient, log: Callable[[str], None]) -> Iterator[wire.JobInfo]:
-    """Wait for jobs and yield their records as they finish.
+def wait_for_jobs(
+    names: list[str], controller: ControllerClient, log: Callable[[str], None], timeout_s: float = math.inf
+) -> Iterator[wire.JobInfo]:
+    """Wait for jobs and yield their records as they finish. Raises WaitTimeoutError.
 
     All jobs are polled together, because one that ends early may be purged before the others end.
     """
     reported: set[tuple[str, str]] = set()
-    for records_by_name in _poll_jobs(names, controller, log):
+    for records_by_name in _poll_jobs(names, controller, log, timeout_s):
         for name, records in list(records_by_name.items()):
             for job in filter(jobs.is_pending, records):
                 if (reason := jobs.reason_name(job.state_reason)) in _STUCK_REASONS and (name, reason) not in reported:
@@ -314,7 +320,8 @@ def single_batch_record(name: str, records: list[wire.JobInfo]) -> wire.JobInfo:
             f"job {name} is an array: specify one of its tasks, such as {records[0].array_job_id}_{first}", records
         )
     if not records[0].batch_flag:
-        raise CommandError(f"job {name} is not a batch job, so its output goes to srun; try `flurm sattach {name}.0`")
+        advice = f"try `flurm sattach {name}.0` on a host of the cluster"
+        raise CommandError(f"job {name} is not a batch job, so its output goes to srun; {advice}")
     return records[0]
 
 
@@ -384,7 +391,7 @@ def _fetch_from_accounting(job_id: int, controller: ControllerClient) -> list[wi
 
 
 def _poll_jobs(
-    names: list[str], controller: ControllerClient, log: Callable[[str], None]
+    names: list[str], controller: ControllerClient, log: Callable[[str], None], timeout_s: float = math.inf
 ) -> Iterator[dict[str, list[wire.JobInfo]]]:
     """Poll the job IDs in `names` at growing intervals and yield their records by ID.
 
@@ -394,7 +401,7 @@ def _poll_jobs(
     """
     trackers = {name: ArrayTaskTracker() for name in names}
     records_by_name: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
-    is_first = True
+    is_first, deadline_s = True, time.monotonic() + timeout_s
     for delay_s in poll_delays():
         try:
             records_by_name = {
@@ -410,7 +417,9 @@ def _poll_jobs(
         if not records_by_name:
             return
         is_first = False
-        time.sleep(max(delay_s, min_poll_delay_s(sum(map(len, records_by_name.values())), controller)))
+        if (left_s := deadline_s - time.monotonic()) <= 0:
+            raise WaitTimeoutError(f"timed out while waiting for {', '.join(records_by_name)}")
+        time.sleep(min(left_s, max(delay_s, min_poll_delay_s(sum(map(len, records_by_name.values())), controller))))
 
 
 _STUCK_REASONS = (

@@ -49,10 +49,10 @@ def filter_by_target(records: list[JobInfo], target: Target) -> list[JobInfo]:
         return records
     task_ids = set(bit_indexes(target.tasks))
     matches = ((job, sorted(task_ids.intersection(array_task_ids(job)))) for job in records)
-    return [_with_tasks(job, tasks) for job, tasks in matches if tasks and job.array_job_id == target.job_id]
+    return [with_tasks(job, tasks) for job, tasks in matches if tasks and job.array_job_id == target.job_id]
 
 
-def _with_tasks(job: JobInfo, tasks: list[int]) -> JobInfo:
+def with_tasks(job: JobInfo, tasks: list[int]) -> JobInfo:
     """Return a copy of a job array record that represents only the given task IDs."""
     task_id, task_ranges = (tasks[0], None) if len(tasks) == 1 else (NO_VAL, jobs.format_id_ranges(tasks))
     return msgspec.structs.replace(job, array_task_id=task_id, array_task_str=task_ranges)

@@ -14,6 +14,7 @@ import sqlalchemy as sa
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.job_filter import in_numbers, parse_numbers, unindexed
 from flurm.core.records.enums import JobState
+from flurm.slurm.provenance import CONTINUES, RETRIES, Link
 from protocol.constants import JobStateFlag
 from protocol.job_history import Selection
 from protocol.messages import DbJobCond
@@ -35,6 +36,9 @@ def narrow_conditions(
 ) -> Sequence[Any]:
     """Return the SQL conditions for the selected jobs, given those of the filter `cond`."""
     uids = parse_numbers(cond.userid_list)
+    if selection.follows:
+        comments = (str(Link(kind, selection.follows)) for kind in (RETRIES, CONTINUES))
+        return [*conditions, sa.or_(*map(job.submit_line.contains, comments))]
     if selection.array_id:
         return [job.array_job_id == selection.array_id, unindexed(*conditions)]
     if len(uids) != 1 or not (selection.last or selection.only_failed):

@@ -1,5 +1,6 @@
 """The options that a job's nodes must enforce during its current run."""
 
+from flurm.core.jobs import pauses
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
 from flurm.core.records.cluster import Cluster
@@ -27,6 +28,8 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
         options["time_left_s"] = left_s
     if quotas.is_preemptible(cluster, job.spec):
         options["grace_s"] = preempt_rules.grace_s(cluster, job)
+    elif job.can_requeue and cluster.settings.has_lab_defaults:  # It may be paused.
+        options["grace_s"] = pauses.grace_s(cluster)
     if job.spec.code is not None and job.script.job_dir:
         options["code"] = {"digest": job.spec.code.digest, "directory": restore_text(job.script.job_dir)}
         if job.spec.code.venv:

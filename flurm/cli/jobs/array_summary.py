@@ -16,11 +16,11 @@ def is_summarized(name: str, records: list[JobInfo]) -> bool:
     return has_many and (name.isdecimal() or all(map(jobs.is_finished, records)))
 
 
-def print_summary(name: str, records: list[JobInfo]) -> None:
-    """Print the tasks by state, and the causes of failing and waiting."""
+def format_summary(name: str, records: list[JobInfo]) -> str:
+    """Describe the tasks by state, and the causes of failing and waiting."""
     from flurm.client.sweeps.summary import summarize_records  # Slow to import.
 
-    click.echo(summarize_records(records).format(name))
+    return summarize_records(records).format(name)
 
 
 def show_if_array(name: str, live: list[JobInfo], controller: ControllerClient) -> bool:
@@ -38,7 +38,7 @@ def show_if_array(name: str, live: list[JobInfo], controller: ControllerClient) 
         return False
     if not is_summarized(name, records):
         return False
-    print_summary(name, records)
+    click.echo(format_summary(name, records))
     first = min(task for job in records for task in array_task_ids(job))
     click.echo(f"`flurm show {name}_{first}` has the details of a task, and `flurm results {name}` lists them all.")
     return True

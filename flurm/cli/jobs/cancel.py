@@ -15,7 +15,8 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """Cancel jobs.
 
     This command accepts the options of scancel; see `flurm scancel --help`. Unlike scancel, it fails for a job that
-    does not exist, and says so if a job has already ended or none matches the filters.
+    does not exist, and says so if a job has already ended or none matches the filters. A name is refused if
+    another of your unfinished jobs has it too.
 
     --all cancels your own jobs, and never another user's. Filters narrow it. On a terminal, it asks first.
 

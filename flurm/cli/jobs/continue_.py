@@ -7,6 +7,7 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.client import pauses
+from flurm.client.named_jobs import find_job
 
 
 @click.command("continue")
@@ -20,5 +21,5 @@ def command(config_path: Path | None, name: str) -> None:
       flurm continue 12
     """
     with job_commands.connect(config_path) as controller:
-        pauses.continue_paused(name, controller)
+        pauses.continue_paused(name := find_job(name, controller), controller)
     click.echo(f"Job {name} continues")

@@ -16,10 +16,12 @@ from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
 from flurm.client.cp.local_edits import EditGuard
 from flurm.client.cp.transfer import Copier, Totals
 from flurm.client.errors import CommandError
+from flurm.client.named_jobs import find_job
 from flurm.util.terminal_text import inflect
 from protocol.sizes import format_size
 
 _JOB_PATH = re.compile(r"([0-9]+(?:[_+][^:/]+)?):(.*)", re.DOTALL)
+_NAME_PATH = re.compile(r"([^:/]+):(.*)", re.DOTALL)
 
 
 @click.command("cp")
@@ -46,7 +48,9 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
       flurm cp 13:metrics.json sweep
       flurm cp config.yaml 12:
     """
-    target, origins = _JOB_PATH.fullmatch(destination), [_JOB_PATH.fullmatch(source) for source in sources]
+    # Beside a job's ID, any other word with a colon is a local file.
+    pattern = _JOB_PATH if any(map(_JOB_PATH.fullmatch, (*sources, destination))) else _NAME_PATH
+    target, origins = pattern.fullmatch(destination), [pattern.fullmatch(source) for source in sources]
     if any(bool(origin) == bool(target) for origin in origins) or not destination:
         raise click.UsageError("either all sources or the destination must be JOB:PATH, as in `flurm cp 12:results .`")
     copier, is_directory = Copier(_print_notice, _show_progress), len(sources) > 1 or destination.endswith("/")
@@ -56,7 +60,7 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
         for source, origin in zip(sources, origins, strict=True):
             remote = origin or target
             assert remote is not None
-            records, is_array = fetch_jobs(remote[1], controller)
+            records, is_array = fetch_jobs(find_job(remote[1], controller), controller)
             prepared: Iterable[JobDirectory | None] = [None] * len(records)
             if is_array and not target:
                 prepared = prepare_downloads(records, remote[2], destination, controller, node)

@@ -103,7 +103,7 @@ def command(config_path: Path | None, idle: str, jupyter: bool, local_port: int 
 def _check_arguments(options: dict[str, str | None], operands: list[str]) -> None:
     if operands:
         raise click.UsageError(f"`flurm dev` takes no command, but got {operands[0]!r}; use `flurm run` or `flurm ssh`")
-    if name := next((name for name in (*_REFUSED_OPTIONS, "wait", "parsable") if name in options), None):
+    if name := next((name for name in (*_REFUSED_OPTIONS, "wait", "parsable", "json") if name in options), None):
         raise click.UsageError(f"`flurm dev` does not take --{name.replace('_', '-')}")
 
 

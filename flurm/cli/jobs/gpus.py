@@ -60,7 +60,7 @@ def _fetch_gpus(controller: ControllerClient) -> list[GpuInfo]:
     try:
         return ask(controller.request, ListGpus())
     except CommandError as error:
-        advice = "`sinfo -O NodeHost,Gres,GresUsed` lists the GPUs"
+        advice = "`flurm sinfo -O NodeHost,Gres,GresUsed` lists the GPUs"
         raise click.ClickException(f"{error}. {advice}") from error
     except RpcError as error:
         if error.is_transient:
@@ -86,7 +86,7 @@ def _print_gpus(gpus: list[GpuInfo], *, as_json: bool, watch: bool) -> None:
 def format_gpus(gpus: list[GpuInfo], now_s: int) -> str:
     """Format the table of devices and the table of models."""
     if not gpus:
-        return "No node has a GPU. `flurm nodes detect` shows what FLURM finds on this host."
+        return "No node has a GPU. On a node, `flurm nodes detect` shows what FLURM finds there."
     notes = [_format_note(gpu, now_s) for gpu in gpus]
     devices = [
         {

@@ -60,13 +60,16 @@ class Entry(NamedTuple):
 @click.command("history")
 @config_option
 @click.option("--user", help="User whose jobs to list (default: you).")
+@click.option("--name", help="List only jobs with this name.")
 @click.option("--days", type=click.IntRange(1, 3660), default=7, show_default=True, help="Number of days to look back.")
 @click.option("--failed", is_flag=True, help="List only jobs that have failed, and arrays with a failed task.")
 @click.option(
     "-n", "--limit", type=click.IntRange(0), default=20, show_default=True, help="Number of jobs to list; 0 lists all."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with times in seconds.")
-def command(config_path: Path | None, user: str | None, days: int, failed: bool, limit: int, as_json: bool) -> None:
+def command(
+    config_path: Path | None, user: str | None, name: str | None, days: int, failed: bool, limit: int, as_json: bool
+) -> None:
     """List your recent jobs and their results, the newest last.
 
     A job array is one line that counts its tasks by state. For other fields and filters, use `flurm sacct`.
@@ -78,7 +81,7 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
     """
     with job_commands.connect(config_path) as controller, open_accounting("history", controller) as session:
         uid, now_s = parse_uid(user) if user else current_uid(), int(time.time())
-        entries = fetch_entries(session, uid, now_s - days * DAY_S, select_last(limit, only_failed=failed), now_s)
+        entries = fetch_entries(session, uid, now_s - days * DAY_S, select_last(limit, only_failed=failed), now_s, name)
     if omitted := max(0, len(entries) - limit) if limit else 0:
         job_commands.print_notice(f"showing the last {limit} jobs; --limit 0 lists all")
     if as_json:
@@ -88,10 +91,12 @@ def command(config_path: Path | None, user: str | None, days: int, failed: bool,
     else:
         kind = "failed jobs" if failed else "jobs"
         period = f"{days} days" if days > 1 else "day"
-        click.echo(f"No {kind} in the last {period}.")
+        click.echo(f"No {kind}{f' named {name!r}' if name else ''} in the last {period}.")
 
 
-def fetch_entries(session: AccountingClient, uid: int, since_s: int, selection: Selection, now_s: int) -> list[Entry]:
+def fetch_entries(
+    session: AccountingClient, uid: int, since_s: int, selection: Selection, now_s: int, name: str | None = None
+) -> list[Entry]:
     """Return the selected jobs of a user in the order of their IDs. Earlier ones may come before them."""
 
     def fetch(**fields: Any) -> list[DbJob]:
@@ -99,7 +104,8 @@ def fetch_entries(session: AccountingClient, uid: int, since_s: int, selection: 
             DbdMessageType.DBD_GET_JOBS_COND, DbJobCond(cluster_list=[session.cluster], **fields)
         )
 
-    records = sorted(fetch(**recent_jobs_filter(uid, since_s, selection)), key=lambda job: job.submit)
+    names = {} if name is None else {"jobname_list": [name]}
+    records = sorted(fetch(**recent_jobs_filter(uid, since_s, selection), **names), key=lambda job: job.submit)
     first_s, by_id = find_first_submissions(records, fetch), defaultdict[int, dict[int, _Tasks]](dict)
     for record in records:
         record.submit = first_s.get((record.jobid, record.submit), record.submit)

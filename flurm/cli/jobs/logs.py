@@ -7,6 +7,7 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.client import caller, job_monitor
+from flurm.client.named_jobs import find_job
 
 
 @click.command("logs")
@@ -30,5 +31,7 @@ def command(config_path: Path | None, follow: bool, tail: int | None, job: str) 
     if follow:
         caller.prepare_long_wait()
     with job_commands.connect(config_path) as controller:
-        job_monitor.show_outputs(job, controller, job_commands.print_notice, follow=follow, tail=tail)
+        job_monitor.show_outputs(
+            find_job(job, controller), controller, job_commands.print_notice, follow=follow, tail=tail
+        )
     return 0

@@ -10,6 +10,7 @@ from flurm.cli import job_commands
 from flurm.cli.common import json_option
 from flurm.cli.group import config_option
 from flurm.client import pauses
+from flurm.client.named_jobs import find_job_to_stop
 
 
 @click.command("pause")
@@ -29,9 +30,10 @@ def command(config_path: Path | None, as_json: bool, names: tuple[str, ...]) -> 
       flurm pause '12_[3-5]'
     """
     with job_commands.connect(config_path) as controller:
-        for job in names:
+        ids = [find_job_to_stop(name, controller) for name in names]
+        for job in ids:
             pauses.pause(job, controller)
             if not as_json:
                 click.echo(f"Pausing job {job}; `flurm continue {shlex.quote(job)}` lets it run again")
     if as_json:
-        click.echo(json.dumps({"jobs": names}))
+        click.echo(json.dumps({"jobs": ids}))

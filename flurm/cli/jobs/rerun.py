@@ -14,6 +14,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.client.job_targets import array_task_ids, parse_job_target
+from flurm.client.named_jobs import find_job
 from flurm.client.options import ParsedOptions
 from flurm.client.rerun.directories import Directories
 from flurm.client.rerun.overrides import apply_overrides
@@ -53,6 +54,7 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
     with job_commands.connect(config_path) as controller:
         # Other controllers would ignore the request's flag and return the script, which could imitate the reply.
         fault_tolerance.require_support(controller, "`flurm rerun`")
+        name = find_job(name, controller)
         records = _fetch_finished_records(name, controller)
         directories = Directories(name, records, controller)
         submission = _find_submission(records, directories, controller)

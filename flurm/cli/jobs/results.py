@@ -8,6 +8,7 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.common import json_option
 from flurm.cli.group import config_option
+from flurm.client.named_jobs import find_job
 from flurm.client.sweeps.metrics import Value
 from flurm.client.sweeps.results import ResultTable, fetch_results, format_value
 from flurm.util.safe_csv import format_csv
@@ -35,7 +36,7 @@ def command(config_path: Path | None, as_json: bool, as_csv: bool, sort: str, re
     if as_json and as_csv:
         raise click.UsageError("give only one of --json and --csv")
     with job_commands.connect(config_path) as controller:
-        table = fetch_results(name, controller).sorted_by(sort, descending=reverse)
+        table = fetch_results(find_job(name, controller), controller).sorted_by(sort, descending=reverse)
     for note in table.notes:
         job_commands.print_notice(note)
     if as_json:

@@ -10,8 +10,10 @@ from flurm.client import fault_tolerance, job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids
+from flurm.client.named_jobs import find_job, find_job_to_stop
 from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sync.upload import confirm_snapshot
+from flurm.slurm.provenance import RETRIES, Link, with_link
 from protocol import messages as wire
 from protocol.constants import JobState
 from protocol.errno import Errno
@@ -39,8 +41,9 @@ def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bo
     """
     with job_commands.connect(config_path) as controller:
         if force:
-            _stop_waiting(name, controller, parsable)
+            _stop_waiting(find_job_to_stop(name, controller), controller, parsable)
             return
+        name = find_job(name, controller)
         records = _fetch_ended_records(name, controller)
         original_id = records[0].array_job_id or records[0].job_id
         submission = _fetch_submission(original_id, controller)
@@ -49,6 +52,7 @@ def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bo
             job_commands.print_notice(f"the results of {purged} tasks have been purged; those tasks are left out")
         tasks = sorted({task for job in _select_failed(name, records, cancelled) for task in array_task_ids(job)})
         request = submission.build_request(tasks)
+        request.submit_line = with_link(request.submit_line, Link(RETRIES, original_id))
         confirm_snapshot(request, controller)
         job_id = job_commands.submit_job(request, controller)
     retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id

@@ -1,5 +1,6 @@
 """`flurm show`: a wrapper around `scontrol show job` that also knows purged jobs."""
 
+import json
 import re
 import time
 from pathlib import Path
@@ -8,22 +9,22 @@ import click
 
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
+from flurm.cli.jobs import job_details
 from flurm.cli.jobs.array_summary import show_if_array
 from flurm.client import job_monitor
 from flurm.client.cancelled_array_tasks import PLACEHOLDER_JOB_ID
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
+from flurm.client.named_jobs import find_job, is_name
 from flurm.client.purged_jobs import fetch_finished_history, fetch_retained_records
 from flurm.client.scontrol.show import choose_job_version
 from flurm.client.scontrol.show_job import format_job
 from flurm.client.sync.expiry import describe_directories
 from flurm.config.discovery import has_lab_defaults
-from flurm.slurm.provenance import Provenance
 from flurm.util.terminal_text import sanitize_text
 from protocol.errno import Errno
 from protocol.messages import JobInfo
-from protocol.versions import Version
 
 MAX_WITH_COPIES = 20
 """The number of an array's tasks for whose copies the nodes are asked."""
@@ -32,12 +33,13 @@ _SINGLE_ID = re.compile(r"[1-9][0-9]{0,8}(?:[_+][0-9]{1,6})?")
 
 @click.command("show")
 @config_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON for the job or each task, with times in seconds.")
 @click.argument("job")
-def command(config_path: Path | None, job: str) -> int:
+def command(config_path: Path | None, as_json: bool, job: str) -> int:
     """Show the details of a job, in the format of `scontrol show job`.
 
     Unlike scontrol, this command still knows a job for seven days after its end on a new cluster (job_retention).
-    For your own jobs, it adds the command and the git commit.
+    For your own jobs, it adds the command, the git commit, and the jobs that it follows or that retry or continue it.
     For a job with --sync, it adds the job's directory and whether that expires (job_directory_days). It also says
     which nodes have the second copies of the directory and of the output, and when they were made.
 
@@ -47,6 +49,12 @@ def command(config_path: Path | None, job: str) -> int:
     Example:
       flurm show 12
     """
+    if as_json or is_name(job):
+        with job_commands.connect(config_path) as controller:
+            job = find_job(job, controller)
+            if as_json:
+                click.echo(json.dumps(job_details.to_json(job, controller), indent=2))
+                return 0
     # scontrol does not accept ranges such as 12_[3-5], which squeue prints for pending array tasks.
     is_range, records, directories, copies, origin = "[" in job, [], {}, {}, ""
     if is_range or _SINGLE_ID.fullmatch(job):
@@ -108,17 +116,12 @@ def _fetch_or_summarize(name: str, controller: ControllerClient, *, is_range: bo
 
 def _describe_origin(job: JobInfo, controller: ControllerClient) -> str:
     """Return the lines with a job's command and commit, which only its owner gets, each after a line break."""
-    controller.prefer_version(Version.V25_11)  # Earlier versions of a job's record lack the submit line.
-    try:
-        records = job_monitor.fetch_with_history(str(job.array_job_id or job.job_id), controller)
-    except RpcError as error:
-        if error.number != Errno.ESLURM_INVALID_JOB_ID:
-            raise
-        return ""
-    command, git, _ = Provenance.parse(records[0].submit_line)
+    command, git, link = job_details.fetch_origin(job, controller)
     lines = [f"SubmitLine={command}"] if command else []
     if git:
         lines.append(f"GitCommit={git.commit} GitBranch={git.branch} GitModified={'Yes' if git.is_modified else 'No'}")
+    if links := job_details.format_links(job, link, controller):
+        lines.append(links)
     return "".join(f"\n   {sanitize_text(line)}" for line in lines)
 
 

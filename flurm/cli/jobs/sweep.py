@@ -1,5 +1,6 @@
 """`flurm sweep`: submit a command once for each combination of parameters, as one job array."""
 
+import json
 import re
 import shlex
 from pathlib import Path
@@ -15,7 +16,7 @@ from flurm.client.sweeps.parameters import Sweep, build_sweep, parse_grid
 from flurm.util.terminal_text import sanitize_text
 
 _OWN_OPTIONS = tuple(map(recent, (with_arg("grid"), with_arg("csv"), with_arg("max_running"), flag("dry_run"))))
-_OWN_NAMES = {"parsable", *(option.dest for option in _OWN_OPTIONS)}
+_OWN_NAMES = {"parsable", "json", *(option.dest for option in _OWN_OPTIONS)}
 
 
 class _SweepCommand(job_commands.JobCommand):
@@ -33,6 +34,7 @@ class _SweepCommand(job_commands.JobCommand):
 @click.option("--max-running", metavar="N", expose_value=False, help="Run at most N tasks at once.")
 @click.option("--dry-run", is_flag=True, expose_value=False, help="Print each task's command, and submit nothing.")
 @click.option("--parsable", is_flag=True, expose_value=False, help="Print only the job ID.")
+@click.option("--json", is_flag=True, expose_value=False, help="Print JSON.")
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, words: tuple[str, ...]) -> None:
     """Submit COMMAND once for each combination of parameters, as one job array.
@@ -40,6 +42,9 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> None:
     {NAME} in COMMAND is replaced by the task's value, which is never read as shell syntax. Each task runs in its own
     snapshot of the current directory, unless you pass --no-sync or the cluster has a slurm.conf. `flurm results` shows
     the tasks' parameters and metrics.
+
+    Commas within brackets do not split a value, as in `--grid layers=[8,8],[16,16]`. To try a flag and its absence,
+    add an empty value, as in `--grid amp=--amp,`.
 
     \b
     Examples:
@@ -53,15 +58,14 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> None:
         sweep, max_running = _read_sweep(options, template), _parse_max_running(options)
         batch_script = script.build_script(sweep, template, is_shell_line=len(template) == 1)
     if "dry_run" in dict(options):
-        _print_commands(sweep, template)
+        _print_commands(sweep, template, as_json="json" in dict(options))
         return
     with job_commands.connect(config_path) as controller:
         job_options = [option for option in options if option[0] not in _OWN_NAMES]
         job_options = script.with_sweep_options(job_options, sweep, max_running, controller, job_commands.print_notice)
         request = job_commands.build_script_job(batch_script, job_options, words, controller)
         job_id = job_commands.submit_job(request, controller)
-        if "parsable" in dict(options):
-            click.echo(job_id)
+        if job_commands.print_for_programs(dict(options), job_id, tasks=sweep.size):
             return
         click.echo(f"Submitted job {job_id} with tasks 1 to {sweep.size}; see `flurm results {job_id}`")
         for hint in job_hints.after_submission(job_id, request, controller):
@@ -86,12 +90,19 @@ def _parse_max_running(options: ParsedOptions) -> int | None:
     return int(text) if text else None
 
 
-def _print_commands(sweep: Sweep, template: list[str]) -> None:
-    for task in range(1, sweep.size + 1):
-        values = sweep.parameters_of(task)
-        if template[1:]:
-            line = shlex.join(script.fill_in(template, values, values.__getitem__))
-        else:
-            quoted = {name: shlex.quote(value) for name, value in values.items()}
-            (line,) = script.fill_in(template, quoted, quoted.__getitem__)
+def _format_command(sweep: Sweep, task: int, template: list[str]) -> str:
+    values = sweep.parameters_of(task)
+    if template[1:]:
+        kept = [word for word in template if not (word[:1] + word[-1:] == "{}" and values.get(word[1:-1]) == "")]
+        return shlex.join(script.fill_in(kept, values, values.__getitem__))
+    quoted = {name: value and shlex.quote(value) for name, value in values.items()}
+    return script.fill_in(template, quoted, quoted.__getitem__)[0]
+
+
+def _print_commands(sweep: Sweep, template: list[str], *, as_json: bool) -> None:
+    commands = ((task, _format_command(sweep, task, template)) for task in range(1, sweep.size + 1))
+    if as_json:
+        click.echo(json.dumps([{"task": task, "command": line} for task, line in commands], indent=2))
+        return
+    for task, line in commands:
         click.echo(f"{task}: {sanitize_text(line)}")

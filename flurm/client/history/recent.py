@@ -2,8 +2,15 @@
 
 from typing import Any
 
+from flurm.client.accounting.connection import open_accounting
+from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError
+from flurm.client.purged_jobs import to_job_info
+from flurm.config.accounting import accounting_backend
+from protocol.constants import DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.job_history import MAX_LAST, Fold, Selection
+from protocol.messages import DbJobCond, JobInfo
 
 
 def select_last(count: int, *, by_end: bool = False, only_failed: bool = False, array_id: int = 0) -> Selection:
@@ -23,3 +30,17 @@ def recent_jobs_filter(uid: int, since_s: int, selection: Selection) -> dict[str
         "usage_start": since_s,
         "format_list": selection.to_format_list(),
     }
+
+
+def search_jobs(
+    controller: ControllerClient, uid: int, since_s: int, selection: Selection, **fields: Any
+) -> list[JobInfo]:
+    """Return a user's jobs from accounting, or none if a site has no accounting. Raises CommandError or RpcError."""
+    try:
+        with open_accounting("history", controller) as session:
+            cond = DbJobCond(cluster_list=[session.cluster], **recent_jobs_filter(uid, since_s, selection), **fields)
+            return [to_job_info(job, session) for job in session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)]
+    except CommandError:
+        if accounting_backend(controller.config) == "controllers":  # An outage must not look like a missing job.
+            raise
+        return []

@@ -86,10 +86,24 @@ class CancelRequest(msgspec.Struct):
 
 def run(argv: list[str], controller: Callable[[], ControllerClient], *, is_flurm_cancel: bool = False) -> int:
     """Run scancel, or `flurm cancel`, and return the exit status."""
-    request = parse_request(argv, _FLURM_CANCEL_OPTIONS if is_flurm_cancel else OPTIONS)
+    if is_flurm_cancel:
+        request = parse_request(argv, _FLURM_CANCEL_OPTIONS, lambda operand: _id_for_name(operand, controller))
+    else:
+        request = parse_request(argv)
     clients = cluster_selection.requested_clusters("scancel", request.options, controller)
     request.is_local, request.reports_misses = bool(clients), is_flurm_cancel and "quiet" not in request.options
     return max([_cancel_on_cluster(request, client) for client in clients or [controller()]])
+
+
+def _id_for_name(operand: str, controller: Callable[[], ControllerClient]) -> str:
+    if all(map(_ID.fullmatch, _split_operand(operand))):
+        return operand
+    from flurm.client.named_jobs import find_job_to_stop  # scancel itself need not import it.
+
+    try:
+        return find_job_to_stop(operand, controller())
+    except CommandError as error:
+        raise CommandError(f"Error: {error}") from None
 
 
 def _cancel_on_cluster(request: CancelRequest, controller: ControllerClient) -> int:
@@ -143,7 +157,9 @@ def _cancel_jobs(request: CancelRequest, controller: ControllerClient) -> int:
     return max([_signal_many(request, batch, controller) for batch in batches], default=0)
 
 
-def parse_request(argv: list[str], known: Sequence[Option] = OPTIONS) -> CancelRequest:
+def parse_request(
+    argv: list[str], known: Sequence[Option] = OPTIONS, to_id: Callable[[str], str] = str
+) -> CancelRequest:
     """Parse scancel's command line and SCANCEL_* variables. Raises UsageError or CommandError."""
     parsed, operands = parse("scancel", known, argv)
     parsed = [("user", str(current_uid())) if name == "me" else (name, value) for name, value in parsed]
@@ -152,7 +168,7 @@ def parse_request(argv: list[str], known: Sequence[Option] = OPTIONS) -> CancelR
         if operands or any(name == "user" and _parse_user(value or "") != current_uid() for name, value in parsed):
             raise CommandError("Error: --all selects your own jobs, so it takes neither job IDs nor another --user")
         options["user"] = str(current_uid())
-    targets = [text for operand in operands for text in _split_operand(operand)]
+    targets = [text for operand in operands for text in _split_operand(to_id(operand))]
     for text in targets:
         if not _ID.fullmatch(text):
             raise CommandError(f"scancel: error: Invalid job id {text}")

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from flurm.client.errors import CommandError
-from flurm.client.sweeps.parameters import Axis
+from flurm.client.sweeps.parameters import Axis, Sweep
 
 MAX_FILE_BYTES, MAX_TITLE_LINES = 16 << 20, 20
 _SEPARATORS = ",;\t|"
@@ -42,7 +42,7 @@ def _parse(lines: list[str], needed: Collection[str]) -> Axis:
     (_, written), *rows = _split(lines, start, separator)
     header = _spell_as_needed(written, needed)
     columns = [position for position, name in enumerate(header) if name]
-    values = []
+    values, empty_lines = [], dict[str, int]()
     for line, cells in rows:
         if cells == written:  # Files have been concatenated.
             continue
@@ -51,8 +51,14 @@ def _parse(lines: list[str], needed: Collection[str]) -> Axis:
         for name, cell in zip(header, cells, strict=False):
             if name in needed:
                 _check_value(line, name, cell, separator)
+            if name in needed and not cell:
+                empty_lines.setdefault(name, line)
         values.append([_with_ascii_digits(cells[position]) for position in columns])
-    return Axis([header[position] for position in columns], values)
+    axis = Axis([header[position] for position in columns], values)
+    for name, line in empty_lines.items():
+        if name not in Sweep([axis]).flags:
+            raise ValueError(f"line {line} has no value for {name}")
+    return axis
 
 
 def _spell_as_needed(cells: list[str], needed: Collection[str]) -> list[str]:
@@ -62,8 +68,6 @@ def _spell_as_needed(cells: list[str], needed: Collection[str]) -> list[str]:
 
 
 def _check_value(line: int, name: str, cell: str, separator: str) -> None:
-    if not cell:
-        raise ValueError(f"line {line} has no value for {name}")
     if cell in _SPREADSHEET_ERRORS:
         raise ValueError(f"line {line} has the spreadsheet error {cell} in place of a value for {name}")
     if separator == ";" and _DECIMAL_COMMA.fullmatch(cell):

@@ -3,10 +3,13 @@
 import math
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
+
+_CLOSING_BRACKETS = {"[": "]", "(": ")", "{": "}"}
 
 
 class Axis(NamedTuple):
@@ -36,6 +39,12 @@ class Sweep(NamedTuple):
         """For each axis, the number of consecutive tasks that have the same row of it."""
         return [Sweep(self.axes[position + 1 :]).size for position in range(len(self.axes))]
 
+    @property
+    def flags(self) -> set[str]:
+        """The names of the parameters for which `is_flag` holds."""
+        columns = (zip(axis.names, zip(*axis.rows, strict=True), strict=True) for axis in self.axes)
+        return {name for axis in columns for name, values in axis if is_flag(values)}
+
     def parameters_of(self, task: int) -> dict[str, str]:
         """Return the values of a task by name."""
         rest, values = task - 1, list[str]()
@@ -61,10 +70,28 @@ def build_sweep(axes: Sequence[Axis]) -> Sweep:
     return sweep
 
 
+def is_flag(values: Collection[str]) -> bool:
+    """Return whether a parameter's values are options of a program, and an empty one that stands for their absence."""
+    return "" in values and any(values) and all(value.startswith("-") for value in values if value)
+
+
 def parse_grid(text: str) -> Axis:
-    r"""Parse `NAME=VALUE,VALUE`, in which `\,` is a comma within a value. Raises CommandError."""
+    r"""Parse `NAME=VALUE,VALUE`. A comma within brackets is part of a value, and so is `\,`. Raises CommandError."""
     name, _, listed = text.partition("=")
-    values = [value.replace("\\,", ",") for value in re.split(r"(?<!\\),", listed)]
-    if not all(values):
+    values = [value.replace("\\,", ",") for value in _split_outside_brackets(listed)]
+    if not (all(values) or is_flag(values)):
         raise CommandError(f"--grid {text!r} has an empty value; write it as in lr=0.1,0.01, without spaces")
     return Axis([name], [[value] for value in values])
+
+
+def _split_outside_brackets(text: str) -> list[str]:
+    commas: list[int] = []
+    opened: list[tuple[str, int]] = []
+    for token in re.finditer(r"(?<!\\),|[][(){}]", text):
+        if token[0] == ",":
+            commas.append(token.start())
+        elif token[0] in _CLOSING_BRACKETS:
+            opened.append((_CLOSING_BRACKETS[token[0]], len(commas)))
+        elif opened and opened[-1][0] == token[0]:  # A bracket that is never closed is an ordinary character.
+            del commas[opened.pop()[1] :]
+    return [text[start + 1 : end] for start, end in pairwise([-1, *commas, len(text)])]

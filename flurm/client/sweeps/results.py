@@ -9,6 +9,7 @@ from typing import NamedTuple
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.history.later_jobs import with_latest_retries
 from flurm.client.job_targets import array_task_ids
 from flurm.client.rerun.stored import find_submission
 from flurm.client.sweeps.metrics import MAX_VALUES, Metrics, Value, read_metrics
@@ -110,7 +111,7 @@ def fetch_results(name: str, controller: ControllerClient) -> ResultTable:
         raise CommandError(f"job {name} is not a batch job, so it has no results")
     if records[0].user_id != controller.uid and controller.uid != 0:
         raise CommandError(f"job {name} belongs to another user")
-    return fetch_table(records, controller)
+    return fetch_table(with_latest_retries(records, controller), controller)
 
 
 def fetch_table(records: Sequence[wire.JobInfo], controller: ControllerClient) -> ResultTable:

@@ -17,7 +17,8 @@ shell never parses a value. Stored jobs outlive releases: `parse_sweep` must kee
 import json
 import re
 import shlex
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -60,16 +61,21 @@ def fill_in(command: Sequence[str], names: Collection[str], value_of: Callable[[
     return [pattern.sub(lambda match: match["text"] or value_of(match["name"]), word) for word in command]
 
 
-def build_script(sweep: Sweep, command: Sequence[str], *, is_shell_line: bool) -> Script:
-    """Build the script that runs a command with each task's values. Raises CommandError."""
+def build_script(sweep: Sweep, command: Sequence[str], *, is_shell_line: bool, allows_empty: bool = False) -> Script:
+    """Build the script that runs a command with each task's values. Raises CommandError.
+
+    A flag that is a whole argument is dropped if it is empty. Anywhere else, it needs `allows_empty`.
+    """
     _check_command(sweep, command)
     marks = {name: _MARK.format(number) for number, name in enumerate(sweep.names)}
+    flags = {marks[name]: name for name in sweep.flags}
+    refer_to_variables = partial(_refer_to_variables, flags=flags, allows_empty=allows_empty)
     words = fill_in(command, marks, marks.__getitem__)
     for position in range(2, len(words)):
         if Path(words[position - 2]).name in _SHELLS and re.fullmatch(r"-[a-z]*c", words[position - 1]):
-            words[position] = _refer_to_variables(words[position])
+            words[position] = refer_to_variables(words[position])
     line = batch_submit.wrap_command(words, is_shell_line=is_shell_line).text.partition("\n")[2]
-    text = "".join([_HEAD, *_select_values(sweep), "set --\n", _refer_to_variables(line)])
+    text = "".join([_HEAD, *_select_values(sweep), "set --\n", refer_to_variables(line)])
     if len(text.encode(errors="surrogateescape")) >= MAX_SCRIPT_BYTES:
         raise CommandError(f"the parameters exceed a job script's {MAX_SCRIPT_BYTES >> 20} MiB; split the sweep")
     return Script(text, batch_submit.wrap_command(command, is_shell_line=is_shell_line).name, [])
@@ -100,12 +106,19 @@ def _select_values(sweep: Sweep) -> Iterator[str]:
         yield f"esac; export {' '.join(variables)}\n"
 
 
-def _refer_to_variables(line: str) -> str:
-    """Replace the marks in shell text by expansions that are one word within any quotes."""
+def _refer_to_variables(line: str, flags: Mapping[str, str], allows_empty: bool) -> str:
+    """Replace the marks in shell text by expansions that are one word within any quotes. `flags` has names by mark."""
     quote, escaped_at = "", -1
 
     def replace(token: re.Match[str]) -> str:
         nonlocal quote, escaped_at
+        if token[0] in flags and not quote and _is_whole_word(token):
+            return f'${{FLURM_SWEEP_{token[1]}:+"$FLURM_SWEEP_{token[1]}"}}'
+        if token[0] in flags and not allows_empty:
+            name = flags[token[0]]
+            raise CommandError(
+                f"{name} has an empty value, so {{{name}}} must be an argument of its own, without quotes"
+            )
         if token[1]:
             # Unlike "$NAME", this form is also one word inside double quotes.
             expansion = f'${{FLURM_SWEEP_{token[1]}+"$FLURM_SWEEP_{token[1]}"}}'
@@ -121,6 +134,11 @@ def _refer_to_variables(line: str) -> str:
         return token[0]
 
     return _SHELL_TOKEN.sub(replace, line)
+
+
+def _is_whole_word(token: re.Match[str]) -> bool:
+    before, after = token.string[: token.start()], token.string[token.end() :]
+    return (not before or (before[-1].isspace() and before[-2:] != "\\ ")) and (not after or after[0] in " \t\n;&|)")
 
 
 def parse_sweep(script: str) -> Sweep:

@@ -30,7 +30,7 @@ def record_origin(job: JobDescription, directory: Path, *, is_snapshot: bool, pr
         and any(((project or directory) / name).exists() for name in ("pyproject.toml", "setup.py"))
     ):
         variables[VERSION_VARIABLE] = _derive_version(directory, state)
-    job.submit_line = Provenance(Provenance.parse(job.submit_line).command, state).format()
+    job.submit_line = Provenance.parse(job.submit_line)._replace(git=state).format()
     kept = (
         item for item in job.environment if item and item.partition("=")[0] not in (COMMIT_VARIABLE, VERSION_VARIABLE)
     )

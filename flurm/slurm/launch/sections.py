@@ -52,7 +52,7 @@ class RunOptions(TypedDict, total=False):
     time_left_s: int
     """The running time after which the job exceeds its limit plus OverTimeLimit."""
     grace_s: int
-    """How long the processes of a preemptible job may outlive its script after a SIGTERM to all of them."""
+    """How long the processes of a job may outlive its script after a SIGTERM to all, as in a preemption or pause."""
     reports_output: bool
     """Whether to report the initial sizes of the output files, because an earlier run may have written to them."""
     gpu_tres: list[int]

@@ -26,7 +26,7 @@ class RebootingLab:
         join = re.findall(r"flurm join eyJ\S+", self.first.check("flurm init --with-node"))[0]
         for host in others:
             host.check(join)
-        self.wait_for("flurm status", "1 machine may fail")
+        wait_for(self.first, "flurm status", "1 machine may fail")
 
     def enable_service(self, name: str) -> None:
         """Make a machine look as if systemd started FLURM at boot."""
@@ -45,10 +45,10 @@ class RebootingLab:
         # A time namespace gives the daemons the uptime of a machine that has just booted.
         host.check("unshare --time --boottime=-$(cut -d. -f1 /proc/uptime) --fork flurm start")
 
-    def wait_for(self, command: str, text: str, host: str = "gpu1", user: str = "root") -> str:
-        """Repeat a command until its output contains a text."""
-        run = self.hosts[host].run
-        return wait_until(lambda: text in (output := run(f"{command} 2>&1", user).stdout) and output, TIMEOUT_S / 2)
+
+def wait_for(host: Host, command: str, text: str, user: str = "root") -> str:
+    """Repeat a command until its output or error output contains a text, and return both."""
+    return wait_until(lambda: text in (output := host.run(f"{command} 2>&1", user).stdout) and output, TIMEOUT_S / 2)
 
 
 def _mount_homes(host: Host) -> None:

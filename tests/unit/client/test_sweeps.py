@@ -53,6 +53,38 @@ def test_value_stays_one_piece_of_text(tmp_path, command, shell):
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.parametrize(
+    "command", [["printf", "[%s]", "{amp}", "x"], ["printf [%s] {amp} x"], ["sh", "-c", "printf [%s] {amp} x"]]
+)
+def test_flag_is_dropped_if_it_is_empty(tmp_path, command):
+    got = [run_task(grid("amp=--amp,,--a b"), command, task, tmp_path) for task in (1, 2, 3)]
+    assert got == ["[--amp][x]", "[x]", "[--a b][x]"]
+
+
+@pytest.mark.parametrize("command", [["echo", "a{amp}"], ["echo", "a {amp} b"], ['echo "{amp}"'], ["echo >{amp}"]])
+def test_empty_flag_must_be_a_whole_argument(command):
+    with pytest.raises(CommandError, match="must be an argument of its own"):
+        build_script(grid("amp=--amp,"), command, is_shell_line=len(command) == 1)
+
+
+def test_csv_file_can_sweep_a_flag(tmp_path):
+    (path := tmp_path / "runs.csv").write_text("seed,flag\n1,--amp\n2,\n")
+    assert read_axis(path, ["seed", "flag"]).rows == [["1", "--amp"], ["2", ""]]
+
+
+@pytest.mark.parametrize(
+    ("text", "values"),
+    [
+        ("[8,8],[16,16]", ["[8,8]", "[16,16]"]),
+        ('[(1,2),{"a":1,"b":2}],3', ['[(1,2),{"a":1,"b":2}]', "3"]),
+        (r"[8\,8],1\,2", ["[8,8]", "1,2"]),
+        ("a[,b),(c,d)", ["a[", "b)", "(c,d)"]),
+    ],
+)
+def test_comma_in_brackets_does_not_split_a_value(text, values):
+    assert parse_grid(f"x={text}").rows == [[value] for value in values]
+
+
 def test_other_braces_are_passed_on(tmp_path):
     printed = run_task(grid("lr=1"), [*PRINT, '{"a":{"lr":{lr}}}', "{{lr}}", "${lr}", "{}"], 1, tmp_path)
     assert json.loads(printed) == ['{"a":{"lr":1}}', "{lr}", "${lr}", "{}"]
