@@ -20,11 +20,13 @@ from bench.breadth.operation import Case, Interface
 from bench.breadth.operation import Operation as Op
 from bench.clusters import SLURM_CONF_PATH, SlurmCluster
 from bench.report import align_columns
+from tests.support.venvs import UV_BUILD, pyproject, write_wheel
 
-GROUPS = ("history", "everyday", "srun", "array", "snapshot", "listing")
+GROUPS = ("history", "everyday", "srun", "array", "snapshot", "environment", "listing")
 """The groups of rows, in the order in which they must run."""
 RUNS, LISTING_RUNS, SNAPSHOT_RUNS = 5, 3, 2
 HISTORY_JOBS, LISTED_JOBS, ARRAY_TASKS, SNAPSHOT_FILES, SNAPSHOT_BYTES = 10_000, 66_000, 200, 5_000, 50 << 20
+DEPENDENCIES, MAX_ENVIRONMENT_DELAY_MS = 100, 300
 COPY_DELAY_S = 4
 """The time after a job's end within which the copy of its directory has begun."""
 EVERYDAY = {
@@ -158,6 +160,27 @@ class Targets:
                 busy_ms.append(time_job_ms())
         lab.script(f"scancel {upload.result()}")
         yield Row("wall time of another user's job meanwhile", median(busy_ms), "idle", median(idle_ms), 2)
+
+    def environment(self) -> Iterator[Row]:
+        """Compare a job from an edited package, whose dependencies are on the node, with one without an environment."""
+        lab, laptop, wheels = self._lab, Interface.LAPTOP, self._lab.directory / "dependencies"
+        names = [f"package{number}" for number in range(DEPENDENCIES)]
+        for name in names:
+            write_wheel(wheels, name, "1")
+        create = 'mkdir -p ~/edited/src/model; cd ~/edited; touch src/model/__init__.py; echo "$TOML" > pyproject.toml'
+        toml = pyproject(wheels, *names, extra=UV_BUILD)
+        lab.script(f"{create}; uv lock; flurm run -w node1 package0 1", {"TOML": toml}, laptop)
+
+        def time_start_ms(options: str) -> float:
+            edit = "cd ~/edited; echo A = $RANDOM > src/model/__init__.py"
+            output = lab.script(f"{edit}; date +%s%N; flurm run -w node1 {options} date +%s%N", None, laptop)
+            submitted_ns, started_ns = map(int, output.split())
+            return (started_ns - submitted_ns) / 1e6
+
+        pairs = [(time_start_ms(""), time_start_ms("--no-venv")) for _ in range(2 * RUNS)]
+        own_ms, plain_ms = map(median, zip(*pairs, strict=True))
+        target = round(1 + MAX_ENVIRONMENT_DELAY_MS / plain_ms, 1)
+        yield Row("wall time until a job with an environment starts", own_ms, "--no-venv", plain_ms, target)
 
     def _write_project(self) -> Path:
         """Write a tree of new files that compress to about half their size."""
