@@ -29,7 +29,7 @@ READY_NOTICE = "flurm: the Python environment is ready"
 
 
 class Resolution(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What the submitter's uv has settled for all nodes and runs of a job. With it, a lock is known to be current."""
+    """The submitter's choices for all nodes and runs of a job. A lock that comes with them has been checked."""
 
     variables: dict[str, str] = {}
     """The submitter's variables that choose packages, for a job that does not set them."""

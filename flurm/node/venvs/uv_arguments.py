@@ -9,7 +9,7 @@ from flurm.util.uv_projects import TIMEOUT_S
 
 
 class OptionHelp(NamedTuple):
-    """What uv's help says about an option."""
+    """An option as uv's help describes it."""
 
     name: str
     takes_value: bool = False
@@ -31,7 +31,7 @@ class Call(NamedTuple):
     words: list[str]
     subcommand: str
     position: int
-    """That of the subcommand."""
+    """The index of the subcommand in `words`."""
     options: list[GivenOption]
     operands: list[str]
 

@@ -49,7 +49,7 @@ _CANNOT_RUN = 126
 
 
 class WrappedJob(NamedTuple):
-    """What the wrapper knows about its job. All paths are absolute."""
+    """The facts about a job that its wrapper needs. All paths are absolute."""
 
     directory: str
     shared: str
@@ -94,7 +94,7 @@ class _Planner:
         directory = self._call.value("--directory") or os.environ.get("UV_WORKING_DIR") or "."
         self._work_dir = Path(os.path.realpath(directory))
         self.variables: dict[str, str] = {}
-        """Those to set for uv."""
+        """The variables to set for uv."""
 
     def plan(self) -> list[list[str]]:
         """Prepare the job's layer, and return the arguments of each call."""

@@ -56,13 +56,13 @@ class Layout(NamedTuple):
     """A part of the report, which shows that the layout has its effect."""
     directory: str = "."
     options: str = ""
-    """Those of both `uv run` and `flurm run`."""
+    """The options of both `uv run` and `flurm run`."""
     job_options: str = ""
     setup: str = ""
     """Shell commands for the top directory."""
     command: str = "python report.py"
     prefix: str = ""
-    """What the job has before the command."""
+    """The words that only the job has before the command."""
     variables: dict[str, str] = {}
     needs_backend: bool = False
 
