@@ -18,8 +18,11 @@ LINK_NAME = ".venv"
 """The link to a job's environment, beside its lock or else in its working directory."""
 VERSION_VARIABLE = "FLURM_GIT_VERSION"
 """The package version that setuptools-scm would derive from the repository, which a snapshot lacks."""
-NO_SYNC_GUARD = {"UV_NO_SYNC": "on"}
-"""Keeps `uv run` from undoing --extra if a script bypasses the job's wrapper, which knows it by the unusual value."""
+SELECTION_GUARD = {"UV_NO_SYNC": "on", "UV_ONLY_INSTALL_LOCAL": "on"}
+"""The variables that keep a uv which bypasses the job's wrapper from undoing --extra.
+
+The unusual value tells them from the user's own.
+"""
 BUILD_FAILED = 121
 """The exit code of a task whose environment could not be built."""
 BUILD_FAILED_TEXT = "cannot build the Python environment"

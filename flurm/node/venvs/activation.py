@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from flurm.node.venvs.store import Store
 from flurm.util.interpreter import package_environment
-from protocol.venvs import BUILD_FAILED_TEXT, NO_SYNC_GUARD, READY_NOTICE, resolved_variables
+from protocol.venvs import BUILD_FAILED_TEXT, READY_NOTICE, SELECTION_GUARD, resolved_variables
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
@@ -43,9 +43,11 @@ def activated_variables(plan: StepPlan, environment: dict[str, str]) -> dict[str
     code = plan["run"]["code"]
     store, variables = Store(Path(code["directory"])), resolved_variables(code.get("venv_resolution")) | environment
     removed = _FOREIGN_VARIABLES if "tunnel_server" in plan else (*_FOREIGN_VARIABLES, "PYTHONHOME")
-    kept = {name: value for name, value in variables.items() if name not in removed}
+    kept = {
+        name: value for name, value in variables.items() if name not in removed and SELECTION_GUARD.get(name) != value
+    }
     path = f"{store.tools}:{store.own}/bin:{environment.get('PATH', os.defpath)}"
-    guard = NO_SYNC_GUARD if "venv_arguments" in code else {}
+    guard = SELECTION_GUARD if "venv_arguments" in code else {}
     return guard | kept | {"PATH": path, "VIRTUAL_ENV": str(store.own)}
 
 

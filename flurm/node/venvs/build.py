@@ -27,7 +27,7 @@ from flurm.node.venvs.recipe import load_recipe
 from flurm.node.venvs.store import Store, lock, read_stamp, remove_layer, write_stamp
 from flurm.node.venvs.wrapper import WrappedJob, digest_files, install_wrapper
 from flurm.portable.files import sync_file_system
-from protocol.venvs import LINK_NAME, UNREACHABLE_TEXT, VERSION_VARIABLE, resolved_variables
+from protocol.venvs import LINK_NAME, SELECTION_GUARD, UNREACHABLE_TEXT, VERSION_VARIABLE, resolved_variables
 
 if TYPE_CHECKING:
     from flurm.slurm.launch.sections import CodeSection
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 PROGRESS_INTERVAL_S = 15.0
 _HEARTBEAT_VARIABLE = "FLURM_HEARTBEAT_FILE"
 _IGNORED_VARIABLES = (
-    "VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME", "UV_FROZEN", "UV_LOCKED", "UV_NO_SYNC", "UV_PROJECT",
-    "UV_PROJECT_ENVIRONMENT", "UV_SYSTEM_PYTHON", "UV_WORKING_DIR",
+    "VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONHOME", "UV_FROZEN", "UV_LOCKED", "UV_PROJECT",
+    "UV_PROJECT_ENVIRONMENT", "UV_SYSTEM_PYTHON", "UV_WORKING_DIR", *SELECTION_GUARD,
 )  # fmt: skip
 """These would make uv use another project or environment, or conflict with its options."""
 _VERSION_OVERRIDES = (

@@ -28,7 +28,7 @@ from flurm.node.venvs.uv_arguments import Call, parse_call
 from flurm.util.atomic_write import replace_file
 from flurm.util.interpreter import package_environment
 from flurm.util.uv_projects import find_nearest_project, find_workspace
-from protocol.venvs import LINK_NAME, NO_SYNC_GUARD
+from protocol.venvs import LINK_NAME, SELECTION_GUARD
 
 _SYNCING_COMMANDS = ("run", "sync", "add", "remove", "version", "check")
 _READING_COMMANDS = ("run", "sync", "export", "tree")
@@ -215,7 +215,7 @@ def main() -> int:
     except (OSError, subprocess.TimeoutExpired) as error:
         print(f"flurm: cannot prepare the job's Python environment for uv: {error}", file=sys.stderr)
         return _CANNOT_RUN
-    lines = [f"unset {name}" for name, value in NO_SYNC_GUARD.items() if os.environ.get(name) == value]
+    lines = [f"unset {name}" for name, value in SELECTION_GUARD.items() if os.environ.get(name) == value]
     lines += [f"export {name}={shlex.quote(value)}" for name, value in planner.variables.items()]
     *earlier, last = (shlex.join([_find_next_uv(job), *arguments]) for arguments in calls)
     sys.stdout.buffer.write(os.fsencode("\n".join([*lines, *(f"{line} || exit" for line in earlier), f"exec {last}"])))

@@ -17,7 +17,7 @@ from tests.support.transcripts import ROOT
 from tests.support.uv_projects.indexes import write_indexes
 from tests.support.uv_projects.layouts import BUILDS, LAYOUTS, select_report
 from tests.support.uv_projects.layouts import project as pyproject
-from tests.support.venvs import needs_wheels
+from tests.support.venvs import needs_wheels, write_wheel
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -41,6 +41,7 @@ def lab():
         Network(write_indexes(Path(directory)), has_slurm=False) as network,
     ):
         lab = SeparateHomes(network, controllers=1)
+        lab.indexes = Path(directory)
         (host := lab.controllers[0]).check("flurm remote enable")
         command = f"cd {ROOT}; python -m tests.support.uv_projects.indexes {directory} {ADDRESS} {PORT}"
         host.spawn(command, "/var/log/indexes.log")
@@ -90,6 +91,18 @@ def test_extra_reaches_every_kind_of_job(project):
     assert versions(f"flurm sweep --parsable --extra gpu --grid a=1,2,3 {TENSOR} {{a}}") == ["1+gpu"] * 3
     project.write("submit.py", f"import flurm\nprint(flurm.submit({TENSOR!r}, extra='gpu', dev=False).id)")
     assert versions("python submit.py") == ["1+gpu"]
+
+
+def test_requirements_keep_their_versions_on_another_node_and_in_a_rerun(lab, project):
+    project.write("needs.txt", "checker")
+    job = project.submit("--hold -w node1 --requirements needs.txt checker VERSION")
+    newer = write_wheel(lab.indexes / "public/checker", "checker", "3")
+    try:
+        assert project.check(f"flurm scontrol release {job}; flurm logs --follow {job}").endswith("\n2\n")
+        assert project.check(f"flurm logs --follow $(flurm rerun --parsable -w node2 {job})").endswith("\n2\n")
+        assert project.check("flurm run --requirements needs.txt checker VERSION").endswith("\n3\n")
+    finally:
+        newer.unlink()
 
 
 def test_job_submits_another_although_its_node_has_other_settings(project):

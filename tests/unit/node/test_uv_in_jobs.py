@@ -42,7 +42,7 @@ def slow(*values):
             "cd src; uv -q run -- LIST", "cd /; uv --directory $OLDPWD sync; LIST", "uv sync --reinstall; LIST",
             "cd /; uv run -qp3.15 --project=$OLDPWD LIST", "uv run echo --extra cpu >&2; LIST",
             "uv pip install tensor; LIST", "(for n in 1 2 3; do uv sync & done; wait); LIST",
-            "UV_PROJECT_ENVIRONMENT=other uv run LIST", "$(which -a uv | tail -n 1) run LIST",
+            "UV_PROJECT_ENVIRONMENT=other uv run LIST",
         ),
     ],
 )  # fmt: skip
@@ -98,6 +98,12 @@ def test_wrapper_runs_the_users_own_uv_with_its_input_and_status(lab, job):
     write_tree(lab.root / "own", {"uv": '#!/bin/sh\ncat; echo "$@" ${UV_NO_SYNC-}; exit 7'}).joinpath("uv").chmod(0o755)
     job.variables["PATH"] = f"{lab.root}/own:{job.variables['PATH']}"
     assert job.run('echo in | uv sync "it\'s" || echo $?') == "in\nsync --extra=gpu --frozen it's\n7"
+
+
+@thorough_only
+def test_uv_that_bypasses_the_wrapper_keeps_the_extra(lab, job):
+    write_tree(job.directory, {"inline.py": '# /// script\n# dependencies = ["dep"]\n# ///\nimport dep'})
+    assert job.run(f"PATH={lab.root}/bin:$PATH; uv sync; uv run inline.py; uv run {LIST}") == SUBMITTED
 
 
 @thorough_only
