@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.batch_submit import _sync_directory
+from flurm.client.batch_submit import _wants_snapshot
 from flurm.client.errors import CommandError
 from flurm.client.sync import selection
 from flurm.client.sync.scan import scan
@@ -268,11 +268,11 @@ def test_laptop_does_not_send_its_home_or_a_parent_by_default(tmp_path, monkeypa
     monkeypatch.setenv("HOME", str(tmp_path / "users/me"))
     monkeypatch.chdir(tmp_path / directory)
     warnings = []
-    assert _sync_directory([], chdir if directory != "/" else None, LAPTOP, warnings.append) is None
+    assert not _wants_snapshot([], chdir if directory != "/" else None, LAPTOP, warnings.append, False)
     assert len(warnings) == 1 and warnings[0].startswith("the job runs without a snapshot")
-    assert _sync_directory([("sync", None)], None, LAPTOP, pytest.fail) == "."
+    assert _wants_snapshot([("sync", None)], None, LAPTOP, pytest.fail, False)
 
 
 def test_laptop_sends_a_directory_in_its_home_by_default(home, monkeypatch):
     monkeypatch.chdir(touch(home / "project"))
-    assert _sync_directory([], None, LAPTOP, pytest.fail) == "."
+    assert _wants_snapshot([], None, LAPTOP, pytest.fail, False)
