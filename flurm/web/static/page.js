@@ -100,6 +100,7 @@ function connectStream() {
   on("heartbeat", (isCurrent) => {
     if (isCurrent) [isConfirmed, confirmedAtMs] = [true, Date.now()];
   });
+  source.onerror = () => (isConfirmed = false);
   on("gone", () => {
     hasEnded = true;
     connectStream();

@@ -112,7 +112,7 @@ def test_keyboard_filter_select_and_release_while_list_updates(page, cluster):
 
 def test_page_shows_connection_loss_and_reconnects(page, cluster):
     cluster.kill_controller()
-    expect(page.locator("#live")).to_have_text("connection lost")
+    expect(page.locator("#live")).to_have_text("not live")
     cluster.start()
     cluster.client.submit("true", name="afterwards", priority=0)
     expect(job_name_cells(page).filter(has_text="afterwards")).to_be_visible()
@@ -174,7 +174,8 @@ def test_live_updated_list_equals_reloaded_list(browser, fresh_web_ui):
 
 
 _IS_CURRENT = """() => {
-  const plain = (page) => page.querySelector("main").innerHTML.replace(/\\s+|data-ticks="\\d+">[\\d:]+/g, "");
+  const plain = (page) => page.querySelector("main").innerHTML
+    .replace(/\\s+|data-ticks="\\d+">[\\d:]+|"form-id" value="[^"]*"/g, "");
   const asked = new XMLHttpRequest();
   asked.open("GET", location.href, false);
   asked.send();

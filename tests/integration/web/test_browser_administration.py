@@ -72,6 +72,9 @@ def perform(site, tabs):
             scope.get_by_role("link", name=link, exact=True).click()
         before = managed_state()
         other.goto(page.url)
+        expect(other.locator("#refusal")).to_contain_text("may do this")
+        assert other.locator("form.admin button").count() == 0
+        other.locator("form.admin").evaluate("(form) => form.append(document.createElement('button'))")
         submit(other, values)
         expect(other.get_by_role("alert")).to_contain_text("Permission denied")
         assert managed_state() == before
@@ -126,14 +129,14 @@ def test_operator_but_not_coordinator_manages_top_level_accounts(site, tabs, per
 
 def test_coordinator_but_not_member_manages_users_and_their_limits(site, tabs, perform):
     (page := tabs[COORDINATOR]).goto("/accounts?account=lab")
-    perform(page, "Add users", refused=MEMBER, Users="ann, ben", MaxJobs="3")
-    expect(table_row(page, "ben")).to_contain_text("MaxJobs 3")
+    perform(page, "Add users", refused=MEMBER, Users="lp, mail", MaxJobs="3")
+    expect(table_row(page, "mail")).to_contain_text("MaxJobs 3")
     perform(table_row(page, MEMBER), "Change", refused=MEMBER, MaxJobs="2", GrpTRES="cpu=4,mem=1G")
     perform(table_row(page, MEMBER), "Change", refused=MEMBER, MaxJobs="", GrpTRES="cpu=4")
     limits = site.association("lab", MEMBER).limits
     assert "max_jobs" not in limits and limits["grp_tres"] == {CPU: 4}
-    perform(table_row(page, "ben"), "Remove", refused=MEMBER)
-    assert site.association("lab", "ann") and not site.association("lab", "ben")
+    perform(table_row(page, "mail"), "Remove", refused=MEMBER)
+    assert site.association("lab", "lp") and not site.association("lab", "mail")
 
 
 def test_coordinator_but_not_member_manages_subaccounts(site, tabs, perform):
@@ -146,14 +149,14 @@ def test_coordinator_but_not_member_manages_subaccounts(site, tabs, perform):
 
 
 def test_operator_but_not_coordinator_of_another_account_sets_coordinators_and_defaults(site, tabs, perform):
-    site.sacctmgr("add account guests", "add user cy account=staff", "add user cy account=guests")
+    site.sacctmgr("add account guests", "add user news account=staff", "add user news account=guests")
     (page := tabs[OPERATOR]).goto("/accounts?account=guests")
-    perform(table_row(page, "cy"), "Make default", refused=COORDINATOR)
-    assert site.cluster.registry.users["cy"].default_accounts == {"three": "guests"}
-    perform(page, "Add coordinators", refused=MEMBER, Users="cy")
-    assert site.cluster.registry.users["cy"].coordinates == ("guests",)
+    perform(table_row(page, "news"), "Make default", refused=COORDINATOR)
+    assert site.cluster.registry.users["news"].default_accounts == {"three": "guests"}
+    perform(page, "Add coordinators", refused=MEMBER, Users="news")
+    assert site.cluster.registry.users["news"].coordinates == ("guests",)
     perform(page.locator("#account"), "Remove", refused=COORDINATOR)
-    assert site.cluster.registry.users["cy"].coordinates == ()
+    assert site.cluster.registry.users["news"].coordinates == ()
 
 
 def test_administrator_but_not_operator_manages_qos(tabs, perform):

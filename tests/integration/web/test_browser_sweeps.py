@@ -20,7 +20,7 @@ pytestmark = [thorough_only, pytest.mark.timeout(600)]
 TRAIN = """
 echo "training with $1"
 case $1 in
-fail*) exit 3;;
+fail*) echo "bad rate"; exit 3;;
 wait*) exec sleep 900;;
 *) echo "{\\"loss\\": $1, \\"<i>tag</i>\\": \\"<b>=1+1</b>\\"}" > metrics.json;;
 esac
@@ -154,6 +154,9 @@ def test_purged_tasks_are_still_counted_and_can_be_retried(tmp_path):
         assert "training with 0.5" in run_with_notices("logs", job)
         owner = WebClient(lab.port, run_command(lab, "scontrol", "token").strip().removeprefix("SLURM_JWT="))
         wait_until(lambda: f"{job}_1 0.5 COMPLETED 0.5" in owner.get(f"/arrays/{job}").text, 60)
-        assert "1 task exited with code 3 (2)" in owner.get(f"/arrays/{job}").text
+        wait_until(lambda: "1 task exited with code 3: bad rate (2)" in owner.get(f"/arrays/{job}").text, 60)
         retried = owner.post(f"/arrays/{job}/retry", {}).headers["Location"]
         assert owner.get(retried).jobs == [f"{retried.rpartition('/')[2]}_2"]
+        wait_until(lambda: not run_command(lab, "squeue", "-h", "-t", "all"), 120)
+        assert f'href="{retried}"' in owner.get(f"/arrays/{job}").html
+        assert owner.post(f"/arrays/{job}/retry", {}).headers["Location"] == retried

@@ -77,9 +77,8 @@ def _is_offered(page: PageRequest) -> bool:
             return False
         case "set-default-account":
             return ascii_lower(query.get("user", "")) == ascii_lower(page.require_user().name)
-        case "create-account":  # The parent is still to be entered.
-            user = context.cluster.registry.user_by_uid(context.uid)
-            return user is not None and bool(user.coordinates)
+        case "create-account":
+            return may_manage_account(page, query.get("Parent", "root"))
         case "change-account" | "delete-account":
             return may_change_account(page, query.get("account", ""))
     return may_manage_account(page, query.get("account", ""))
