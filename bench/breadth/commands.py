@@ -87,6 +87,7 @@ _SWEEP = "flurm sweep --parsable --hold"
 _WRITE_CSV = "(echo seed; seq $TASKS) > ~/tmp/runs.csv"
 _EDIT = "cd ~/files-$FILES; flurm scancel $(flurm submit --parsable --hold --sync true); echo $RANDOM >> aaaaa"
 _FETCH = "mkdir ~/tmp/back; flurm cp $DONE:$(ls ~/tmp | grep -v back) ~/tmp/back"
+_PAUSE = "job=$(waiting); flurm pause $job > /dev/null; echo $job"
 _STORE = "write_files ~/tmp/set; flurm data put new ~/tmp/set"
 _STORED = "has 'Stored new@'; flurm data rm new"
 
@@ -98,6 +99,8 @@ CHANGES = [
         Op(f"{_SWEEP} --grid seed=$(seq -s, $TASKS) echo {{seed}}", "queued", TASKS),
         Op("flurm cancel $NEW", "state $NEW CANCELLED", prepare="held"),
         Op("flurm cancel $NEW", "state $NEW CANCELLED", TASKS, "held --array 1-$TASKS", "an array"),
+        Op("flurm pause $NEW", "state $NEW JobHeld; flurm scancel $NEW", prepare="waiting"),
+        Op("flurm continue $NEW", "! state $NEW JobHeld || false; flurm scancel $NEW", prepare=_PAUSE),
         Op("flurm retry $FAILED", "flurm scancel $(submitted)"),
         Op("flurm rerun --hold $DONE", "queued"),
         Op("flurm rerun --hold $ARRAY", "queued", TASKS),
@@ -188,7 +191,7 @@ UNTIMED = {
         "slurmdbd",
     ),
     "does the work of an operation that is timed": ("config unset", "config edit", "config rollback", "backup check"),
-    "runs until it is interrupted, or needs a terminal": ("forward", "sattach", "scrontab"),
+    "runs until it is interrupted, or needs a terminal": ("forward", "ui", "sattach", "scrontab"),
     "needs a notification service": ("notify add", "notify remove", "notify test"),
     "diagnoses a fault, mostly by waiting for probes": ("doctor", "nodes check", "nodes detect", "nodes register-test"),
     "a tool for debugging FLURM": (
