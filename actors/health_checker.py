@@ -7,6 +7,7 @@ Effects: sets `Published.health` and sweeps `Published.job_counts`.
 
 from typing import Any
 
+import msgspec
 import structlog
 
 from flurm.bridge.jobs.copies import summarize_single_copies
@@ -170,4 +171,4 @@ def _count_jobs(cluster: Cluster) -> dict[str, int]:
 
 def _single_copies(cluster: Cluster | None) -> dict[str, object] | None:
     single = summarize_single_copies(cluster) if cluster else None
-    return {"jobs": single.jobs, "reasons": single.reasons} if single and single.jobs else None
+    return msgspec.structs.asdict(single) if single and single.jobs else None

@@ -76,18 +76,12 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
     """The modification time of each of the `paths`. Release 0.3.0 stored none."""
     modes: list[Annotated[int, msgspec.Meta(ge=0, le=0o777)]] = []
     """The permissions of the directories and files. Release 0.4.0 stored none, and skips this field."""
+    marks: dict[int, bytes] = {}
+    """For the files with hard links or holes, by their index, the `target` of their `flurm.trees.listing.Entry`."""
 
     def paths(self) -> list[bytes]:
         """Return the paths of the directories, the files and the links."""
         return [*self.directories, *(file.path for file in self.files), *(path for path, _ in self.links)]
-
-    def mtimes_by_path(self) -> dict[bytes, int]:
-        """Return the modification times, if the snapshot has them."""
-        return dict(zip(self.paths(), self.mtimes_ns, strict=False))
-
-    def modes_by_path(self) -> dict[bytes, int]:
-        """Return the permissions, if the snapshot has them."""
-        return dict(zip(self.paths(), self.modes, strict=False))
 
     @property
     def size(self) -> int:
@@ -107,8 +101,10 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
 
 def encode_manifest(manifest: Manifest) -> tuple[str, bytes]:
     """Return a snapshot's digest and its compressed manifest. Raises InvalidSnapshotError."""
-    # Without modes, the encoding is that of 0.4.0, on which the digest of the empty snapshot depends.
-    data = msgspec.msgpack.encode(manifest if manifest.modes else msgspec.structs.astuple(manifest)[:-1])
+    fields = list(msgspec.structs.astuple(manifest))
+    while len(fields) > 4 and not fields[-1]:  # The digest of the empty snapshot depends on the encoding of 0.4.0.
+        fields.pop()
+    data = msgspec.msgpack.encode(fields)
     if len(data) > MAX_MANIFEST_BYTES:
         raise InvalidSnapshotError(f"the list of files is longer than {MAX_MANIFEST_BYTES >> 20} MiB")
     return hashlib.sha256(data).hexdigest(), compress(data)

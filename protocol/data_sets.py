@@ -153,7 +153,7 @@ StorageRequest = StorageReport | FindVersion | ListUsedVersions
 
 
 class UseDataCopy(msgspec.Struct, Request[bytes]):
-    """One operation of `flurm.util.tree_copy.store` on a node's copy of a version, to upload or download it."""
+    """One operation of `flurm.trees.store` on a node's copy of a version, to upload or download it."""
 
     id: str
     data: bytes = b""

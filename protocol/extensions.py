@@ -110,7 +110,7 @@ class OpenTunnel(msgspec.Struct, Request[None]):
 
 
 class CopyFiles(msgspec.Struct, Request[bytes]):
-    """One operation of `flurm.util.file_copy.operations` on a job's directory, by default its working directory."""
+    """A `flurm.trees.messages.DirectoryRequest` on a job's directory, by default its working directory."""
 
     job_id: int
     directory_name: str
@@ -118,7 +118,7 @@ class CopyFiles(msgspec.Struct, Request[bytes]):
 
 
 class StoredCopy(msgspec.Struct, Request[bytes]):
-    """One operation of `flurm.util.tree_copy.store` on a copy that the node holds."""
+    """A `flurm.trees.messages.StoreRequest` on a copy that the node holds."""
 
     name: str
     data: bytes = b""
@@ -299,6 +299,7 @@ TO_NODE = _by_address(
     Extension(CopiedOutput, "copiedoutput", Callers.ANY_USER, "Read the caller's copy of output; a daemon extends one",
         (Argument("origin", "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True),
     Extension(job_copies.SendAgain, "sendagain", Callers.DAEMONS, "Make the node send a damaged copy again"),
+    Extension(job_copies.FindFiles, "hasfiles", Callers.DAEMONS, "Ask which jobs' files the node has", is_slow=True),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",
         (Argument("uid"),), is_relayed=True, is_slow=True),
 )  # fmt: skip

@@ -10,6 +10,7 @@ import msgspec
 from protocol.request import Request
 
 MAX_HOLDERS, MAX_REPORTED, MAX_TEXT_CHARS = 16, 500, 300
+MAX_NAMED_JOBS, MAX_ASKED = 20, 2000
 BEHIND = "the copy is more than ten minutes behind"
 """The start of the `problem` of a directory whose changes have long been in no generation."""
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
@@ -38,6 +39,34 @@ class OutputHeader(msgspec.Struct, frozen=True):
     updated_s: float = 0
 
 
+class ReadOutput(msgspec.Struct, tag_field="do", tag="read"):
+    """The `data` of a `CopiedOutput` that asks for a header, and for the chunk at an offset unless that is None."""
+
+    job_id: int
+    stream: str
+    offset: int | None
+
+
+class OutputChunk(msgspec.Struct):
+    """The reply to `ReadOutput`."""
+
+    header: OutputHeader
+    data: bytes = b""
+
+
+class AppendOutput(msgspec.Struct, tag_field="do", tag="append"):
+    """The `data` of a `CopiedOutput` with consecutive pieces of files, each from an offset to its header's size."""
+
+    files: list[tuple[OutputHeader, int]]
+    data: bytes
+
+
+class Appended(msgspec.Struct):
+    """The reply to `AppendOutput`. A piece is refused if the holder lacks what comes before it."""
+
+    stored: list[bool]
+
+
 class Holder(msgspec.Struct, frozen=True):
     """A node that may hold another's copies."""
 
@@ -45,6 +74,8 @@ class Holder(msgspec.Struct, frozen=True):
     host: str
     port: int
     is_up: bool
+    started_s: int = 0
+    """When its daemon has started."""
 
 
 class Holders(msgspec.Struct, frozen=True):
@@ -76,7 +107,7 @@ class DirectoryReport(msgspec.Struct, frozen=True):
     problem: _Text = ""
 
 
-class CopyReport(msgspec.Struct, Request[None]):
+class CopyReport(msgspec.Struct, Request[None], omit_defaults=True):
     """A node's report of changed directories, and of how many of its `jobs` are `single`: they lack a current copy."""
 
     node: str
@@ -84,6 +115,8 @@ class CopyReport(msgspec.Struct, Request[None]):
     jobs: _Count
     single: _Count
     reason: _Text
+    job_ids: Annotated[list[_Count], msgspec.Meta(max_length=MAX_NAMED_JOBS)] = []
+    """The latest of the single ones."""
 
 
 class SendAgain(msgspec.Struct, Request[bytes]):
@@ -92,6 +125,22 @@ class SendAgain(msgspec.Struct, Request[bytes]):
     job_id: _Count
     name: _Text
     holder: _Text
+
+
+class JobFiles(msgspec.Struct, frozen=True, array_like=True):
+    """The copy of a directory with this name, or with an `origin`, this stream of a job's output on that node."""
+
+    job_id: _Count
+    name: _Text
+    run: _Count
+    is_final: bool
+    origin: _Text = ""
+
+
+class FindFiles(msgspec.Struct, Request[bytes]):
+    """A node's question which of these files another has. The reply is a list of Booleans in JSON."""
+
+    files: Annotated[list[JobFiles], msgspec.Meta(max_length=MAX_ASKED)]
 
 
 class DirectoryPlace(msgspec.Struct, frozen=True):
@@ -131,6 +180,8 @@ class SingleCopies(msgspec.Struct, frozen=True):
 
     jobs: int = 0
     reasons: list[str] = []
+    job_ids: list[int] = []
+    """The latest of those jobs."""
 
 
 class CountSingleCopies(msgspec.Struct, Request[SingleCopies]):

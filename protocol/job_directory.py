@@ -2,20 +2,20 @@
 
 import re
 
-from flurm.util.file_copy.pages import PRIVATE_NAME
-
 MARKER_NAME = ".flurm-snapshot"
 """The file in a job directory that records which snapshot has been unpacked."""
 MANIFEST_NAME = ".flurm-manifest"
 """The snapshot's compressed manifest, which tells what the job has changed. The controllers' copy expires."""
-SUBMISSION_NAME = PRIVATE_NAME
+SUBMISSION_NAME = ".flurm-submission"
 """The entry of a copy with the job's submission (`flurm.unpacking.submission_files`). No command delivers it."""
 ORIGINALS_NAME = ".flurm-originals"
-"""The versions of the files as they were put there before the job started. Those need no second copy."""
+"""The versions of the files as they were put there before the job started."""
 EARLIER_NAME = ".flurm-earlier"
 """The directory with the files that were here before those of a later run were restored."""
 OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME, ORIGINALS_NAME, EARLIER_NAME)
 """FLURM's own files in a job directory, which are left out of snapshots and of `flurm cp`."""
+CACHE_NAMES, CACHE_REASON = ("CACHEDIR.TAG", "pyvenv.cfg", "conda-meta"), "it is a cache or a Python environment"
+"""A copy leaves out a directory that has one of these names in it, and gives this reason."""
 UNPACKING, RESTORING = b"unpacking\n", b"restoring\n"
 """The marker of a directory that is being filled from the snapshot alone, or also from a copy."""
 EMPTY_SNAPSHOT = "428f0f69f43bc170cb5d0b9a2fff0bacfe532069e25f94854fc16081a4a53d27"

@@ -1,5 +1,6 @@
 """The messages in which a node returns one small file from each of many job directories, for `flurm results`."""
 
+import errno
 from typing import Annotated
 
 import msgspec
@@ -10,6 +11,8 @@ MAX_DIRECTORIES, MAX_FILE_BYTES = 5000, 1 << 20
 DIRECTORY_NAME = "job-[0-9a-f_-]{1,40}"
 NO_DIRECTORY = -1
 """The error if the node has no such directory of the caller."""
+DOUBTED = errno.ESTALE
+"""The error if the node may have lost some of what the job wrote."""
 
 
 class JobFile(msgspec.Struct, omit_defaults=True):

@@ -1,12 +1,14 @@
 """The actor that keeps a second copy of this node's job directories and output on another machine.
 
-Casts    StepLaunched and JobStopped, from the steps actor; SendAgain, from a holder
-Infos    "tick" and "expire", its own timers; Contact and RoundsDone, from its threads
-Effects  asks the controller for holders and reports to it; runs rounds of `flurm.node.copies`; deletes expired copies
+Casts    StepLaunched and JobStopped, from the steps actor; SendAgain, from a holder; HeldAlone, from the scrubber
+Infos    "tick" and "expire", its own timers; Contact, RoundsDone and Synced, from its threads
+Effects  asks the controller for holders and reports to it; runs rounds of `flurm.node.copies`; syncs the directories of
+         ended jobs; deletes expired copies
 
 The decisions are in `flurm.node.copies.ledger`. A directory, or a `Group`, has one round at a time.
 """
 
+import contextlib
 import math
 import time
 from collections import defaultdict
@@ -18,11 +20,14 @@ from typing import Any
 import msgspec
 import structlog
 
-from flurm.node.copies import outputs, peers, service, short_jobs
+from flurm.node import job_directory, spool
+from flurm.node.copies import durability, outputs, peers, service, short_jobs
 from flurm.node.copies.directories import DirectorySender
-from flurm.node.copies.ledger import DirectoryCopy, Ending, Ledger, OutputCopy, Round
+from flurm.node.copies.ledger import Ledger, OutputCopy, Round
+from flurm.node.copies.states import DirectoryCopy, Effect, Ending, Failed, Postponed, Stage
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment
+from flurm.node.daemon.job_directories import sync_directories
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.util.linked_pool import LinkedPool
@@ -33,6 +38,8 @@ MAX_ROUNDS, MAX_CATCHING_UP = 256, 8
 """The limits on all rounds, and on the watchers that are started for jobs that have already ended."""
 GROUP_INTERVAL_S, NEWS_INTERVAL_S = 0.25, 0.5
 """The least time between the rounds of a group, and between reports, so that each serves several jobs of an array."""
+SYNC_DELAY_S, COPIED_SYNC_DELAY_S = 1.0, 30.0
+"""How long after its end a directory is synced. One that a holder has can wait for the kernel to write it."""
 
 Group = tuple[type, int | None]
 """The kind and the owner of copies that share rounds: a user's output, or the directories of a user's short jobs."""
@@ -57,6 +64,13 @@ class RoundsDone(msgspec.Struct, frozen=True):
     group: Group | None = None
 
 
+class Synced(msgspec.Struct, frozen=True):
+    """The directories that were to be synced, each with the time of its job's end, and those that are on disk now."""
+
+    ended_s: dict[str, float]
+    names: list[str]
+
+
 class State(msgspec.Struct):
     """The ledger, and the work in progress."""
 
@@ -66,6 +80,11 @@ class State(msgspec.Struct):
     senders: dict[str, DirectorySender] = {}
     group_due_s: dict[Group, float] = {}
     """When each group may have its next round, which is never during one."""
+    directories: dict[int, str] = {}
+    """The name of the directory of each job that has a step here."""
+    unsynced: dict[str, float] = {}
+    """When the job of each directory that is not on disk yet has ended."""
+    is_syncing: bool = False
     is_ticking: bool = False
     is_in_contact: bool = False
     contact_s: float = float("-inf")
@@ -79,10 +98,20 @@ class Copier(GenServer[NodeEnvironment]):
 
     vsn = 1
 
+    @property
+    def _spool_dir(self) -> Path:
+        return Path(self.system.env.settings.spool_dir)
+
     def init(self, args: dict[str, Any]) -> Ok:
         """Continue the copies that the spool records."""
-        ledger = Ledger(Path(self.system.env.settings.spool_dir))
-        state = State(ledger, LinkedPool("copies jobs' files", MAX_ROUNDS), LinkedPool("reports on copies", 2))
+        ledger = Ledger(self._spool_dir)
+        state = State(ledger, LinkedPool("copies jobs' files", MAX_ROUNDS), LinkedPool("reports on copies", 3))
+        for name, known in durability.list_unsynced(self._spool_dir).items():
+            if known is durability.Durability.UNSYNCED and (record := job_directory.load_record(self._spool_dir, name)):
+                if spool.list_running_steps(self._spool_dir, record["job_id"]):
+                    state.directories[record["job_id"]] = name
+                else:
+                    state.unsynced[name] = -math.inf
         self._start_ticking(state)
         self.send_after(EXPIRY_S, "expire")
         return Ok(state)
@@ -91,14 +120,16 @@ class Copier(GenServer[NodeEnvironment]):
         """Note that a job has started or stopped on this node, or that its copy is damaged."""
         match message:
             case m.StepLaunched():
-                state.ledger.note_launch(message, time.time())
-                state.has_news |= message.rank is not None
-            case m.JobStopped(job_id, run, ended_s, is_clean, is_lost):
-                state.ledger.note_end(job_id, run, Ending(ended_s or time.time(), is_clean, is_lost))
+                self._on_launch(message, state)
+            case m.JobStopped():
+                self._on_stop(message, state)
+            case m.HeldAlone(reasons):
+                state.has_news |= reasons != state.ledger.held_alone
+                state.ledger.held_alone = reasons
             case SendAgain():
                 if sender := state.senders.get(state.ledger.note_damage(message) or ""):
                     sender.forget_holder()
-        self._close_senders(state)
+        self._execute_effects(state)
         self._start_ticking(state)
         return NoReply(state)
 
@@ -109,12 +140,15 @@ class Copier(GenServer[NodeEnvironment]):
                 state.is_ticking = False
                 self._start_contact(state)
                 self._start_rounds(state)
+                self._start_sync(state)
                 self._start_ticking(state)
             case Contact():
                 self._on_contact(message, state)
             case RoundsDone():
                 self._on_rounds(message, state)
                 self._start_rounds(state)
+            case Synced():
+                self._on_synced(message, state)
             case "expire":
                 if keep_s := self.system.env.settings.job_directory_s:
                     state.contacts.submit(service.open_cleaner(self.system).remove_expired, keep_s, time.time())
@@ -133,9 +167,55 @@ class Copier(GenServer[NodeEnvironment]):
         copies = state.ledger.copies.values()
         return {"copies": len(copies), "problems": {copy.job_id: copy.problem for copy in copies if copy.problem}}
 
+    def _on_launch(self, launch: m.StepLaunched, state: State) -> None:
+        if name := launch.directory_name:
+            durability.note_launch(self._spool_dir, name)
+            state.directories[launch.job_id] = name
+            state.unsynced.pop(name, None)
+        state.ledger.note_launch(launch, self.monotonic_s())
+        state.has_news |= launch.rank is not None
+
+    def _on_stop(self, stop: m.JobStopped, state: State) -> None:
+        if name := state.directories.pop(stop.job_id, None):
+            state.unsynced[name] = self.monotonic_s()
+        ending = Ending(stop.ended_s or time.time(), stop.is_clean, stop.is_lost, stop.is_signaled, stop.stop_times)
+        state.ledger.note_end(stop.job_id, stop.restart_count, ending)
+
+    def _start_sync(self, state: State) -> None:
+        """Sync all ended jobs' directories at once, if one of them is due."""
+
+        def is_due(name: str) -> bool:
+            is_copied = getattr(state.ledger.copies.get(name), "stage", None) in (Stage.COPIED, Stage.SHARED)
+            return self.monotonic_s() - state.unsynced[name] >= (COPIED_SYNC_DELAY_S if is_copied else SYNC_DELAY_S)
+
+        def run(ended_s: dict[str, float]) -> None:
+            names: list[str] = []
+            try:
+                names = sync_directories(self.system, ended_s)
+            finally:
+                self.system.info(self.pid, Synced(ended_s, names))
+
+        if not state.is_syncing and any(map(is_due, state.unsynced)):
+            state.is_syncing = True
+            state.contacts.submit(run, dict(state.unsynced))
+
+    def _on_synced(self, synced: Synced, state: State) -> None:
+        state.is_syncing, names = False, set(synced.names)
+        for name, ended_s in synced.ended_s.items():
+            if state.unsynced.get(name) != ended_s:  # Its job has started again.
+                continue
+            if name in names:
+                del state.unsynced[name]
+                with contextlib.suppress(OSError):
+                    durability.forget(self._spool_dir, name)
+            else:
+                state.unsynced[name] = self.monotonic_s() + COPIED_SYNC_DELAY_S
+
     def _start_ticking(self, state: State) -> None:
         has_stale_count = state.last_report is not None and state.last_report.jobs
-        if not state.is_ticking and (state.ledger.copies or has_stale_count):
+        if not state.is_ticking and (
+            state.ledger.copies or state.ledger.held_alone or state.unsynced or has_stale_count
+        ):
             state.is_ticking = True
             self.send_after(TICK_S if state.ledger.has_work and state.ledger.holders != {} else IDLE_TICK_S, "tick")
 
@@ -145,14 +225,15 @@ class Copier(GenServer[NodeEnvironment]):
         interval_s = NEWS_INTERVAL_S if state.has_news and ledger.holders else interval_s
         if state.is_in_contact or now_s - state.contact_s < interval_s:
             return
-        report = ledger.build_report(node, time.time()) if ledger.holders else None
+        has_stale_count = state.last_report is not None and state.last_report.single
+        report = ledger.build_report(node, now_s) if ledger.holders or ledger.held_alone or has_stale_count else None
         request = FindHolders(node, ledger.holders_in_use())
         state.is_in_contact, state.contact_s, state.has_news = True, now_s, False
         state.contacts.submit(self._contact, request, None if report == state.last_report else report)
 
     def _contact(self, request: FindHolders, report: CopyReport | None) -> None:
         """Talk to the steps actor and to the controller. This runs on a thread."""
-        result, controllers = Contact(time.time()), self.system.env.controllers
+        result, controllers = Contact(self.monotonic_s()), self.system.env.controllers
         try:
             job_ids = frozenset(key.job_id for key in self.system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S))
             report = report if report and peers.send_report(controllers, report) else None
@@ -165,24 +246,24 @@ class Copier(GenServer[NodeEnvironment]):
     def _on_contact(self, contact: Contact, state: State) -> None:
         state.is_in_contact = False
         if contact.holders is not None:
-            state.ledger.note_holders(contact.holders, time.time())
+            state.ledger.note_holders(contact.holders, self.monotonic_s())
         if contact.job_ids is not None:
             state.ledger.note_steps(contact.job_ids, contact.started_s)
         if contact.report is not None:
-            state.ledger.note_reported(contact.report, time.time())
+            state.ledger.note_reported(contact.report, self.monotonic_s())
             state.last_report = msgspec.structs.replace(contact.report, directories=[])
-        self._close_senders(state)
+        self._execute_effects(state)
 
     def _start_rounds(self, state: State) -> None:
         groups = defaultdict[Group, list[tuple[Any, Holder | None]]](list)
-        for copy, holder in list(state.ledger.due(time.time())):
+        for copy, holder in list(state.ledger.due(self.monotonic_s())):
             if isinstance(copy, OutputCopy) or (copy.is_short_job and copy.key not in state.senders):
                 groups[type(copy), copy.uid].append((copy, holder))
                 continue
             if copy.key not in state.senders:
                 if copy.ending and state.ledger.count_ended(state.senders) >= MAX_CATCHING_UP:
                     continue
-                state.senders[copy.key] = DirectorySender(self.system, copy.run)
+                state.senders[copy.key] = DirectorySender(self.system, copy)
             work = partial(_run_directory_round, state.senders[copy.key], copy, holder)
             self._submit(state, [copy], work, None)
         for group, due in groups.items():
@@ -200,10 +281,7 @@ class Copier(GenServer[NodeEnvironment]):
         group: Group | None,
     ) -> None:
         def run() -> None:
-            rounds = [
-                Round(copy, msgspec.structs.replace(copy, problem="see the node's log"), IDLE_CONTACT_S)
-                for copy in copies
-            ]
+            rounds = [Round(copy, _describe_crash(copy), IDLE_CONTACT_S) for copy in copies]
             try:
                 rounds = work()
             finally:
@@ -215,23 +293,36 @@ class Copier(GenServer[NodeEnvironment]):
 
     def _on_rounds(self, done: RoundsDone, state: State) -> None:
         if done.group:
-            has_more = any(item.after and not (item.after.is_done or item.delay_s) for item in done.rounds)
+            has_more = any(not (item.delay_s or _is_finished(item)) for item in done.rounds)
             is_behind = has_more or len(done.rounds) >= short_jobs.MAX_JOBS
             state.group_due_s[done.group] = self.monotonic_s() + (0 if is_behind else GROUP_INTERVAL_S)
         for result in done.rounds:
-            state.ledger.finish(result, time.time())
-            before, after = result.before, result.after
+            state.ledger.finish(result, self.monotonic_s())
+            before, after = result.before, state.ledger.copies.get(result.before.key)
             if after and after.problem and not before.problem:
                 log.warning("a job's files have no current second copy", job=after.job_id, reason=after.problem)
             state.has_news |= isinstance(before, DirectoryCopy) and after != before
             if before.ending and after and after.problem and before.key in state.senders:  # It may have to wait long.
                 state.senders.pop(before.key).close()
-        self._close_senders(state)
+        self._execute_effects(state)
 
-    def _close_senders(self, state: State) -> None:
-        for key, sender in list(state.senders.items()):
-            if (copy := state.ledger.copies.get(key)) is None or copy.is_done or copy.run != sender.run:
-                state.senders.pop(key).close()
+    def _execute_effects(self, state: State) -> None:
+        effects, state.ledger.effects = state.ledger.effects, []
+        for copy, effect in effects:
+            if effect is Effect.CONCLUDE and copy.ending and copy.key in state.senders:
+                state.senders[copy.key].conclude(copy.ending)
+            elif effect is Effect.RELEASE and copy.key in state.senders:
+                state.senders.pop(copy.key).close()
+
+
+def _describe_crash(copy: DirectoryCopy | OutputCopy) -> Failed | OutputCopy:
+    problem = "see the node's log"
+    return Failed(problem) if isinstance(copy, DirectoryCopy) else msgspec.structs.replace(copy, problem=problem)
+
+
+def _is_finished(result: Round) -> bool:
+    """Return whether a round of a group has left nothing for the next."""
+    return result.result.is_done if isinstance(result.result, OutputCopy) else not isinstance(result.result, Postponed)
 
 
 def _run_directory_round(sender: DirectorySender, copy: DirectoryCopy, holder: Holder | None) -> list[Round]:

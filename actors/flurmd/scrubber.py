@@ -1,7 +1,7 @@
-"""The actor that looks for damage in the files that this node stores, and has it repaired.
+"""The actor that looks for damage in the files that this node stores and for lost copies, and has both replaced.
 
 Infos    "tick", its own timer
-Effects  runs `flurm.node.copies.scrubbing` and `flurm.node.copies.repairs`, each on a thread
+Effects  runs `scrubbing`, `repairs` and `healing` of `flurm.node.copies`, each on a thread
 
 Readers record the damage that they meet in the spool, so a restart forgets nothing.
 """
@@ -17,13 +17,13 @@ from typing import Any
 
 import structlog
 
-from flurm.node.copies import repairs, scrubbing, service
+from flurm.node.copies import healing, repairs, scrubbing, service
 from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.data_sets.service import open_cache
-from flurm.otp import GenServer, NoReply, Ok
+from flurm.otp import GenServer, NoReply, Ok, OtpError
+from flurm.trees.calls import CopyError
 from flurm.util.linked_pool import LinkedPool
 from flurm.util.scrub_pace import Pacer
-from flurm.util.tree_copy.calls import CopyError
 
 TICK_S, MAX_REPAIR_DELAY_S = 5.0, 600.0
 
@@ -35,6 +35,7 @@ class State:
     """The threads, and when each repair that has not helped yet is tried again."""
 
     pool: LinkedPool
+    healer: healing.Healer
     running: dict[str, Future[None]] = field(default_factory=dict)
     stop: threading.Event = field(default_factory=threading.Event)
     attempts: dict[str, tuple[float, float]] = field(default_factory=dict)
@@ -49,13 +50,20 @@ class Scrubber(GenServer[NodeEnvironment]):
     def init(self, args: dict[str, Any]) -> Ok:
         """Start the timer."""
         self.send_after(TICK_S, "tick")
-        return Ok(State(LinkedPool("checks stored files", 3, expected=(CopyError, OSError))))
+        return Ok(
+            State(
+                LinkedPool("checks stored files", 4, expected=(CopyError, OSError, OtpError)),
+                healing.Healer(self.system),
+            )
+        )
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         """Start each kind of work that is not under way. A long pass must not delay the others."""
         if message == "tick":
-            has_files = any(Path(self.system.env.settings.spool_dir, name).is_dir() for name in ("copies", "data"))
-            for work in (self._repair, self._record, self._scrub) if has_files else ():
+            has_files = any(
+                Path(self.system.env.settings.spool_dir, name).is_dir() for name in ("copies", "copied", "data")
+            )
+            for work in (self._heal, self._repair, self._record, self._scrub) if has_files else ():
                 if (last := state.running.get(work.__name__)) is None or last.done():
                     state.running[work.__name__] = state.pool.submit(work, state)
             self.send_after(TICK_S, "tick")
@@ -65,6 +73,9 @@ class Scrubber(GenServer[NodeEnvironment]):
         """Stop the threads without waiting for them."""
         state.stop.set()
         state.pool.shutdown(wait=False, cancel_futures=True)
+
+    def _heal(self, state: State) -> None:
+        state.healer.run_round()
 
     def _repair(self, state: State) -> None:
         earlier, state.attempts = state.attempts, {}

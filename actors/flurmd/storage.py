@@ -25,10 +25,11 @@ from flurm.node.data_sets import disks, holding
 from flurm.node.data_sets.leader import ask_leader
 from flurm.node.data_sets.service import open_cache
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Reply, Sender
+from flurm.trees.stored import StoredTree
 from flurm.util.disk_space import NoRoomError, free_bytes
 from flurm.util.linked_pool import LinkedPool
-from flurm.util.tree_copy.calls import CopyError
-from flurm.util.tree_copy.holders import digest_of
+from flurm.trees.calls import CopyError
+from flurm.trees.holders import digest_of
 from protocol.data_sets import CacheState, StorageOrders, StorageReport, VersionInfo, WatchedDisk
 
 RETRY_S, REGISTRATION_POLL_S, ASK_AGAIN_S = 10.0, 0.5, 0.1
@@ -187,7 +188,7 @@ class StorageKeeper(GenServer[NodeEnvironment]):
         try:
             if (cache := open_cache(env)).find(version.id) is None:
                 call, head = holding.connect(version, open_store(env.settings), env.authority.signer)
-                cache.fetch(version, call, head, transfer.advance)
+                cache.fetch(version, StoredTree(call, head.pages), transfer.advance)
         finally:
             transfer.ended_s = time.monotonic()
 

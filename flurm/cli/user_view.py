@@ -86,7 +86,7 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
         with suppress(CommandError, RpcError):  # The controller is Slurm's, or of an earlier release.
             if (single := ask(controller.request, CountSingleCopies())).jobs:
-                result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons}
+                result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons, "job_ids": single.job_ids}
             if full := ask(controller.request, ListFullDisks()):
                 result["full_disks"] = full
             if damaged := ask(controller.request, ListDamagedDisks()):

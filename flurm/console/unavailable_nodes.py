@@ -80,7 +80,9 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "damage", sanitize_text(f"node {name}: {text}")
     if single := status.get("single_copies"):
         jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
-        yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])})")
+        job_ids = [*map(str, single.get("job_ids", ()))]
+        named = f": {', '.join(job_ids)}{' and more' if len(job_ids) < single['jobs'] else ''}" if job_ids else ""
+        yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])}){named}")
     if summary.get("drained"):
         yield "note", "after the repair, an administrator runs `flurm scontrol update nodename=NODE state=resume`"
 

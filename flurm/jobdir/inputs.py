@@ -5,7 +5,6 @@ like those of the snapshot.
 """
 
 import contextlib
-import errno
 import math
 import os
 import shutil
@@ -17,12 +16,13 @@ from pathlib import Path
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeFiles, NodeOffError
 from flurm.client.errors import CommandError, RpcError
-from flurm.jobdir.node_part import UnreachableError, WriteSnapshot
+from flurm.jobdir.node_part import UnreachableError
 from flurm.jobdir.source_files import JobFiles
 from flurm.portable.files import sync_file_system
 from flurm.slurm.launch.sections import InputSection
+from flurm.trees import listing
+from flurm.trees.walking import Tree
 from flurm.util.disk_space import NoRoomError, free_bytes, room_for
-from flurm.util.tree_copy import listing
 from protocol.data_sets import CacheData
 from protocol.job_inputs import JobPath
 
@@ -32,7 +32,6 @@ RECOVERED_S = 180.0
 """An error after so long without one begins a new outage."""
 FIRST_DELAY_S, MAX_DELAY_S = 0.02, 2.0
 MAX_NOTICES = 10
-_NO_SPACE = tuple(map(os.strerror, (errno.ENOSPC, errno.EDQUOT)))
 
 
 class Inputs:
@@ -44,13 +43,11 @@ class Inputs:
         node: str,
         work_dir: str,
         controller: ControllerClient,
-        write_snapshot: WriteSnapshot,
     ) -> None:
         """Prepare to put these inputs below a working directory on this node."""
         self._data = [item for item in inputs if item["data_id"]]
         self._files = [JobPath(item["source"], item["path"]) for item in inputs if not item["data_id"]]
         self._node, self._work_dir, self._controller = NodeFiles(controller, node), Path(work_dir), controller
-        self._write_snapshot = write_snapshot
         self._links: dict[Path, str] = {}
         self._found: dict[JobPath, JobFiles] = {}
         """Where each source was when it was measured. After a failed copy, it is looked for again."""
@@ -114,17 +111,12 @@ class Inputs:
         return state.path if state.is_ready else None
 
     def _find(self, source: JobPath) -> JobFiles:
-        return JobFiles(source, self._node.node, self._controller, self._write_snapshot)
+        return JobFiles(source, self._node.node, self._controller)
 
     def _copy(self, source: JobPath) -> Path:
         (destination := self._work_dir / source.path).parent.mkdir(parents=True, exist_ok=True)
         _remove(destination)  # From an unpacking that was interrupted.
-        try:
-            (self._found.pop(source, None) or self._find(source)).copy_to(destination, self._notify)
-        except CommandError as error:
-            if str(error).endswith(_NO_SPACE):  # The ends of a copy report errors as text.
-                raise OSError(errno.ENOSPC, str(error)) from None
-            raise
+        (self._found.pop(source, None) or self._find(source)).copy_to(destination, self._notify)
         return destination
 
     def _notify(self, text: str) -> None:
@@ -142,7 +134,7 @@ def _remove(path: Path) -> None:
 def _list_files(path: Path) -> list[str]:
     if not path.is_dir():
         return [str(path)]
-    return [f"{path}/{entry.path}" for entry in listing.walk(str(path)) if entry.kind == listing.FILE]
+    return [f"{path}/{entry.path}" for entry in Tree(str(path)).walk() if entry.kind == listing.FILE]
 
 
 def _keep_trying[T](attempt: Callable[[], T | None]) -> T:

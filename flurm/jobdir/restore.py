@@ -3,32 +3,42 @@
 A directory belongs to a rank of the job. If this node's is the newest of its rank, it stays. Otherwise it is moved into
 `EARLIER_NAME`, so that no file of an older run is mistaken for a newer one or lost, and the copy is restored.
 
-A node failure can end a run in the middle of a save, or before its last files are on disk. The next run then gets the
-copy on the same node too, unless that has the same files or has fallen far behind.
+A run may have been cut in a save, or its node may have failed before its last files were on disk. The next run then
+gets the copy on the same node too, unless that has the same files or has fallen far behind.
 """
 
 import errno
 import os
 import posixpath
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import exchange_with
+from flurm.client.cp.places import ClientNodes, exchange_with
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.client.output.copy_source import describe_age
+from flurm.trees import listing
+from flurm.trees.blobs import DAMAGED
+from flurm.trees.calls import Call, CopyError, direct
+from flurm.trees.listing import OMITTED, ORIGINAL, Entry
+from flurm.trees.live import is_venv_link
+from flurm.trees.messages import GetHead
+from flurm.trees.restoring import restore_tree
+from flurm.trees.stored import StoredTree
+from flurm.trees.walking import Tree
+from flurm.unpacking import watch_records
+from flurm.unpacking.filling import record_originals
 from flurm.util.disk_space import room_for
-from flurm.util.tree_copy import listing
-from flurm.util.tree_copy.blobs import DAMAGED
-from flurm.util.tree_copy.calls import Call, CopyError, direct
-from flurm.util.tree_copy.restoring import restore_tree
+from flurm.util.terminal_text import sanitize_text
 from protocol import job_directory as names
 from protocol.job_copies import BEHIND, DirectoryPlace, GetJobCopies, JobCopies, directory_copy_name
 
 CONTROLLER_TIMEOUT_S, HOLDER_TIMEOUT_S, RETRY_DELAY_S = 600.0, 60.0, 1.0
+MAX_NAMED = 5
 _TRANSIENT = (errno.EHOSTUNREACH, errno.EAGAIN, DAMAGED)
 """The directory's node repairs a damaged copy within seconds, if it is up."""
 
@@ -67,18 +77,22 @@ class Restorer:
         """Ask the controller where the job's files are."""
         self._controller, self._place, self._directory = controller, place, directory
         self._has_begun = False
+        self._aside: Path | None = None
+        self._watched = watch_records.read(directory, awaits_verdict=True)
+        self._cut = ""
+        """The file in whose save the last run on this node has ended."""
         self._copies = self._ask_controller()
 
     def is_needed(self, marker: bytes) -> bool:
         """Return whether the directory, which has this marker, is new, not the newest, or possibly torn."""
         if not (is_newest(self._copies, self._place, marker) and (marker or self._list_files())):
             return True
-        newest = _find_rank(self._copies, self._place)
-        if (
-            newest is None
-            or newest.run not in self._copies.lost_runs
-            or names.run_in_marker(marker) not in (newest.run, None)
-        ):
+        run, watched, newest = names.run_in_marker(marker), self._watched, _find_rank(self._copies, self._place)
+        self._cut = watched.cut if watched and run in (watched.run, None) else ""
+        if newest is None or run not in (newest.run, None):
+            return False
+        has_restarted = watched is not None and watched.boot != watch_records.identify_boot()
+        if not (self._cut or has_restarted or newest.run in self._copies.lost_runs):
             return False
         if newest.is_shared or newest.problem.startswith(BEHIND) or not newest.holder:
             return False
@@ -87,12 +101,22 @@ class Restorer:
         except CopyError:  # The node's own files are then the best that there are.
             return False
 
+    def describe_torn_file(self) -> str:
+        """Return the notice for a directory that stays although its last run was cut in a save, or ""."""
+        text = f"the last run ended while it was saving {sanitize_text(self._cut)}, which may be incomplete"
+        return f"{text}; there is no recent copy to return to" if self._cut else ""
+
     def _differs_from(self, call: Call) -> bool:
-        if not (head := listing.read_head(call)).pages:
+        if not (head := call(GetHead())).pages:
             return False
-        left_out = self._left_out(head)
-        pairs = listing.pair_up(listing.walk(str(self._directory), left_out), listing.read_entries(call, head.pages))
-        return any(_may_be_torn(found, copied) for found, copied in pairs if not (copied and copied.path in left_out))
+        copied = list(StoredTree(call, head.pages).entries())
+        left_out = {*self._left_out(head), *(entry.path for entry in copied if entry.kind == OMITTED and entry.target)}
+        tree = Tree(str(self._directory), refusals=dict.fromkeys(names.CACHE_NAMES, (listing.SKIPPED, "")))
+        tree = tree._replace(is_left_out=lambda path: path in left_out or is_venv_link(tree, path))
+        found = (entry for entry in tree.walk() if entry.kind != listing.SKIPPED)
+        return any(
+            _may_be_torn(*pair) for pair in listing.pair_up(found, copied) if not (pair[1] and pair[1].path in left_out)
+        )
 
     def set_aside(self, marker: bytes) -> str:
         """Move an earlier run's files out of the way, and return the notice about that, if there are any."""
@@ -106,14 +130,25 @@ class Restorer:
         target.mkdir(0o700, parents=True)
         for name in found:
             (self._directory / name).rename(target / name)
-        for output in self._own_outputs():
-            if (target / output).is_file():
-                (self._directory / output).parent.mkdir(parents=True, exist_ok=True)
-                (target / output).rename(self._directory / output)
-        return "" if run is None else f"; the files of run {run + 1} on this node are in {target}"
+        self._aside = target
+        self._bring_back(self._own_outputs())
+        cause = f", which ended while it was saving {sanitize_text(self._cut)}," if self._cut else ""
+        return "" if run is None else f"; the files of run {run + 1} on this node{cause} are in {target}"
 
-    def restore(self) -> str:
-        """Bring the freshly unpacked snapshot up to date, and return the notice for the job's output."""
+    def _bring_back(self, paths: Iterable[str]) -> None:
+        for path in paths:
+            if self._aside and os.path.lexists(self._aside / path):
+                (self._directory / path).parent.mkdir(parents=True, exist_ok=True)
+                (self._aside / path).rename(self._directory / path)
+
+    def restore(self, fill: Callable[[], None]) -> str:
+        """Restore the copy, and return the notice for the job's output. `fill` writes the snapshot and the inputs."""
+        notice = self._restore(fill_once := cache(fill))
+        if not self._has_begun:
+            fill_once()
+        return notice
+
+    def _restore(self, fill: Callable[[], None]) -> str:
         newest, node = self._wait_for_last_copy(), self._place.node
         afresh = f"this run starts from the snapshot on {node}"
         if newest is None and not self._copies.nodes_of_runs:  # The earlier runs found no room.
@@ -127,7 +162,7 @@ class Restorer:
             raise CommandError(f"{lost} has no copy")
         call = self._call_holder(newest)
         try:
-            head = _retry(lambda: self._restore_from(call), HOLDER_TIMEOUT_S)
+            head, omitted = _retry(lambda: self._restore_from(call, fill), HOLDER_TIMEOUT_S)
         except CopyError as error:
             if error.number == errno.ENOENT and newest.is_given_up and not self._has_begun:
                 return f"{afresh}, because {newest.holder} no longer has the copy of {lost}"
@@ -135,23 +170,39 @@ class Restorer:
             raise CommandError(f"cannot restore {lost} from {newest.holder}: {error}; {advice}") from None
         if not head.pages:
             return f"{afresh}, because {lost} was lost before any file was copied"
-        return (
+        notice = (
             f"restored the job's directory on {node} from the copy on {newest.holder}, made {describe_age(head.made_s)}"
         )
+        lacking = [entry for entry in omitted if entry.target != names.CACHE_REASON][:MAX_NAMED]
+        return notice + "".join(sanitize_text(f"; the copy lacks {each.path}: {each.target}") for each in lacking)
 
-    def _restore_from(self, call: Call) -> listing.Head:
-        head = listing.read_head(call)
-        if not head.generation:
+    def _restore_from(self, call: Call, fill: Callable[[], None]) -> tuple[listing.Head, list[Entry]]:
+        """Restore the current generation. Return its head, and the entries that it omits for a reason."""
+        if not (head := call(GetHead())).generation:
             raise CopyError(errno.ENOENT, "there is no such copy")
-        is_repeated, self._has_begun = self._has_begun, True
+        if not head.pages:
+            return head, []
+        is_repeated, self._has_begun, source = self._has_begun, True, StoredTree(call, head.pages)
         try:
-            with room_for(str(self._directory), 0 if is_repeated else head.size):
-                restore_tree(call, head.pages, str(self._directory), left_out=self._left_out(head))
+            omitted, originals, size = list[Entry](), list[str](), 0
+            for entry in source.entries():
+                omitted += [entry] if entry.kind == OMITTED else []
+                originals += [entry.path] if entry.is_marked(ORIGINAL) else []
+                size += 0 if entry.is_marked(listing.SPARSE) else entry.size
+            if is_partial := any(not entry.target for entry in omitted):  # Release 0.4.0 has made the copy.
+                fill()
+            left_out = self._left_out(head) - {names.MANIFEST_NAME}
+            with room_for(str(self._directory), 0 if is_repeated else head.size if is_partial else size):
+                restore_tree(source, str(self._directory), left_out=left_out)
         except CopyError as error:
             if error.number == errno.ENOENT:  # The earlier run's node has just sent its last generation.
                 raise CopyError(errno.EAGAIN, str(error)) from None
             raise
-        return head
+        if not is_partial:
+            record_originals(str(self._directory), originals)
+        omitted = [entry for entry in omitted if entry.target]
+        self._bring_back(entry.path for entry in omitted)
+        return head, omitted
 
     def _ask_controller(self) -> JobCopies:
         return _retry(lambda: ask(self._controller.request, GetJobCopies(self._place.job_id)), CONTROLLER_TIMEOUT_S)
@@ -168,7 +219,7 @@ class Restorer:
 
     def _call_holder(self, newest: DirectoryPlace) -> Call:
         name = directory_copy_name(self._directory.name, self._place.rank)
-        return direct(exchange_with(self._controller, newest.holder, name))
+        return direct(exchange_with(ClientNodes(self._controller), newest.holder, name))
 
     def _left_out(self, head: listing.Head) -> set[str]:
         return {*names.OWN_NAMES, *self._own_outputs(), *head.labels.get("outputs", ())}
@@ -185,8 +236,6 @@ def _may_be_torn(found: listing.Entry | None, copied: listing.Entry | None) -> b
     """Return whether a file was written or deleted after the copy was made, or has not reached the disk."""
     if found is None or copied is None:
         return any(entry and entry.kind != listing.DIRECTORY for entry in (found, copied))
-    if copied.kind == listing.LOG:
-        return found.size < copied.size
     return found.kind == listing.FILE and (found.size, found.mtime_ns) != (copied.size, copied.mtime_ns)
 
 

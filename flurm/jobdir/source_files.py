@@ -19,11 +19,12 @@ from flurm.client.cp.node_files import NodeOffError
 from flurm.client.errors import CommandError
 from flurm.client.history.source import ClientSource
 from flurm.client.source_jobs import find_source
-from flurm.jobdir.node_part import NodePart, NoPartError, UnreachableError, WriteSnapshot
-from flurm.util.file_copy.pages import TEMP_PREFIX
+from flurm.jobdir.node_part import NodePart, NoPartError, UnreachableError
+from flurm.trees import listing
+from flurm.trees.calls import CopyError
+from flurm.trees.source import TEMP_PREFIX
+from flurm.trees.walking import Tree
 from flurm.util.terminal_text import sanitize_text
-from flurm.util.tree_copy import listing
-from flurm.util.tree_copy.calls import CopyError
 from protocol.constants import EXTERN_STEP, NO_VAL
 from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import expand
@@ -34,12 +35,9 @@ from protocol.messages import SelectedStep, StepId
 class JobFiles:
     """One path of a job that has succeeded. Methods raise CommandError, OSError or RpcError."""
 
-    def __init__(
-        self, source: JobPath, own_node: str, controller: ControllerClient, write_snapshot: WriteSnapshot
-    ) -> None:
+    def __init__(self, source: JobPath, own_node: str, controller: ControllerClient) -> None:
         """Find the files for a job on `own_node`, and measure them."""
         self._source, self._own_node, self._controller = source, own_node, controller
-        self._write_snapshot = write_snapshot
         self._job = job = find_source(source, controller)
         if not jobs.is_finished(job):
             raise CommandError(f"--from {source}: job {source.job} has not ended")
@@ -59,11 +57,11 @@ class JobFiles:
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(0o700)
         try:
-            merged = self._first.fetch(staging / "0", notify, self._copy_input)
+            merged = self._first.fetch(staging / "0", notify)
             others = [part for part in self._others if part.size]
             merger = Merger(merged.parent, self._first.node, self._first.list_originals(merged) if others else ())
             for part in others:
-                fetched = part.fetch(staging / str(part.rank), notify, self._copy_input)
+                fetched = part.fetch(staging / str(part.rank), notify)
                 merger.add(fetched.parent, part.node, part.list_originals(fetched))
                 shutil.rmtree(staging / str(part.rank), ignore_errors=True)
             if not os.path.lexists(merged):
@@ -76,14 +74,10 @@ class JobFiles:
         finally:
             shutil.rmtree(staging, ignore_errors=True)
 
-    def _copy_input(self, earlier: JobPath, destination: Path) -> None:
-        files = JobFiles(earlier, self._own_node, self._controller, self._write_snapshot)
-        files.copy_to(destination, lambda text: None)
-
     def _find_part(self, node: str, rank: int) -> NodePart | None:
         """Return a node's part, or None if it never had the directory. Only the first has it without a step."""
         try:
-            return NodePart(self._source, self._job, node, rank, self._own_node, self._controller, self._write_snapshot)
+            return NodePart(self._source, self._job, node, rank, self._own_node, self._controller)
         except (NoPartError, UnreachableError) as error:
             if not rank:
                 raise
@@ -122,7 +116,7 @@ class Merger:
         """Move what a node has written into the tree."""
         # The first node may have deleted such a directory, so it comes only with a new file.
         original_parents = {str(parent) for path in originals for parent in Path(path).parents}
-        for entry in list(listing.walk(str(root))):
+        for entry in list(Tree(str(root)).walk()):
             if not entry.path or entry.path in originals or entry.path in original_parents:
                 continue
             self._make_directory(posixpath.dirname(entry.path), node)

@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node import output_records, spool
+from flurm.node.copies import durability
 from flurm.node.venvs.store import Store
-from flurm.portable.files import list_mount_points
-from flurm.unpacking import cache_files, submission_files
+from flurm.portable.files import list_mount_points, sync_file_system
+from flurm.unpacking import cache_files, submission_files, watch_records
 from flurm.util.disk_space import free_bytes
-from flurm.util.file_copy import operations
 from flurm.util.interpreter import package_environment
-from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, OWN_NAMES, is_array_task, marker_text
+from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, is_array_task, marker_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import StepPlan
@@ -65,7 +65,7 @@ def unpack_code(plan: StepPlan) -> Unpacked:
     from flurm.unpacking.array_cache import fill_from_cache  # Imported late to keep the stepd small.
 
     with cache_files.take_turn(Path(directory)):
-        is_filled = fill_from_cache(Path(directory), digest, records_originals="nodes" in code)
+        is_filled = fill_from_cache(Path(directory), digest, has_copy="nodes" in code)
         return Unpacked() if is_filled else _run_unpacker(plan)
 
 
@@ -119,6 +119,7 @@ def save(spool_dir: Path, entry: dict[str, Any]) -> None:
 def forget(spool_dir: Path, entry: dict[str, Any]) -> None:
     """Delete the record of a job directory. Raises OSError."""
     output_records.forget_paths(spool_dir, entry["job_id"])
+    durability.forget(spool_dir, Path(entry["path"]).name)
     (spool_dir / RECORDS_DIR / Path(entry["path"]).name).unlink(missing_ok=True)
 
 
@@ -143,23 +144,12 @@ def load_records(spool_dir: Path) -> Iterator[dict[str, Any]]:
     return filter(None, (load_record(spool_dir, name) for name in list_records(spool_dir)))
 
 
-def copy_files(request: dict[str, Any], block_fd: int) -> None:
-    """Execute the operation of `flurm cp` in `block_fd`, as the job's user, and append its reply. Raises OSError."""
-    operation, data = operations.decode(os.pread(block_fd, os.fstat(block_fd).st_size, 0))
-    if request.get("is_read_only") and operation.get("do") not in operations.READ_ONLY:
-        raise OSError(errno.EROFS, "the directory may only be read")
-    (root := Path(request["path"])).stat()
-    if operation.get("is_submission") and (path := submission_files.find(root)):
-        root, operation = path.parent, operation | {"do": "read", "path": "", "pattern": path.name}
-    with open(block_fd, "ab", closefd=False) as block:
-        block.write(operations.encode(*operations.execute(root, operation, data, OWN_NAMES)))
-
-
 def remove_tree(request: dict[str, Any], block_fd: int) -> None:
     """Remove a job's directory and what lies beside it, as its user. A link in its place stays. Raises OSError."""
     Store(path := Path(request["path"])).remove_job()
     cache_files.remove(path)
     submission_files.remove(path)
+    watch_records.remove(path)
     if path.is_symlink() or not path.is_dir():
         return
     prefix = os.fsencode(os.path.realpath(path)) + b"/"
@@ -178,3 +168,16 @@ def remove_tree(request: dict[str, Any], block_fd: int) -> None:
 def write_free_bytes(request: dict[str, Any], block_fd: int) -> None:
     """Write how much the user may still store at a path. Raises OSError."""
     os.write(block_fd, b"%d" % free_bytes(request["path"]))
+
+
+def write_existence(request: dict[str, Any], block_fd: int) -> None:
+    """Append whether each of the directories that `block_fd` lists is there. Raises OSError."""
+    paths = json.loads(os.pread(block_fd, os.fstat(block_fd).st_size, 0))
+    os.write(block_fd, json.dumps([Path(path).is_dir() and any(Path(path).iterdir()) for path in paths]).encode())
+
+
+def sync_file_systems(request: dict[str, Any], block_fd: int) -> None:
+    """Make the directories that `block_fd` lists durable. Raises OSError."""
+    parents = {Path(path).parent for path in json.loads(os.pread(block_fd, os.fstat(block_fd).st_size, 0))}
+    for parent in filter(Path.is_dir, parents):
+        sync_file_system(parent)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from flurm.node import spool
 from flurm.node.stepd.task_files import enter_directory, output_open_flags, write_task_error
-from flurm.portable.files import make_parent_dirs
+from flurm.portable.files import make_parent_dirs, sync_files
 from flurm.portable.output_file import OutputFile, describe_file, make_os_error, open_output
 from protocol.job_output import CHUNK_BYTES
 
@@ -151,6 +151,8 @@ def read_output_chunk(request: dict[str, Any], block_fd: int) -> None:
             if not _is_original(request, file):
                 raise make_os_error(errno.EPERM)
             hidden_bytes = request["opened"][0]  # The job may have been made to append to a private file.
+        if request.get("needs_sync"):  # The reader may take the job's end for final.
+            sync_files([file.fd])
         if request.get("for_status"):
             os.write(block_fd, b"%d %d" % (status.st_mtime_ns, max(0, status.st_size - hidden_bytes)))
         else:

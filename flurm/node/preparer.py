@@ -115,7 +115,7 @@ def _prepare(plan: StepPlan) -> dict[str, str] | None:
     code = plan["run"]["code"]
     os.umask(plan["umask"])
     if not fill_from_cache(
-        Path(code["directory"]), code["digest"], records_originals="nodes" in code, limits=(MAX_FILES, MAX_BYTES)
+        Path(code["directory"]), code["digest"], has_copy="nodes" in code, limits=(MAX_FILES, MAX_BYTES)
     ):
         return None
     environment = snapshot_paths.redirect(plan, plan["environment"])

@@ -17,6 +17,7 @@
     outputs/              output paths of recent jobs (see `output_records`)
     copies/               the copies that this node holds for others (see `copies.service`)
     copied/               where the copies of this node's jobs are (see `copies.ledger`)
+    unsynced/             the job directories that may not be on disk yet (see `copies.durability`)
     prologs/              jobs whose prolog has run (see `prolog_state`)
     images/               each user's container images (see `images.cache`)
     data/                 the data sets that jobs read (see `data_sets.cache`)
@@ -141,6 +142,18 @@ def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
 def read_plan(directory: Path | str) -> StepPlan | None:
     """Return a step's plan, which an older release may have written, or None if it is missing or truncated."""
     return cast("StepPlan | None", read_record(directory, PLAN))
+
+
+def list_running_steps(spool: Path, job_id: int) -> dict[Path, dict[str, Any]]:
+    """Return the directory and the `started` record of each step of a job that is running, with the script first."""
+    prefix, steps = f"{_STEP_PREFIX}{job_id:05d}.", {}
+    for name in sorted(
+        (name for name in os.listdir(spool) if name.startswith(prefix)), key=lambda name: "batch" not in name
+    ):
+        started = read_record(spool / name, STARTED) or {}
+        if "manager_pid" in started and not (spool / name / STATUS).exists():
+            steps[spool / name] = started
+    return steps
 
 
 def read_pulls(spool: Path, job_id: int) -> list[dict[str, Any]]:

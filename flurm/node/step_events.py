@@ -94,6 +94,8 @@ class StepEnded(msgspec.Struct, frozen=True):
     interrupted: bool = False
     cause: str | None = None
     """Why the stepd itself ended the step, if it did: "stall" or "timeout"."""
+    stop_times: dict[str, float] = {}
+    """When its tasks had exited (`exited_s`), and when it got SIGTERM (`terminated_s`) and SIGKILL (`killed_s`)."""
     full_disk: DiskShortage | None = None
 
 

@@ -10,7 +10,6 @@ The zygote exits with flurmd, but its stepds keep running.
 
 import contextlib
 import gc
-import importlib
 import json
 import os
 import signal
@@ -26,7 +25,7 @@ from flurm.node.preparer import PREPARE_OP, run_preparer
 from flurm.node.stepd.launch_reply_fallback import FALLBACK_REPLY_OP, run_reply_fallback
 from flurm.node.stepd.main import run_stepd
 from flurm.node.tunnels.tls_relay import RELAY_OP, run_relay
-from flurm.node.user_file_ops import READ_TREES_OP, WATCH_OP, run_file_op
+from flurm.node.user_file_ops import AGENT_OPS, WATCH_OP, load_agent, run_file_op
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
@@ -61,9 +60,9 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
     user, or answers a launch RPC if flurmd dies first. The child closes the `requests` socket.
     """
     operation = json.loads(request) if request.startswith("{") else None
-    if operation and operation["do"] in (WATCH_OP, READ_TREES_OP):
+    if operation and operation["do"] in (WATCH_OP, *AGENT_OPS):
         with contextlib.suppress(ImportError):  # The child reports it.
-            importlib.import_module("flurm.node.copies.small_trees")  # Once for all children, if this node copies.
+            load_agent()  # Once for all children, if this node's files are read at all.
     try:
         pid = os.fork()
     except OSError as error:

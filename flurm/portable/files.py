@@ -6,6 +6,7 @@ import fcntl
 import os
 import re
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO
 
@@ -14,6 +15,7 @@ from flurm.util.output_errors import write_all
 
 O_LOOKUP = os.O_PATH if IS_LINUX else os.O_RDONLY
 """The flag for opening a directory only to look up names. Only Linux allows this without read permission."""
+_START_WRITING = 2
 _NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "lustre", "ceph", "gpfs", "beegfs", "fuse.glusterfs")
 
 
@@ -27,6 +29,16 @@ def sync_file_system(path: Path) -> None:
         syscalls.call_libc("syncfs", fd)
     finally:
         os.close(fd)
+
+
+def sync_files(fds: Sequence[int]) -> None:
+    """Make files durable as far as their file systems allow, with as few commits of a journal as possible."""
+    for fd in fds if IS_LINUX and len(fds) > 1 else ():
+        with contextlib.suppress(OSError):
+            syscalls.call_libc("sync_file_range", fd, 0, 0, _START_WRITING)
+    for fd in fds:
+        with contextlib.suppress(OSError):  # Some cannot sync a directory, or what is open only for reading.
+            os.fsync(fd)
 
 
 def sync_data(file: int) -> None:

@@ -14,11 +14,13 @@ import hashlib
 import os
 import shutil
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from pathlib import Path
 from typing import BinaryIO
 
+from flurm.trees.listing import Entry
+from flurm.trees.snapshots import sized_chunks
 from flurm.unpacking import cache_files, submission_files
 from flurm.unpacking.filling import fill, lock_directory, write_marker
 from flurm.util.atomic_write import temp_path_for
@@ -51,7 +53,7 @@ def save(directory: Path, digest: str, submission: bytes) -> None:
 
 
 def fill_from_cache(
-    directory: Path, digest: str, *, records_originals: bool, limits: tuple[int, int] | None = None
+    directory: Path, digest: str, *, has_copy: bool, limits: tuple[int, int] | None = None
 ) -> bool:
     """Fill a task's directory for its first run, and return whether that has worked. The unpacker can continue it.
 
@@ -67,7 +69,7 @@ def fill_from_cache(
         with lock_directory(directory, needs_lock=limits is not None) as (marker, previous):
             if previous not in (b"", UNPACKING):
                 return previous == marker_text(digest, 0)
-            fill(source, os.fsencode(directory), marker, previous, None, records_originals=records_originals)
+            fill(source, str(directory), marker, previous, None, has_copy=has_copy)
             submission_files.save(directory, source.submission)
             write_marker(marker, marker_text(digest, 0))
             return True
@@ -88,15 +90,15 @@ class _CachedSnapshot:
         self._manifest = decode_manifest(digest, self._packed)
         self.submission = self._read(submission_size, checksum)
         offsets = accumulate((item.size for item in self._manifest.files), initial=file.tell())
-        self._offsets = dict(zip((item.path for item in self._manifest.files), offsets, strict=False))
+        self._offsets = dict(zip((os.fsdecode(item.path) for item in self._manifest.files), offsets, strict=False))
 
     def manifest(self) -> tuple[bytes, Manifest]:
         return self._packed, self._manifest
 
-    def chunks(self, files: list[File]) -> Iterator[bytes]:
+    def chunks(self, files: Sequence[Entry]) -> Iterator[bytes]:
         for file in files:
             self._file.seek(self._offsets[file.path])
-            yield from (self._read(size, digest) for digest, size in file.sized_chunks())
+            yield from (self._read(size, digest) for digest, size in sized_chunks(file))
 
     def _read(self, size: int, digest: bytes) -> bytes:
         if hashlib.sha256(data := self._file.read(size)).digest() != digest:

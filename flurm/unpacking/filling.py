@@ -8,22 +8,23 @@ snapshot's modification time, which a change by the job would have replaced. It 
 """
 
 import contextlib
-import errno
 import fcntl
 import json
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from flurm.unpacking.earlier_copy import copy_if_unchanged, find_earlier_copy
+from flurm.trees import snapshots
+from flurm.trees.listing import DIRECTORY, FILE, SAME_AS, Entry
+from flurm.trees.source import TEMP_PREFIX
+from flurm.trees.walking import describe
+from flurm.trees.writing import Writer
+from flurm.unpacking.earlier_copy import copy_unchanged, find_earlier_copy
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES, room_for
-from flurm.util.output_errors import write_all
-from flurm.util.tree_copy.listing import describe
-from protocol.code_snapshots import File, Manifest
+from protocol.code_snapshots import Manifest
 from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, ORIGINALS_NAME, RESTORING, UNPACKING
 
 _BLOCK_BYTES = 512
@@ -38,7 +39,7 @@ class Source(Protocol):
     def manifest(self) -> tuple[bytes, Manifest]:
         """Return the manifest, compressed and decoded."""
 
-    def chunks(self, files: list[File]) -> Iterator[bytes]:
+    def chunks(self, files: Sequence[Entry]) -> Iterator[bytes]:
         """Yield the chunks of files in order."""
 
 
@@ -66,44 +67,48 @@ def lock_directory(directory: Path, *, needs_lock: bool = False) -> Iterator[tup
         os.close(marker)
 
 
-def fill(
-    source: Source, root: bytes, marker: int, previous: bytes, inputs: Inputs | None, *, records_originals: bool
-) -> None:
+def fill(source: Source, root: str, marker: int, previous: bytes, inputs: Inputs | None, *, has_copy: bool) -> None:
     """Write a snapshot and the inputs into a locked directory whose marker said `previous`."""
     packed, manifest = source.manifest()
-    mtimes_ns = manifest.mtimes_by_path()
-    present = _find_present(root, manifest.files)
-    intact = {file.path for file in present if _is_intact(root, file)}
+    entries = snapshots.list_entries(manifest)
+    present = _find_present(root, [entry for entry in entries if entry.kind == FILE])
+    intact = {entry.path for entry, status in present if 0 < status.st_size == entry.size}
     # Without a marker, either the job has removed it, or the directory is new and has at most a failed launch's output.
     if previous not in (UNPACKING, RESTORING) and (previous or intact):
-        write_files(source, root, [file for file in present if _is_cut_off(root, file, mtimes_ns)], manifest)
+        # The file is replaced in one step, or else an interruption would hide that it is cut off.
+        with Writer(root, TEMP_PREFIX) as writer:
+            _write(writer, source, [entry for entry, status in present if _is_cut_off(entry, status)])
     else:
-        kept = set() if previous else {file.path for file in present}
-        files = [file for file in manifest.files if file.path not in kept]
+        kept = set() if previous else {entry.path for entry, _ in present}
+        entries = [entry for entry in entries if entry.path not in kept]
         if not previous:
             write_marker(marker, UNPACKING)
             if inputs:
                 inputs.keep_existing()
-        needed_bytes = sum(file.size + FILE_OVERHEAD_BYTES for file in files if file.path not in intact)
-        with room_for(os.fsdecode(root), needed_bytes):
-            _write_tree(source, root, manifest, files)
-        copied = [os.fsencode(path).removeprefix(root + b"/") for path in inputs.copy_files()] if inputs else []
-        if records_originals:  # Every later run can get these files in the same way, so they need no copy.
-            _record_originals(root, [*(file.path for file in files), *copied])
-    if not _is_intact(root, copy := File(MANIFEST_NAME.encode(), len(packed), False, ())):
-        _create(root, copy, lambda _, fd: write_all(fd, packed))
+        with room_for(root, sum(entry.size + FILE_OVERHEAD_BYTES for entry in entries if entry.path not in intact)):
+            _write_tree(source, root, entries)
+        copied = [path.removeprefix(f"{root}/") for path in inputs.copy_files()] if inputs else []
+        if has_copy:
+            record_originals(root, [*(entry.path for entry in entries if entry.kind == FILE), *copied])
+    if (status := _status(root, MANIFEST_NAME)) is None or status.st_size != len(packed):
+        _write_own_file(root, MANIFEST_NAME, packed)
 
 
-def _find_present(root: bytes, files: list[File]) -> list[File]:
+def _find_present(root: str, files: list[Entry]) -> list[tuple[Entry, os.stat_result]]:
     """Return the files that exist in any form. In a new directory, that takes one system call."""
-    is_new = os.listdir(root) == [MARKER_NAME.encode()]  # noqa: PTH208
-    return [] if is_new else [file for file in files if _status(root, file) is not None]
+    is_new = os.listdir(root) == [MARKER_NAME]  # noqa: PTH208
+    return [] if is_new else [(entry, status) for entry in files if (status := _status(root, entry.path))]
 
 
-def _record_originals(root: bytes, paths: list[bytes]) -> None:
-    statuses = ((os.fsdecode(path), os.lstat(root + b"/" + path)) for path in paths)
-    data = json.dumps({path: describe(path, status).version for path, status in statuses}).encode()
-    _create(root, File(ORIGINALS_NAME.encode(), len(data), False, ()), lambda _, fd: write_all(fd, data))
+def record_originals(root: str, paths: Iterable[str]) -> None:
+    """Record that these files are as the job has received them."""
+    versions = {path: describe(path, status).version for path in paths if (status := _status(root, path))}
+    _write_own_file(root, ORIGINALS_NAME, json.dumps(versions).encode())
+
+
+def _write_own_file(root: str, name: str, data: bytes) -> None:
+    with Writer(root) as writer:
+        writer.write(Entry(FILE, name, 0o600, time.time_ns(), len(data)), 0, data)
 
 
 def write_marker(marker: int, text: bytes) -> None:
@@ -113,87 +118,27 @@ def write_marker(marker: int, text: bytes) -> None:
     os.fsync(marker)
 
 
-def _write_tree(source: Source, root: bytes, manifest: Manifest, files: list[File]) -> None:
-    modes = manifest.modes_by_path()
-    for path in manifest.directories:
-        with contextlib.suppress(FileExistsError):
-            os.mkdir(root + b"/" + path)  # noqa: PTH102
-        if not stat.S_ISDIR(os.lstat(root + b"/" + path).st_mode):  # Nothing is written through a link.
-            raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), root + b"/" + path)
-        if path in modes:
-            with contextlib.suppress(PermissionError):  # Some file servers refuse to change modes.
-                os.chmod(root + b"/" + path, modes[path] | stat.S_IRWXU)  # noqa: PTH101
-    write_files(source, root, files, manifest)
-    for path, target in manifest.links:
-        with contextlib.suppress(FileExistsError):
-            os.symlink(target, root + b"/" + path)  # noqa: PTH211
-    mtimes_ns = manifest.mtimes_by_path()
-    for path in (*manifest.directories, *(path for path, _ in manifest.links)):
-        _set_mtime(root, path, mtimes_ns.get(path))
+def _write_tree(source: Source, root: str, entries: list[Entry]) -> None:
+    with Writer(root) as writer:
+        _write(writer, source, [entry for entry in entries if entry.kind == DIRECTORY])
+        rest = [entry for entry in entries if entry.kind != DIRECTORY]
+        if not source.is_local and (earlier := find_earlier_copy(Path(root), rest)) is not None:
+            rest = [entry for entry in rest if SAME_AS in entry.target or not copy_unchanged(earlier, entry, writer)]
+        _write(writer, source, rest)
 
 
-def write_files(source: Source, root: bytes, files: list[File], manifest: Manifest) -> None:
-    """Write some files of a snapshot, whose parents exist."""
-    mtimes_ns, modes = manifest.mtimes_by_path(), manifest.modes_by_path()
-
-    def create[T](file: File, fill: Callable[[File, int], T]) -> T:
-        return _create(root, file, fill, mtimes_ns.get(file.path), modes.get(file.path))
-
-    if not source.is_local and (earlier := find_earlier_copy(Path(os.fsdecode(root)), files)) is not None:
-        files = [file for file in files if not create(file, partial(copy_if_unchanged, earlier))]
-    chunks = source.chunks(files)
-
-    def download(file: File, fd: int) -> None:
-        for _ in file.chunks:
-            write_all(fd, next(chunks))
-
-    for file in files:
-        create(file, download)
+def _write(writer: Writer, source: Source, entries: list[Entry]) -> None:
+    writer.write_all(snapshots.to_pieces(entries, source.chunks([entry for entry in entries if entry.size])))
 
 
-def _create[T](
-    root: bytes, file: File, fill: Callable[[File, int], T], mtime_ns: int | None = None, mode: int | None = None
-) -> T:
-    path, flags = root + b"/" + file.path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
+def _status(root: str, path: str) -> os.stat_result | None:
     try:
-        fd = os.open(path, flags, 0o777 if file.is_executable else 0o666)
-    except PermissionError:
-        if not os.path.lexists(path):
-            raise
-        # An earlier attempt has made it read-only.
-        os.chmod(path, 0o600)  # noqa: PTH101
-        fd = os.open(path, flags)
-    try:
-        if mode is not None:
-            with contextlib.suppress(PermissionError):  # Some file servers refuse to change modes.
-                os.fchmod(fd, mode | stat.S_IRUSR)
-        return fill(file, fd)
-    finally:
-        os.close(fd)
-        _set_mtime(root, file.path, mtime_ns)  # Also after a failure, so that the file still counts as cut off.
-
-
-def _set_mtime(root: bytes, path: bytes, mtime_ns: int | None) -> None:
-    if mtime_ns is not None:
-        # Sites purge scratch files by their access time.
-        os.utime(root + b"/" + path, ns=(time.time_ns(), mtime_ns), follow_symlinks=False)
-
-
-def _status(root: bytes, file: File) -> os.stat_result | None:
-    try:
-        return os.lstat(root + b"/" + file.path)
+        return os.lstat(f"{root}/{path}")
     except OSError:  # The job may have replaced a parent, or made it unreadable.
         return None
 
 
-def _is_intact(root: bytes, file: File) -> bool:
-    info = _status(root, file)
-    return info is not None and 0 < info.st_size == file.size
-
-
-def _is_cut_off(root: bytes, file: File, mtimes_ns: dict[bytes, int]) -> bool:
-    info = _status(root, file)
-    if info is None or not stat.S_ISREG(info.st_mode) or info.st_size >= file.size:
-        return False
+def _is_cut_off(entry: Entry, status: os.stat_result) -> bool:
+    is_short = stat.S_ISREG(status.st_mode) and status.st_size < entry.size
     # The files of an archive or a checkout can share one time, and the job may have moved a shorter one here.
-    return info.st_mtime_ns == mtimes_ns.get(file.path) and info.st_size % _BLOCK_BYTES == 0
+    return is_short and status.st_mtime_ns == entry.mtime_ns and status.st_size % _BLOCK_BYTES == 0

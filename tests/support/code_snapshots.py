@@ -15,6 +15,8 @@ from flurm.jobdir.unpack import unpack
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient
 from flurm.storage.code_store import open_store
+from flurm.trees.listing import Entry
+from flurm.trees.snapshots import sized_chunks
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import Limits
 from protocol.job_directory import OWN_NAMES
@@ -78,8 +80,8 @@ class LocalSource:
     def manifest(self) -> tuple[bytes, wire.Manifest]:
         return self._packed, wire.decode_manifest(self.digest, self._packed)
 
-    def chunks(self, files: list[wire.File]) -> Iterator[bytes]:
-        return (wire.open_chunk(digest, self._chunks[digest]) for file in files for digest in file.chunks)
+    def chunks(self, files: list[Entry]) -> Iterator[bytes]:
+        return (wire.open_chunk(digest, self._chunks[digest]) for file in files for digest, _ in sized_chunks(file))
 
     def unpack(self, directory: Path, run: int = 0) -> dict[str, bytes]:
         """Fill a job's directory, and return its files."""

@@ -4,10 +4,21 @@ import os
 import random
 from pathlib import Path
 
-from flurm.util.file_copy.operations import decode
-from flurm.util.tree_copy import listing, restoring
-from flurm.util.tree_copy.calls import direct
-from flurm.util.tree_copy.store import Store
+from flurm.client.cp.node_files import NodeOffError
+from flurm.trees import messages
+from flurm.trees.calls import answer, direct
+from flurm.trees.messages import GetHead, Open
+from flurm.trees.restoring import restore_tree
+from flurm.trees.sending import send_tree
+from flurm.trees.store import Store
+from flurm.trees.stored import StoredTree
+from flurm.trees.walking import Tree
+from protocol import job_copies
+
+
+def send(root: Path, call, *arguments, **options):
+    """Make a generation of a directory, and return its head."""
+    return send_tree(Tree(str(root)), call, *arguments, **options)
 
 
 class Holder:
@@ -16,20 +27,42 @@ class Holder:
     def __init__(self, root: Path, name: str = "copy", owner: str = "alice") -> None:
         self.store, self.name, self.received, self.before = Store(root), name, 0, lambda request: None
         self.call = direct(self.exchange)
-        self.call({"do": "open", "owner": owner}, b"")
+        self.call(Open(owner))
 
     def exchange(self, message: bytes) -> bytes:
-        request, data = decode(message)
-        self.before(request)
-        self.received += len(data)
-        return self.store.execute(self.name, request, data)
+        self.before(request := messages.split(message))
+        self.received += len(request["data"])
+        return answer(message, messages.StoreRequest, self.store.copy(self.name))
+
+    @property
+    def tree(self) -> StoredTree:
+        """The current generation."""
+        return StoredTree(self.call, self.call(GetHead()).pages)
 
     def restore(self, directory: Path | None = None) -> dict[str, bytes | str | None]:
         """Restore the current generation, by default into a new directory, and return its `contents`."""
         directory = directory or self.store.root.with_name(f"restored-{os.urandom(4).hex()}")
         directory.mkdir(exist_ok=True)
-        restoring.restore_tree(self.call, listing.read_head(self.call).pages, str(directory))
+        restore_tree(self.tree, str(directory))
         return contents(directory)
+
+
+class OneHolder:
+    """The `Nodes` of a cluster in which a job's node is off, and "n2" has its copy."""
+
+    def __init__(self, holder: Holder, snapshot=None) -> None:
+        self._holder, self._snapshot = holder, snapshot
+
+    def ask(self, node, request):
+        if node != "n2":
+            raise NodeOffError(node)
+        return self._holder.exchange(request.data)
+
+    def find_holders(self, node):
+        return job_copies.Holders([job_copies.Holder("n2", "n2", 1, True)], is_origin_up=False)
+
+    def open_snapshot(self, digest):
+        return self._snapshot
 
 
 def contents(root: Path) -> dict[str, bytes | str | None]:

@@ -1,16 +1,20 @@
 """The controller's handlers of the requests in `protocol.job_copies`."""
 
-from flurm.bridge.authorization import may_see_job
+from msgspec.structs import replace
+
+from flurm.bridge.authorization import is_hidden_from_caller, may_see_job
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
 from flurm.core.commands import RecordCopies
+from flurm.core.compat.capabilities import supports_naming_single_copies
 from flurm.core.effects import Done
 from flurm.core.jobs import copies
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.fault_tolerance import RunCause
 from protocol import job_copies as wire
+from protocol.constants import PrivateData
 from protocol.errno import Errno
 from protocol.extensions import encode_reply
 
@@ -21,7 +25,14 @@ def list_holders(cluster: Cluster, request: wire.FindHolders) -> wire.Holders:
     """Return the nodes that hold, or should hold, a node's copies."""
     nodes = copies.find_holders(cluster, request.node, wire.MAX_HOLDERS, set(request.in_use))
     holders = [
-        wire.Holder(node.name, node.address or node.hostname or node.name, node.port, node.is_up) for node in nodes
+        wire.Holder(
+            node.name,
+            node.address or node.hostname or node.name,
+            node.port,
+            node.is_up,
+            node.facts.daemon_start_s if node.facts else 0,
+        )
+        for node in nodes
     ]
     return wire.Holders(holders, copies.is_up(cluster, request.node))
 
@@ -45,7 +56,8 @@ def handle_report(report: wire.CopyReport, context: Context) -> RpcResponse | Ac
         # The cluster may have given the ID to another job.
         if (job := cluster.jobs.get(item.job_id)) and (job.script.job_dir or "").endswith(f"/{item.name}")
     )  # fmt: skip
-    count = CopyCount(report.jobs, report.single, report.reason)
+    job_ids = tuple(report.job_ids) if supports_naming_single_copies(cluster) else ()
+    count = CopyCount(report.jobs, report.single, report.reason, job_ids)
     if not directories and count == cluster.copy_counts.get(report.node, CopyCount()):
         return Done()
     return to_job_manager(RecordCopies(report.node, directories, count, now_s=context.now_s))
@@ -74,10 +86,21 @@ def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:
 def summarize_single_copies(cluster: Cluster) -> wire.SingleCopies:
     """Return the number of jobs with only one copy, for `flurm status`."""
     counts = copies.count_single_copies(cluster)
-    reasons = [f"{count.single} from {name}: {count.reason}" for name, count in counts.items()]
-    return wire.SingleCopies(sum(count.single for count in counts.values()), reasons[:MAX_REASONS])
+    reasons = [f"{count.single} on {name}: {count.reason}" for name, count in counts.items()]
+    job_ids = sorted({job_id for count in counts.values() for job_id in count.job_ids})
+    # Each node of a job counts it, so the counts add up only as far as the jobs are not named.
+    unnamed = sum(count.single - len(count.job_ids) for count in counts.values())
+    return wire.SingleCopies(len(job_ids) + unnamed, reasons[:MAX_REASONS], job_ids[-wire.MAX_NAMED_JOBS :])
 
 
 def count_single_copies(request: wire.CountSingleCopies, context: Context) -> RpcResponse:
-    """Answer with `summarize_single_copies`."""
-    return encode_reply(summarize_single_copies(context.cluster))
+    """Answer with `summarize_single_copies`, which names only the jobs that the caller may see."""
+    return encode_reply(summarize_for_caller(context))
+
+
+def summarize_for_caller(context: Context) -> wire.SingleCopies:
+    """Return the summary without the jobs that are hidden from the caller. A purged job has no known owner."""
+    single, jobs = summarize_single_copies(context.cluster), context.cluster.jobs
+    sees_all = not is_hidden_from_caller(context, PrivateData.JOBS)
+    visible = [each for each in single.job_ids if sees_all or (each in jobs and may_see_job(context, jobs[each]))]
+    return replace(single, job_ids=visible)

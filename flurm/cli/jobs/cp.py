@@ -28,10 +28,13 @@ _NAME_PATH = re.compile(r"([^:/]+):(.*)", re.DOTALL)
 @config_option
 @click.option("--node", metavar="NAME", help="Use the job's directory on this node.")
 @click.option("-f", "--force", is_flag=True, help="Replace local files that were changed both here and by the job.")
+@click.option("--previous", is_flag=True, help="Fetch the files from the copy before the latest one.")
 @click.option("-r", "-R", "--recursive", is_flag=True, expose_value=False, hidden=True)
 @click.argument("sources", metavar="SOURCE...", nargs=-1, required=True)
 @click.argument("destination")
-def command(config_path: Path | None, node: str | None, force: bool, sources: tuple[str, ...], destination: str) -> int:
+def command(
+    config_path: Path | None, node: str | None, force: bool, previous: bool, sources: tuple[str, ...], destination: str
+) -> int:
     """Copy files and directories to or from a job, during or after its run.
 
     Either the sources or the destination have the form JOB:PATH, where PATH is relative to the job's working directory.
@@ -53,6 +56,8 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
     target, origins = pattern.fullmatch(destination), [pattern.fullmatch(source) for source in sources]
     if any(bool(origin) == bool(target) for origin in origins) or not destination:
         raise click.UsageError("either all sources or the destination must be JOB:PATH, as in `flurm cp 12:results .`")
+    if previous and target:
+        raise click.UsageError("--previous applies only to a download")
     copier, is_directory = Copier(_print_notice, _show_progress), len(sources) > 1 or destination.endswith("/")
     fetched = fetched_files.FetchedFiles(fetched_files.default_path(), _print_notice)
     guard = EditGuard(fetched, is_forced=force)
@@ -62,7 +67,7 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
             assert remote is not None
             records, is_array = fetch_jobs(find_job(remote[1], controller), controller)
             prepared: Iterable[JobDirectory | None] = [None] * len(records)
-            if is_array and not target:
+            if is_array and not (target or previous):
                 prepared = prepare_downloads(records, remote[2], destination, controller, node)
             for job, known in zip(records, prepared, strict=True):
                 try:
@@ -71,7 +76,9 @@ def command(config_path: Path | None, node: str | None, force: bool, sources: tu
                         directory.upload(source, remote[2], copier, is_directory=is_directory)
                     else:
                         local = task_destination(destination, job) if is_array else destination
-                        directory.download(remote[2], local, copier, guard, is_directory=is_directory or is_array)
+                        directory.download(
+                            remote[2], local, copier, guard, is_directory=is_directory or is_array, is_previous=previous
+                        )
                 except CommandError as error:
                     copier.fail(str(error))
     if (totals := copier.totals).files or not totals.failures:

@@ -1,47 +1,33 @@
 """Reads the files of many array tasks ahead (`flurm.client.read_ahead`), from their nodes or else from copies."""
 
 import contextlib
-import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import FoundCopy, find_directory_copies, list_places
-from flurm.client.cp.copy_end import CopyEnd
 from flurm.client.cp.job_directories import JobDirectory
-from flurm.client.cp.transfer import Source, find_request, read_file_request, read_request
+from flurm.client.cp.places import FoundCopy, Place
 from flurm.client.errors import CommandError
 from flurm.client.read_ahead import NodeRequest, ReadAhead
-from flurm.util.file_copy import pages, writing
-from flurm.util.file_copy.operations import encode
-from flurm.util.tree_copy.blobs import get_request
-from flurm.util.tree_copy.calls import CopyError
+from flurm.trees.calls import CopyError
+from flurm.trees.destination import Destination
+from flurm.trees.live import LiveTree
+from flurm.trees.messages import Find, Get, GetHead, encode
+from flurm.trees.source import TEMP_PREFIX, Selection
+from flurm.trees.stored import StoredTree
 from protocol.extensions import StoredCopy, encode_request
-from protocol.job_copies import directory_copy_name
 from protocol.job_directory import MARKER_NAME
 from protocol.messages import ForwardData, JobInfo
 
 MAX_BLOBS_PER_TASK = 4
-
-
-class Wanted(NamedTuple):
-    """The sources to read from the copy of the directory `root`, whose node is off."""
-
-    node: str
-    root: str
-    sources: Sequence[Source]
-
-    @property
-    def copy_name(self) -> str:
-        """The name of the copy on its holders."""
-        return directory_copy_name(posixpath.basename(self.root), 0)
+_MARKER = Selection.of_file(MARKER_NAME)
 
 
 class _Download(NamedTuple):
     directory: JobDirectory
-    source: Source
+    selection: Selection
     destination: Path
     is_repeated: bool
     """Whether the destination exists, so that the snapshot is needed to tell the user's edits."""
@@ -62,27 +48,20 @@ def prepare_downloads(
         for index, job in enumerate(window):
             with contextlib.suppress(CommandError):
                 directory, local = JobDirectory(job, controller, node, ahead), Path(task_destination(destination, job))
-                downloads[index] = _Download(directory, directory.source_of(text), local, local.is_dir())
+                downloads[index] = _Download(directory, directory.select(text), local, local.is_dir())
         _fetch_from_nodes(ahead, list(downloads.values()))
-        fetch_from_copies(ahead, [wanted for item in downloads.values() if (wanted := _wanted_of(ahead, item))])
+        wanted = [(item.directory.places[0], [item.selection, _MARKER]) for item in downloads.values()]
+        fetch_from_copies(ahead, [pair for pair in wanted if pair[0].name and ahead.is_off(pair[0].node)])
         yield from (downloads[index].directory if index in downloads else None for index in range(len(window)))
 
 
-def fetch_from_copies(ahead: ReadAhead, wanted: Sequence[Wanted]) -> None:
-    """Read ahead the heads of copies, then the listings of the newest ones, and then the blobs with the sources."""
-    head = encode({"do": "head"})
-    ahead.fetch(
-        (place, StoredCopy(item.copy_name, head))
-        for item in wanted
-        for place in list_places(ahead.holders(item.node), item.node)
-    )
-    found = [
-        (item, copy)
-        for item in wanted
-        for copy in find_directory_copies(ahead.controller, item.node, posixpath.basename(item.root), 0, ahead)[:1]
-    ]
-    ahead.fetch(request for item, copy in found for request in _get(item, copy, copy.head.latest_pages))
-    ahead.fetch(request for item, copy in found for request in _get(item, copy, _list_blobs(ahead, item, copy)))
+def fetch_from_copies(ahead: ReadAhead, wanted: Sequence[tuple[Place, Sequence[Selection]]]) -> None:
+    """Read ahead the heads of copies, then the listings of the newest ones, and then the blobs of the selections."""
+    head = encode(GetHead())
+    ahead.fetch((holder, StoredCopy(place.copy_name, head)) for place, _ in wanted for holder in place.list_holders())
+    found = [(place, selections, copy) for place, selections in wanted for copy in place.find_copies()[:1]]
+    ahead.fetch(request for place, _, copy in found for request in _get(place, copy, copy.head.latest_pages))
+    ahead.fetch(request for item in found for request in _get(item[0], item[2], _list_blobs(ahead, *item)))
 
 
 def _fetch_from_nodes(ahead: ReadAhead, downloads: Sequence[_Download]) -> None:
@@ -91,40 +70,33 @@ def _fetch_from_nodes(ahead: ReadAhead, downloads: Sequence[_Download]) -> None:
         for item in downloads:
             with contextlib.suppress(OSError):
                 if item.is_repeated:
-                    marked = writing.prepare(item.destination, item.directory.marker, is_directory=True)
-                    marks.callback(writing.finish, marked, ())
+                    marks.callback(
+                        Destination.prepare(item.destination, item.directory.marker, is_directory=True).finish, ()
+                    )
         ahead.fetch(request for item in downloads for request in _list_requests(item))
 
 
 def _list_requests(item: _Download) -> Iterator[tuple[str, NodeRequest]]:
-    directory, source, first = item.directory, item.source, item.directory.ends[0]
-    yield from ((end.node, end.to_request(find_request(source))) for end in directory.ends)
-    name = pages.CONTENTS if source.is_contents else ""
-    yield first.node, first.to_request(read_request(source, directory.marker, name, []))
-    if item.is_repeated and directory.has_snapshot:
-        yield first.node, first.to_request(read_file_request(MARKER_NAME, []))
+    find, first = encode(Find(item.selection.directory, item.selection.pattern)), item.directory.places[0]
+    yield from ((place.node, place.to_request(find)) for place in item.directory.places)
+    request_page = LiveTree(first.call).request_page
+    yield first.node, first.to_request(encode(request_page(item.selection, item.directory.marker, "", [])))
+    if item.is_repeated and first.name:
+        yield first.node, first.to_request(encode(request_page(_MARKER, TEMP_PREFIX, "", [])))
 
 
-def _wanted_of(ahead: ReadAhead, item: _Download) -> Wanted | None:
-    directory, sources = item.directory, [item.source]
-    if item.is_repeated:
-        sources.append(Source("", MARKER_NAME))
-    node = directory.ends[0].node
-    return Wanted(node, directory.root, sources) if directory.has_snapshot and ahead.is_off(node) else None
-
-
-def _get(item: Wanted, copy: FoundCopy, blobs: Iterable[str]) -> list[tuple[str, StoredCopy]]:
+def _get(place: Place, copy: FoundCopy, blobs: Iterable[str]) -> list[tuple[str, StoredCopy]]:
     names = list(dict.fromkeys(blobs))[:MAX_BLOBS_PER_TASK]
-    return [(copy.holder, StoredCopy(item.copy_name, encode(get_request(name)))) for name in names]
+    return [(copy.holder, StoredCopy(place.copy_name, encode(Get(name, is_checked=True)))) for name in names]
 
 
-def _list_blobs(ahead: ReadAhead, item: Wanted, copy: FoundCopy) -> list[str]:
-    """Return the blobs that hold the sources, if the copy's whole listing has been read ahead."""
-    replies = [ahead.answer(node, encode_request(get)) for node, get in _get(item, copy, copy.head.latest_pages)]
+def _list_blobs(ahead: ReadAhead, place: Place, selections: Sequence[Selection], copy: FoundCopy) -> list[str]:
+    """Return the blobs that hold the selections, if the copy's whole listing has been read ahead."""
+    replies = [ahead.answer(node, encode_request(get)) for node, get in _get(place, copy, copy.head.latest_pages)]
     if sum(isinstance(reply, ForwardData) for reply in replies) < len(copy.head.latest_pages):
         return []
-    end = CopyEnd(item.node, copy, item.root, lambda _: None)
+    stored = StoredTree(copy.call, copy.head.latest_pages, place.root)
     try:
-        return [name for source in item.sources for name in end.list_blobs(source.directory, source.pattern)]
+        return [name for selection in selections for entry in stored.select(selection) for name in entry.blob_names()]
     except CopyError:  # The download reports it.
         return []

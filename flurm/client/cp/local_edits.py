@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from flurm.client.cp.fetched_files import FetchedFiles, stamp_of
 from flurm.client.cp.originals import Original, Originals, OriginalsReader, Version
-from flurm.util.file_copy.pages import FAILED, KEPT, Entry
+from flurm.trees.listing import FAILED, SKIPPED, Entry
 from protocol.code_snapshots import CHUNK_BYTES
 
 
@@ -91,12 +91,12 @@ class EditGuard:
         row = Theirs.UNCHANGED if is_unchanged else Theirs.CHANGED, Ours.RECOVERABLE if is_recoverable else Ours.UNIQUE
         match ACTIONS[row]:
             case Action.KEEP if is_original:
-                return Entry(KEPT, entry.path)
+                return Entry(SKIPPED, entry.path)
             case Action.KEEP:
-                return Entry(KEPT, entry.path, f"the job has not changed it, so the local {ours.path} stays")
+                return Entry(SKIPPED, entry.path, target=f"the job has not changed it, so the local {ours.path} stays")
             case Action.CONFLICT if not self._is_forced:
                 text = f"the local {ours.path} differs and may be the only copy, so it stays; --force replaces it"
-                return Entry(FAILED, entry.path, text)
+                return Entry(FAILED, entry.path, target=text)
         return None
 
 

@@ -4,7 +4,10 @@ import os
 import posixpath
 from typing import NamedTuple
 
-from flurm.client.cp.transfer import End, read_file
+from flurm.client.cp.transfer import explaining_errors
+from flurm.trees.listing import FILE, LINK
+from flurm.trees.snapshots import list_entries
+from flurm.trees.source import Source, read_file
 from protocol.code_snapshots import MAX_MANIFEST_BYTES, InvalidSnapshotError, Manifest, decode_manifest
 from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, digest_in_marker
 
@@ -32,14 +35,15 @@ Originals = dict[str, Original]
 
 def list_originals(manifest: Manifest) -> Originals:
     """Return the files and links of a snapshot by their paths."""
-    mtimes_ns = manifest.mtimes_by_path()
-    originals = {
-        file.path: Original(Version(file.size, file.chunks), mtimes_ns.get(file.path)) for file in manifest.files
-    }
-    for path, target in manifest.links:
-        file = originals.get(posixpath.normpath(posixpath.join(posixpath.dirname(path), target)))
-        originals[path] = Original(Version(len(target), target), target=file)
-    return {os.fsdecode(path): original for path, original in originals.items()}
+    originals = Originals()
+    for entry in list_entries(manifest):
+        if entry.kind == FILE:
+            version = Version(entry.size, tuple(map(bytes.fromhex, entry.blobs)))
+            originals[entry.path] = Original(version, entry.mtime_ns if manifest.mtimes_ns else None)
+        elif entry.kind == LINK:
+            file = originals.get(posixpath.normpath(posixpath.join(posixpath.dirname(entry.path), entry.target)))
+            originals[entry.path] = Original(Version(len(target := os.fsencode(entry.target)), target), target=file)
+    return originals
 
 
 class OriginalsReader:
@@ -48,13 +52,14 @@ class OriginalsReader:
     def __init__(self) -> None:
         self._digest, self._originals = "", Originals()
 
-    def read(self, end: End) -> Originals | None:
+    @explaining_errors()
+    def read(self, source: Source) -> Originals | None:
         """Return the snapshot of a job's directory, or None if that has no valid manifest. Raises CommandError."""
-        if not (digest := digest_in_marker(read_file(end, MARKER_NAME, _MAX_MARKER_BYTES))):
+        if not (digest := digest_in_marker(read_file(source, MARKER_NAME, _MAX_MARKER_BYTES)[1])):
             return None
         if digest != self._digest:
             try:
-                manifest = decode_manifest(digest, read_file(end, MANIFEST_NAME, MAX_MANIFEST_BYTES))
+                manifest = decode_manifest(digest, read_file(source, MANIFEST_NAME, MAX_MANIFEST_BYTES)[1])
             except InvalidSnapshotError:
                 return None
             self._digest, self._originals = digest, list_originals(manifest)

@@ -1,59 +1,66 @@
-"""One copy, from a source on one end to a destination on another (`flurm.util.file_copy`)."""
+"""One copy, from a `Source` to a directory on this host or on a node."""
 
 import contextlib
+import os
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
-
-import msgspec
+from typing import NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.util.file_copy import operations, pages
-from flurm.util.file_copy.operations import Fields, Message
-from flurm.util.file_copy.pages import Entry
-from flurm.util.file_copy.writing import Guard
+from flurm.trees import live, rows
+from flurm.trees.calls import Call, CopyError
+from flurm.trees.destination import CONTENTS, Destination, Guard
+from flurm.trees.listing import DIRECTORY, FAILED, Entry, HardLinks, Piece
+from flurm.trees.live import LiveTree
+from flurm.trees.messages import Finish, Prepare, Write
+from flurm.trees.source import TEMP_PREFIX, Selection, Source
 from flurm.util.terminal_text import sanitize_text
 from protocol.job_directory import OWN_NAMES
 
 
-class End(Protocol):
-    """A directory on some host."""
-
-    def execute(self, request: Fields, data: bytes) -> Message:
-        """Perform an operation and return its reply. Raises CommandError."""
+def open_local(root: Path = Path()) -> LiveTree:
+    """Return a directory of this host as a source."""
+    return LiveTree(partial(live.perform, live.Directory(root, OWN_NAMES)))
 
 
-class LocalEnd(NamedTuple):
-    """The current directory, and what decides whether a file in it may be replaced."""
-
-    guard: Guard | None = None
-
-    def execute(self, request: Fields, data: bytes) -> Message:
-        """Perform an operation in this process."""
-        return operations.execute(Path(), request, data, OWN_NAMES, self.guard)
+def new_marker() -> str:
+    """Return a new name by which a copy recognizes its own destination."""
+    return TEMP_PREFIX + secrets.token_hex(6)
 
 
-class Source(NamedTuple):
-    """A name or shell pattern in a directory, and whether only its contents are wanted, as in `results/.`."""
+@contextlib.contextmanager
+def explaining_errors() -> Iterator[None]:
+    """Run a block that works on trees, and raise CommandError for what goes wrong."""
+    try:
+        yield
+    except CopyError as error:
+        raise CommandError(sanitize_text(str(error))) from error
+    except OSError as error:
+        raise CommandError(sanitize_text(f"{os.fsdecode(error.filename or '.')}: {error.strerror}")) from error
+    except (ValueError, OverflowError) as error:
+        raise CommandError(sanitize_text(f"the other end sent invalid data: {error}")) from None
+
+
+class _RemoteDestination(NamedTuple):
+    """A `Destination` on a node."""
 
     directory: str
-    pattern: str
-    is_contents: bool = False
+    name: str
+    marker: str
+    call: Call
+    selection: Selection
 
+    def write(self, pieces: Iterable[Piece]) -> list[Entry]:
+        page = rows.PageBuilder(pieces)
+        reply = self.call(Write(self.directory, self.marker, self.selection.pattern, self.name, page.rows, page.data))
+        return [entry for entry, _, _ in rows.parse(reply.entries, b"", self.selection)]
 
-class Reply(msgspec.Struct):
-    """The fields of all replies."""
-
-    error: str = ""
-    identity: str = ""
-    is_literal: bool = True
-    size: int = 0
-    directory: str = ""
-    name: str = ""
-    entries: list[Entry] = []
-    cursor: list[str | int] | None = None
+    def finish(self, unfinished: Iterable[str]) -> None:
+        with contextlib.suppress(CommandError, CopyError):
+            self.call(Finish(self.directory, self.marker, self.selection.pattern, self.name, [*unfinished]))
 
 
 @dataclass
@@ -65,52 +72,8 @@ class Totals:
     failures: int = 0
 
 
-def find_request(source: Source) -> Fields:
-    """Return the request that looks for a source."""
-    return {"do": "find", "path": source.directory, "pattern": source.pattern}
-
-
-def read_request(source: Source, marker: str, name: str, cursor: list[str | int]) -> Fields:
-    """Return the request for the page of a source after a cursor. `name` is that of a `writing.Destination`."""
-    return find_request(source) | {"do": "read", "cursor": cursor, "marker": marker, "name": name}
-
-
-def read_file_request(path: str, cursor: list[str | int]) -> Fields:
-    """Return the request for a page of a file that is not copied to any destination."""
-    directory, _, name = path.rpartition("/")
-    return read_request(Source(directory, name), pages.TEMP_PREFIX, name, cursor)
-
-
-def call(end: End, do: str, path: str, data: bytes = b"", **arguments: Any) -> tuple[Reply, bytes]:
-    """Have an end perform an operation. Raises CommandError."""
-    fields, data = end.execute({"do": do, "path": path, **arguments}, data)
-    try:
-        reply = msgspec.convert(fields, Reply)
-    except (msgspec.ValidationError, UnicodeError) as error:
-        raise CommandError(f"the node sent invalid data: {sanitize_text(str(error))}") from None
-    if reply.error:
-        raise CommandError(sanitize_text(reply.error[:5000]))
-    return reply, data
-
-
-def read_file(end: End, name: str, max_bytes: int, **arguments: Any) -> bytes:
-    """Return a file below an end's directory, or as much of it as there is. Raises CommandError."""
-    content, cursor = b"", list[str | int]()
-    while True:
-        page, data = call(end, **read_file_request(name, cursor), **arguments)
-        content += data
-        if page.cursor is None or not data or len(content) > max_bytes:
-            return content
-        cursor = page.cursor
-
-
-def new_marker() -> str:
-    """Return a new name by which a copy recognizes its own destination."""
-    return pages.TEMP_PREFIX + secrets.token_hex(6)
-
-
 class Copier:
-    """Makes copies, counts them, and reports what they leave out."""
+    """Makes copies, counts them, and reports what they leave out. Methods raise CommandError."""
 
     def __init__(self, log: Callable[[str], None], show_progress: Callable[[Totals], None]) -> None:
         """Prepare to report to these functions."""
@@ -121,42 +84,86 @@ class Copier:
         self.totals.failures += 1
         self.log(text)
 
-    def copy(
-        self, sender: End, source: Source, receiver: End, path: str, *, is_directory: bool, marker: str = ""
+    def download(
+        self,
+        source: Source,
+        selection: Selection,
+        path: str,
+        *,
+        is_directory: bool,
+        marker: str = "",
+        guard: Guard | None = None,
     ) -> None:
-        """Copy a source to `path`, or into it if it is, or must be, a directory. Raises CommandError."""
-        marker, is_directory = marker or new_marker(), is_directory or source.is_contents
-        prepared = call(receiver, "prepare", path, marker=marker, is_directory=is_directory)[0]
-        directory, name = prepared.directory, pages.CONTENTS if source.is_contents else prepared.name
-        copy: Fields = {"marker": marker, "pattern": source.pattern, "name": name}
-        cursor: list[str | int] | None = []
-        unfinished: list[str] = []
-        try:
-            while cursor is not None:
-                page, data = call(sender, **read_request(source, marker, name, cursor))
-                if page.cursor == cursor:
-                    raise CommandError("the node sent the same page twice")
-                unfinished = unfinished[-1:] + [entry.path for entry in page.entries[-1:] if _is_unfinished(entry)]
-                left_out = call(receiver, "write", directory, data, entries=page.entries, **copy)[0].entries
-                self._count(page.entries, left_out)
-                cursor = page.cursor
-        finally:
-            with contextlib.suppress(CommandError):
-                call(receiver, "finish", directory, paths=unfinished, **copy)
+        """Copy a selection to a path on this host, or into it if it is, or must be, a directory."""
+        with explaining_errors():
+            is_directory = is_directory or selection.is_contents
+            target = Destination.prepare(Path(path), marker or new_marker(), is_directory=is_directory, guard=guard)
+            self._copy(source, selection, target)
 
-    def _count(self, entries: list[Entry], left_out: list[Entry]) -> None:
+    def upload(self, source: Source, selection: Selection, call: Call, path: str, *, is_directory: bool) -> None:
+        """Copy a selection to a path in the directory that answers through `call`."""
+        with explaining_errors():
+            prepared = call(Prepare(path, marker := new_marker(), is_directory or selection.is_contents))
+            self._copy(
+                source, selection, _RemoteDestination(prepared.directory, prepared.name, marker, call, selection)
+            )
+
+    def _copy(self, source: Source, selection: Selection, target: Destination | _RemoteDestination) -> None:
+        target = target._replace(name=CONTENTS) if selection.is_contents else target
+        links, directories, unfinished = HardLinks(), list[Piece](), list[str]()
+
+        def read() -> Iterator[Piece]:
+            for entry, offset, data in source.read(selection, target.marker, target.name):
+                if entry.kind == DIRECTORY:
+                    directories.append((entry, 0, b""))
+                yield links.link_up(entry), offset, data
+
+        def list_pages() -> Iterator[list[Piece]]:
+            count = 0
+            for page in _paginate(read()):
+                count += 1
+                yield page
+            if count > 1:  # The later pages have changed the times of the directories in earlier ones.
+                yield from _paginate(directories)
+
+        try:
+            for page in list_pages():
+                unfinished = unfinished[-1:] + [piece[0].path for piece in page[-1:] if _is_unfinished(piece)]
+                self._count(page, target.write(page))
+        finally:
+            target.finish(unfinished)
+
+    def _count(self, pieces: list[Piece], left_out: list[Entry]) -> None:
         for entry in left_out:
-            if entry.kind == pages.FAILED:
-                self.fail(sanitize_text(f"cannot copy {entry.path}: {entry.text}"))
-            elif entry.text:
-                self.log(sanitize_text(f"left out {entry.path}: {entry.text}"))
+            if entry.kind == FAILED:
+                self.fail(sanitize_text(f"cannot copy {entry.path}: {entry.target}"))
+            elif entry.target:
+                self.log(sanitize_text(f"left out {entry.path}: {entry.target}"))
         refused = {entry.path for entry in left_out}
-        self.totals.size -= sum(entry.offset for entry in entries if entry.path in refused)  # Its earlier pieces.
-        entries = [entry for entry in entries if entry.path not in refused]
-        self.totals.files += sum(entry.kind == pages.FILE and not _is_unfinished(entry) for entry in entries)
-        self.totals.size += sum(entry.length for entry in entries)
+        for piece in pieces:
+            entry, offset, data = piece
+            self.totals.size += -offset if entry.path in refused else len(data)  # Its earlier pieces were counted.
+            self.totals.files += entry.has_content and entry.path not in refused and not _is_unfinished(piece)
         self._show_progress(self.totals)
 
 
-def _is_unfinished(entry: Entry) -> bool:
-    return entry.offset + entry.length < entry.size
+def _paginate(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
+    """Group pieces for one request each. A piece that leaves its file unfinished ends its group."""
+    page, room = list[Piece](), rows.PAGE_BYTES
+    for piece in pieces:
+        size = rows.measure(piece)
+        if page and (size > room or len(page) == rows.MAX_ROWS):
+            yield page
+            page, room = [], rows.PAGE_BYTES
+        page.append(piece)
+        room -= size
+        if _is_unfinished(piece):
+            yield page
+            page, room = [], rows.PAGE_BYTES
+    if page:
+        yield page
+
+
+def _is_unfinished(piece: Piece) -> bool:
+    entry, offset, data = piece
+    return offset + len(data) < entry.size

@@ -1,50 +1,40 @@
 """The file or directory that becomes a data set. Whatever would not arrive whole is refused before the upload."""
 
 import os
-import stat
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.util.file_copy.pages import PRIVATE_NAME, is_inner_link
-from flurm.util.tree_copy.listing import MAX_DEPTH
+from flurm.trees import walking
+from flurm.trees.listing import FAILED, FILE, LINK, SKIPPED, Entry, is_inner_link, is_within
+from flurm.trees.walking import Tree
 from protocol.data_sets import MAX_BYTES, MAX_FILES
+from protocol.job_directory import SUBMISSION_NAME
 from protocol.sizes import format_size
 
 
-class LeftOut(NamedTuple):
-    """The container of all paths other than one file's name, or of only the files that are never delivered."""
-
-    only: str = ""
-
-    def __contains__(self, path: object) -> bool:
-        """Return whether a path is not part of the data set."""
-        return path != self.only if self.only else str(path).rpartition("/")[2] == PRIVATE_NAME
-
-
 class Source(NamedTuple):
-    """The directory to send, what to leave out of it, and the size and number of the other entries."""
+    """The tree to send, and the size and number of its entries."""
 
-    root: str
-    left_out: LeftOut
+    tree: Tree
     size: int
     files: int
-    followed: dict[str, str]
-    """Where each link leads that is replaced by its target."""
 
 
 def inspect_source(text: str, *, dereferences: bool = False) -> Source:
     """Measure a file or directory. `dereferences` follows the links that lead out of it. Raises CommandError."""
-    path, size, files = Path(os.path.realpath(text)), 0, 0
-    inspector = _Inspector(str(path), dereferences=dereferences)
-    if path.name == PRIVATE_NAME:
+    path, size, files, followed = Path(os.path.realpath(text)), 0, 0, dict[str, str]()
+    if path.name == SUBMISSION_NAME:
         raise CommandError(f"{text} has the variables of a job's submitter, so it cannot be a data set")
     try:
-        top = path.stat() if text else os.stat(text)  # noqa: PTH116
-        is_directory = stat.S_ISDIR(top.st_mode)
-        for entry_size in inspector.sizes("", "top", (top,)) if is_directory else [_size_of_file(str(path), top)]:
-            size, files = size + entry_size, files + 1
+        os.stat(text)  # noqa: PTH116 - a Path would take "" for the current directory.
+        if path.is_dir():
+            tree = Tree(str(path), lambda inner: inner.rpartition("/")[2] == SUBMISSION_NAME, followed)
+        else:
+            tree = Tree(str(path.parent), lambda inner: inner not in ("", path.name))
+        for entry in _check_entries(tree, "", followed if dereferences else None):
+            size, files = size + entry.size, files + bool(entry.path)
             if size > MAX_BYTES or files >= MAX_FILES:
                 limits = f"{format_size(MAX_BYTES)} and fewer than {MAX_FILES:,} files"
                 raise CommandError(f"{text} is too large: a data set can have {limits}")
@@ -52,57 +42,35 @@ def inspect_source(text: str, *, dereferences: bool = False) -> Source:
         raise CommandError(f"cannot read {error.filename}: {error.strerror}") from None
     if not files:
         raise CommandError(f"{text} is empty")
-    return (
-        Source(str(path), LeftOut(), size, files, inspector.followed)
-        if is_directory
-        else Source(str(path.parent), LeftOut(path.name), size, 1, {})
-    )
+    return Source(tree, size, files)
 
 
-class _Inspector:
-    """The walk through a directory. Methods raise CommandError or OSError."""
-
-    def __init__(self, root: str, *, dereferences: bool) -> None:
-        self._root, self._dereferences = root, dereferences
-        self.followed: dict[str, str] = {}
-
-    def sizes(self, prefix: str, inner: str, parents: tuple[os.stat_result, ...]) -> Iterator[int]:
-        """Yield the size of each entry below a directory. `inner` is its path since the last link that was followed."""
-        with os.scandir(f"{self._root}/{prefix}") as found:
-            entries = [entry for entry in found if entry.name != PRIVATE_NAME]
-        for entry in entries:
-            status, path, since_link = entry.stat(follow_symlinks=False), prefix + entry.name, f"{inner}/{entry.name}"
-            if stat.S_ISLNK(status.st_mode) and not is_inner_link(since_link, os.readlink(entry.path)):  # noqa: PTH115
-                status, since_link = self._follow(entry.path, path, parents), "top"
-            if stat.S_ISLNK(status.st_mode):
-                yield 0
-            elif not stat.S_ISDIR(status.st_mode):
-                yield _size_of_file(entry.path, status)
-            elif status.st_dev != parents[-1].st_dev and path not in self.followed:
-                raise CommandError(f"{entry.path} is another file system; make it a data set of its own")
-            elif len(parents) > MAX_DEPTH:
-                raise CommandError(f"{entry.path} is nested more than {MAX_DEPTH} levels deep")
-            else:
-                yield 0
-                yield from self.sizes(f"{path}/", since_link, (*parents, status))
-
-    def _follow(self, link: str, path: str, parents: tuple[os.stat_result, ...]) -> os.stat_result:
-        described = f"{link} is a link to {os.readlink(link)}"  # noqa: PTH115
-        if not self._dereferences:
-            raise CommandError(f"{described}, which the nodes would not have; --dereference uploads what it leads to")
-        try:
-            status = os.stat(link)  # noqa: PTH116
-        except OSError as error:
-            raise CommandError(f"{described}, which cannot be read: {error.strerror}") from None
-        if any(os.path.samestat(status, parent) for parent in parents):
-            raise CommandError(f"{described}, which contains it")
-        self.followed[path] = os.path.realpath(link)
-        return status
+def _check_entries(tree: Tree, top: str, followed: dict[str, str] | None) -> Iterator[Entry]:
+    """Yield the entries at and below `top`. Links that lead out of it are added to `followed`, or else refused."""
+    for entry in tree.walk(top):
+        location = f"{tree.root}/{entry.path}"
+        if entry.kind == LINK and not is_inner_link(f"top/{entry.path.removeprefix(top).lstrip('/')}", entry.target):
+            _follow(tree, entry, followed)
+            yield from _check_entries(tree, entry.path, followed)
+        elif entry.kind == FAILED or (entry.kind == FILE and not os.access(location, os.R_OK)):
+            raise CommandError(f"cannot read {location}: {entry.target if entry.kind == FAILED else 'Permission denied'}")
+        elif entry.kind == SKIPPED and entry.target == walking.OTHER_FILE_SYSTEM:
+            raise CommandError(f"{location} is another file system; make it a data set of its own")
+        elif entry.kind == SKIPPED:
+            raise CommandError(f"{location} is not a regular file, directory or link")
+        else:
+            yield entry
 
 
-def _size_of_file(path: str, status: os.stat_result) -> int:
-    if not stat.S_ISREG(status.st_mode):
-        raise CommandError(f"{path} is not a regular file, directory or link")
-    if not os.access(path, os.R_OK):
-        raise CommandError(f"cannot read {path}: Permission denied")
-    return status.st_size
+def _follow(tree: Tree, link: Entry, followed: dict[str, str] | None) -> None:
+    location = f"{tree.root}/{link.path}"
+    described = f"{location} is a link to {link.target}"
+    if followed is None:
+        raise CommandError(f"{described}, which the nodes would not have; --dereference uploads what it leads to")
+    try:
+        target = os.path.realpath(location, strict=True)
+    except OSError as error:
+        raise CommandError(f"{described}, which cannot be read: {error.strerror}") from None
+    if any(is_within(os.path.realpath(parent), target.rstrip("/")) for parent in Path(location).parents):
+        raise CommandError(f"{described}, which contains it")
+    followed[link.path] = target

@@ -4,20 +4,25 @@ import errno
 import os
 import secrets
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
-from flurm.client.data_sets.open_files import OpenFiles
 from flurm.client.data_sets.source import Source
 from flurm.client.errors import CommandError
 from flurm.client.extensions import ask
+from flurm.trees import holders, restoring
+from flurm.trees.calls import CopyError, Exchange, Pipeline, direct
+from flurm.trees.instants.open_files import OwnOpenFiles
+from flurm.trees.messages import Open
+from flurm.trees.packing import ChangedError, read_closed_file
+from flurm.trees.sending import send_tree
+from flurm.trees.source import TEMP_PREFIX
+from flurm.trees.stored import StoredTree
 from flurm.util.disk_space import NoRoomError, room_for
-from flurm.util.file_copy.pages import TEMP_PREFIX
 from flurm.util.terminal_text import sanitize_text
-from flurm.util.tree_copy import holders, listing, resuming, sending
-from flurm.util.tree_copy.calls import Call, CopyError, Exchange, Pipeline, direct
 from protocol import data_sets as wire
 from protocol.data_sets import DataListing, VersionInfo
 from protocol.sizes import format_size
@@ -69,34 +74,22 @@ def _order_nodes(nodes: list[str], earlier: list[VersionInfo]) -> list[str]:
 
 def _send(exchange: Exchange, source: Source, progress: Progress) -> str:
     """Upload a tree and return its digest. Raises CopyError for the node's problems, and otherwise CommandError."""
+    tree, open_files, size, files = source.tree, OwnOpenFiles(), 0, 0
     try:
         with Pipeline(exchange) as call:
-            call({"do": "open"}, b"")
-            result = sending.send_tree(
-                source.root,
-                call,
-                sending.Moment(is_open=OpenFiles().is_written),
-                left_out=source.left_out,
-                attached=source.followed,
-                progress=_counter(progress),
-            )
-        entries = listing.read_entries(direct(exchange), result.head.pages)
-        sizes = (entry.size for entry in entries if entry.path)
-        if result.unreadable or _total(sizes) != (source.size, source.files):
-            raise sending.ChangedError(next(iter(result.unreadable), ""))
-    except sending.ChangedError as error:
-        path = Path(source.root, error.path or source.left_out.only)
+            call(Open())
+            read = partial(read_closed_file, tree, is_open=lambda fd: open_files.find(fd) is not None)
+            head = send_tree(tree, call, read=read, progress=_counter(progress))
+        for entry in StoredTree(direct(exchange), head.pages).entries():
+            size, files = size + entry.size, files + bool(entry.path)
+        if (size, files) != (source.size, source.files):
+            raise ChangedError("")
+    except ChangedError as error:
+        path = Path(tree.root, error.path)
         raise CommandError(f"{path} is being changed; repeat the command when that is done") from None
     except OSError as error:
-        raise CommandError(f"cannot read {error.filename or source.root}: {error.strerror}") from None
-    return holders.digest_of(result.head.pages)
-
-
-def _total(sizes: Iterator[int]) -> tuple[int, int]:
-    size = count = 0
-    for each in sizes:
-        size, count = size + each, count + 1
-    return size, count
+        raise CommandError(f"cannot read {error.filename or tree.root}: {error.strerror}") from None
+    return holders.digest_of(head.pages)
 
 
 def await_second_copy(controller: ControllerClient, version_id: str, on_wait: Callable[[str], None]) -> None:
@@ -125,7 +118,7 @@ def download(controller: ControllerClient, version: VersionInfo, destination: Pa
         call, head = holders.connect(
             {node: direct(_exchange(controller, node, version.id)) for node in nodes}, version.digest
         )
-        _receive(call, head, version, staging, progress)
+        _receive(StoredTree(call, head.pages), version, staging, progress)
         staging.rename(destination)
         return
     except CopyError as error:
@@ -137,11 +130,11 @@ def download(controller: ControllerClient, version: VersionInfo, destination: Pa
     raise CommandError(f"cannot get data set {version.name}: {problem}")
 
 
-def _receive(call: Call, head: listing.Head, version: VersionInfo, staging: Path, progress: Progress) -> None:
+def _receive(source: StoredTree, version: VersionInfo, staging: Path, progress: Progress) -> None:
     count = _counter(progress)
-    count(present := resuming.measure_tree(str(staging)))
+    count(present := restoring.measure_tree(str(staging)))
     with room_for(str(staging), version.size - present):
-        resuming.resume_restore(call, head.pages, str(staging), count)
+        restoring.restore_tree(source, str(staging), progress=count, resumes_files=True)
 
 
 def _counter(progress: Progress) -> Callable[[int], None]:

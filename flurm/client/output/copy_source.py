@@ -6,13 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-import msgspec
-
 from flurm.client.output.parts import Part
-from flurm.util.file_copy.operations import decode, encode
+from flurm.trees.calls import CopyError, decode_reply
+from flurm.trees.messages import encode
 from flurm.util.terminal_text import pluralize
 from protocol.extensions import CopiedOutput
-from protocol.job_copies import OutputHeader
+from protocol.job_copies import OutputChunk, OutputHeader, ReadOutput
 
 AskHolder = Callable[[str, CopiedOutput], bytes | None]
 """A function that sends a request to the named node, and returns the data of its reply, if any."""
@@ -40,17 +39,18 @@ def describe_age(time_s: float) -> str:
 
 def copy_request(origin: str, job_id: int, stream: str, offset: int | None) -> CopiedOutput:
     """Return the request for the header of a copy, and for the chunk at an offset unless that is None."""
-    return CopiedOutput(origin, encode({"do": "read", "job_id": job_id, "stream": stream, "offset": offset}))
+    return CopiedOutput(origin, encode(ReadOutput(job_id, stream, offset)))
 
 
 def read_copy(ask: AskHolder, holder: str, part: Part, offset: int | None) -> tuple[OutputCopy, bytes]:
     """Return a holder's copy of a run's file, and the chunk at an offset unless that is None. Raises OSError."""
-    with suppress(ValueError, KeyError, msgspec.ValidationError):
-        fields, data = decode(ask(holder, copy_request(part.host, part.job.job_id, part.stream, offset)) or b"")
-        if fields.get("errno") == errno.EBADMSG:
-            raise OSError(errno.EBADMSG, f"its copy on {holder} is damaged")
-        if (header := msgspec.convert(fields["header"], OutputHeader)).run >= part.run:
-            return OutputCopy(holder, header), data
+    if reply := ask(holder, copy_request(part.host, part.job.job_id, part.stream, offset)):
+        try:
+            if (chunk := decode_reply(reply, OutputChunk)).header.run >= part.run:
+                return OutputCopy(holder, chunk.header), chunk.data
+        except CopyError as error:
+            if error.number == errno.EBADMSG:
+                raise OSError(errno.EBADMSG, f"its copy on {holder} is damaged") from None
     raise OSError(errno.ENOENT, "it has no copy")
 
 

@@ -166,7 +166,10 @@ class Sources:
 
     def _stand_ins(self, part: Part) -> list[str]:
         """Return the holders to ask. A file that its own node has lost, or withholds, is not read from a copy."""
-        return self._holders_up(part.host) if part.host in self._lost_nodes and not self._for_third_party else []
+        if part.host not in self._lost_nodes or self._for_third_party:
+            return []
+        holders = self.holders_of(part.host)  # A node that has lost its disk may hold copies of what it had.
+        return [*self._holders_up(part.host), *([part.host] if holders.nodes and holders.is_origin_up else [])]
 
     def _holders_up(self, name: str) -> list[str]:
         return [holder.name for holder in self.holders_of(name).nodes if holder.is_up]

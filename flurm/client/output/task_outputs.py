@@ -10,8 +10,9 @@ from flurm.client.jobs import Run, run_of
 from flurm.client.output.copy_source import copy_request
 from flurm.client.output.paths import STREAMS, job_streams
 from flurm.client.read_ahead import FIRST_WINDOW, MIN_WINDOW, ReadAhead
-from flurm.util.file_copy import operations
+from flurm.trees.messages import decode
 from protocol.extensions import TO_NODE, CopiedOutput, decode_request, encode_request, find_extension
+from protocol.job_copies import ReadOutput
 from protocol.job_output import JobOutputRequest
 from protocol.messages import ForwardData, JobInfo
 
@@ -39,11 +40,11 @@ def answer(ahead: ReadAhead, node: str, record: ForwardData) -> ForwardData | Rp
     if isinstance(request, JobOutputRequest) and not request.for_status:
         whole = ahead.answer(node, encode_request(request._replace(offset=0)))
         return ForwardData(whole.address, data=whole.data[request.offset :]) if isinstance(whole, ForwardData) else None
-    if isinstance(request, CopiedOutput) and (asked := operations.decode(request.data)[0])["offset"]:
-        whole = ahead.answer(node, encode_request(copy_request(request.origin, asked["job_id"], asked["stream"], 0)))
+    if isinstance(request, CopiedOutput) and (asked := decode(request.data, ReadOutput)).offset:
+        whole = ahead.answer(node, encode_request(copy_request(request.origin, asked.job_id, asked.stream, 0)))
         if isinstance(whole, ForwardData):
             header, _, data = whole.data.partition(b"\n")
-            return ForwardData(data=b"%b\n%b" % (header, data[asked["offset"] :]))
+            return ForwardData(data=b"%b\n%b" % (header, data[asked.offset :]))
     return None
 
 

@@ -4,6 +4,7 @@ The job may have changed any file there, so each chunk is checked against the sn
 lacks may be intact in that of another task or node, or in the current directory.
 """
 
+import contextlib
 import hashlib
 import os
 import posixpath
@@ -13,9 +14,8 @@ from itertools import islice
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import exchange_with
-from flurm.client.cp.job_directories import NodeEnd
-from flurm.client.cp.transfer import End, LocalEnd, read_file
+from flurm.client.cp.places import ClientNodes, Place, exchange_with
+from flurm.client.cp.transfer import explaining_errors, open_local
 from flurm.client.directory_cleanup import Found, Nodes, select_named
 from flurm.client.errors import CommandError
 from flurm.client.nodes import load_nodes
@@ -24,9 +24,13 @@ from flurm.client.rerun.submission import Submission
 from flurm.client.sync.expiry import directory_of
 from flurm.client.sync.upload import store_snapshot
 from flurm.net.gateway_client import GatewayError
+from flurm.trees.calls import Call, CopyError, direct
+from flurm.trees.live import LiveTree
+from flurm.trees.messages import GetHead
+from flurm.trees.source import Source, read_file
+from flurm.trees.stored import StoredTree
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
-from flurm.util.tree_copy.calls import direct
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
 from protocol.job_copies import directory_copy_name
@@ -81,7 +85,7 @@ class Directories:
         """Store the job's snapshot on the controllers again."""
         packed, manifest = self._read_manifest(digest)
         log(f"the controllers no longer store the code of job {self._name}; restoring it from the job's directory")
-        reader = _ChunkReader([*self._ends(), LocalEnd()], manifest)
+        reader = _ChunkReader([*(source for _, source in self._sources()), open_local()], manifest)
         try:
             store_snapshot(self._controller.gateway(), digest, packed, manifest.chunk_sizes(), reader.read)
         except _ChangedFileError as error:
@@ -93,26 +97,35 @@ class Directories:
             raise CommandError(f"cannot store the code of job {self._name} again: {error}") from None
 
     def _read_manifest(self, digest: str) -> tuple[bytes, Manifest]:
-        for end in self._ends():
+        for node, source in self._sources():
             try:
-                packed = read_file(end, MANIFEST_NAME, wire.MAX_MANIFEST_BYTES)
+                with explaining_errors():
+                    packed = read_file(source, MANIFEST_NAME, wire.MAX_MANIFEST_BYTES)[1]
                 return packed, wire.decode_manifest(digest, packed)
             except CommandError as error:
                 self._problems.append(str(error))
             except InvalidSnapshotError:
-                self._problems.append(f"{MANIFEST_NAME} is missing or damaged on {end.node}")
+                self._problems.append(f"{MANIFEST_NAME} is missing or damaged on {node}")
         raise self._failure("code snapshot")
 
-    def _ends(self) -> Iterator[NodeEnd]:
+    def _places(self) -> Iterator[Place]:
         for item in islice(self.found, MAX_DIRECTORIES):
-            yield NodeEnd(self._controller, item.nodes[0], item.directory.job_id, item.directory.name)
+            yield Place(ClientNodes(self._controller), item.directory.job_id, item.nodes[0], item.directory.name)
 
-    def _readers(self) -> Iterator[Callable[[], Submission]]:
-        for end in self._ends():
-            yield partial(stored.read_from_node, end)
+    def _calls(self) -> Iterator[tuple[str, Call]]:
         for item in islice(self.copies, MAX_DIRECTORIES):
             name = directory_copy_name(item.directory.name, 0)
-            yield partial(stored.read_from_copy, direct(exchange_with(self._controller, item.nodes[0], name)))
+            yield item.nodes[0], direct(exchange_with(ClientNodes(self._controller), item.nodes[0], name))
+
+    def _sources(self) -> Iterator[tuple[str, Source]]:
+        yield from ((place.node, LiveTree(place.call)) for place in self._places())
+        for holder, call in self._calls():
+            with contextlib.suppress(CopyError):
+                yield holder, StoredTree(call, call(GetHead()).latest_pages)
+
+    def _readers(self) -> Iterator[Callable[[], Submission]]:
+        yield from (partial(stored.read_from_node, place) for place in self._places())
+        yield from (partial(stored.read_from_copy, call) for _, call in self._calls())
 
     def _failure(self, what: str) -> CommandError:
         if any(job.user_id != self._controller.uid for job in self._records):
@@ -134,8 +147,8 @@ class _ChangedFileError(Exception):
 class _ChunkReader:
     """Reads a snapshot's chunks from directories. It keeps one batch's files, whose other chunks are asked for next."""
 
-    def __init__(self, ends: Sequence[End], manifest: Manifest) -> None:
-        self._ends, self._chunks = ends, dict[bytes, bytes]()
+    def __init__(self, sources: Sequence[Source], manifest: Manifest) -> None:
+        self._sources, self._chunks = sources, dict[bytes, bytes]()
         self._files: dict[bytes, list[File]] = {}
         for file in manifest.files:
             for digest in file.chunks:
@@ -155,9 +168,10 @@ class _ChunkReader:
 
     def _read_file_with(self, digest: bytes) -> dict[bytes, bytes]:
         """Return the chunks of a file that still contains this one, by digest. The job may have appended to it."""
-        for end in self._ends:
+        for source in self._sources:
             for file in self._files[digest][:MAX_DIRECTORIES]:
-                data = read_file(end, os.fsdecode(file.path), file.size)[: file.size]
+                with explaining_errors():
+                    data = read_file(source, os.fsdecode(file.path), file.size)[1][: file.size]
                 pieces = (data[start : start + wire.CHUNK_BYTES] for start in range(0, len(data), wire.CHUNK_BYTES))
                 if digest in (chunks := {hashlib.sha256(piece).digest(): piece for piece in pieces}):
                     return chunks

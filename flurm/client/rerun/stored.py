@@ -9,15 +9,16 @@ from collections.abc import Sequence
 from itertools import islice
 
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import find_directory_copies
-from flurm.client.cp.job_directories import NodeEnd
-from flurm.client.cp.transfer import read_file
+from flurm.client.cp.places import ClientNodes, Place
+from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError
 from flurm.client.rerun.submission import Submission
 from flurm.client.sync.expiry import directory_of
-from flurm.util.tree_copy import listing
-from flurm.util.tree_copy.calls import Call, CopyError
-from flurm.util.tree_copy.restoring import read_pieces
+from flurm.trees.calls import Call, CopyError
+from flurm.trees.live import LiveTree
+from flurm.trees.messages import GetHead
+from flurm.trees.source import read_file
+from flurm.trees.stored import StoredTree
 from protocol.job_directory import SUBMISSION_NAME
 from protocol.job_variables import without_shell_values
 from protocol.messages import JobInfo
@@ -26,17 +27,19 @@ MAX_BYTES = 256 << 20
 MAX_SEARCHED_TASKS = 16
 
 
-def read_from_node(end: NodeEnd) -> Submission:
+def read_from_node(place: Place) -> Submission:
     """Return the submission of a job's directory. Raises CommandError."""
-    return _parse(read_file(end, SUBMISSION_NAME, MAX_BYTES, is_submission=True), f"on {end.node}")
+    source = LiveTree(place.call, is_submission=True)
+    with explaining_errors():
+        return _parse(read_file(source, SUBMISSION_NAME, MAX_BYTES)[1], f"on {place.node}")
 
 
 def read_from_copy(call: Call) -> Submission:
     """Return the submission in the copy of a job's directory. Raises CommandError."""
     try:
-        entries = listing.read_entries(call, listing.read_head(call).latest_pages)
-        wanted = islice((entry for entry in entries if entry.path == SUBMISSION_NAME), 1)
-        return _parse(b"".join(piece for _, _, piece in read_pieces(call, wanted)), "in its copy")
+        stored = StoredTree(call, call(GetHead()).latest_pages)
+        wanted = islice((entry for entry in stored.entries() if entry.path == SUBMISSION_NAME), 1)
+        return _parse(b"".join(data for _, _, data in stored.read_entries(wanted)), "in its copy")
     except CopyError as error:
         raise CommandError(f"cannot read its copy: {error}") from None
 
@@ -53,10 +56,12 @@ def find_submission(tasks: Sequence[JobInfo], controller: ControllerClient) -> S
     started = [job for job in tasks if job.batch_host and directory_of(job)]
     # `flurm clean` may have deleted most of the directories, so the sample is spread over the array.
     for job in started[:: len(started) // MAX_SEARCHED_TASKS + 1]:
-        node, name = job.batch_host or "", posixpath.basename(directory_of(job) or "")
+        place = Place(
+            ClientNodes(controller), job.job_id, job.batch_host or "", posixpath.basename(directory_of(job) or "")
+        )
         with contextlib.suppress(CommandError):
-            return read_from_node(NodeEnd(controller, node, job.job_id, name))
-        for copy in find_directory_copies(controller, node, name, 0):
+            return read_from_node(place)
+        for copy in place.find_copies():
             with contextlib.suppress(CommandError):
                 return read_from_copy(copy.call)
     return None

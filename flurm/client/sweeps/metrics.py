@@ -1,5 +1,6 @@
 """The values in the `metrics.json` of many tasks, read with one request to each of their nodes or else from copies."""
 
+import contextlib
 import errno
 import json
 import math
@@ -13,19 +14,20 @@ from typing import Any, NamedTuple
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import find_directory_copies
-from flurm.client.cp.array_download import Wanted, fetch_from_copies
-from flurm.client.cp.copy_end import CopyEnd
-from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES, NodeEnd
-from flurm.client.cp.node_files import NodeFiles, NodeOffError
+from flurm.client.cp.array_download import fetch_from_copies
+from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
-from flurm.client.cp.transfer import End, Source, call, read_file_request
+from flurm.client.cp.places import ClientNodes, Place, locate
+from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.expiry import directory_of
-from flurm.util.file_copy import pages
+from flurm.trees.live import LiveTree
+from flurm.trees.messages import Find, encode
+from flurm.trees.source import Selection, Source, read_file
 from flurm.util.threads import create_thread_pool
-from protocol.job_files import MAX_DIRECTORIES, MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
+from protocol.job_files import DOUBTED, MAX_DIRECTORIES, MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
 from protocol.messages import JobInfo
 
 FILE_NAME, MAX_VALUES = "metrics.json", 200
@@ -95,75 +97,76 @@ def _path_in_directory(job: JobInfo) -> str:
     return posixpath.relpath(posixpath.join(job.work_dir or "", FILE_NAME), directory_of(job))
 
 
-def _read_from(end: End, path: str) -> JobFile:
-    """Read one file as `flurm cp` does. Raises CommandError."""
-    page, data = call(end, **read_file_request(path, []))
-    if not page.entries or (entry := page.entries[0]).kind != pages.FILE:
-        return JobFile(error=errno.ENOENT)
-    return JobFile(error=errno.EFBIG) if entry.size > MAX_FILE_BYTES else JobFile(data, entry.mtime_ns)
-
-
 class _NodeReader:
     """Reads the metrics of the tasks whose latest run was on one node."""
 
     def __init__(self, controller: ControllerClient, node: str, path: str, tasks: list[JobInfo]) -> None:
         self._controller, self._node, self._path, self._tasks = controller, node, path, tasks
         self._metrics: dict[int, Metrics] = {}
-        self._sample = tasks[0]
-        """A task whose directory is known to exist."""
+        self._sample: Source | None = None
+        """The files of a task, which tell what the snapshot has."""
 
     def read(self) -> dict[int, Metrics]:
         """Return the metrics of all tasks by job ID."""
         try:
-            self._read_from_node()
-        except NodeOffError:
-            self._read_copies([job for job in self._tasks if job.job_id not in self._metrics])
+            with contextlib.suppress(NodeOffError):
+                self._read_from_node()
+            self._read_each([job for job in self._tasks if job.job_id not in self._metrics])
         except CommandError as error:
             return {job.job_id: Metrics({}, str(error)) for job in self._tasks} | self._metrics
         return self._metrics
 
-    def _read_copies(self, tasks: list[JobInfo]) -> None:
-        ahead, sources = ReadAhead(self._controller), [Source(*posixpath.split(self._path))]
-        for window in ahead.windows(tasks):
-            fetch_from_copies(ahead, [Wanted(self._node, directory_of(job) or "", sources) for job in window])
-            self._metrics |= {job.job_id: self._read_copy(job, ahead) for job in window}
-
-    def _read_copy(self, job: JobInfo, ahead: ReadAhead) -> Metrics:
-        """Read the second copy of a task's directory. It lacks the files that came with the snapshot."""
-        off = f"node {self._node} is off or unreachable"
-        try:
-            if not (copies := find_directory_copies(self._controller, self._node, _directory_name(job), 0, ahead)):
-                return Metrics({}, off)
-            end = CopyEnd(self._node, copies[0], directory_of(job) or "", lambda _: None)
-            file = _read_from(end, self._path)
-        except (CommandError, RpcError) as error:
-            return Metrics({}, f"{off}; {error}")
-        metrics = _explain(file.error) if file.error else parse_metrics(file.data)
-        is_final = copies[0].head.labels.get("is_final")
-        note = "" if is_final else f"{off}, so this is {end.describe()}"
-        return metrics._replace(note="; ".join(filter(None, (metrics.note, note))))
-
     def _read_from_node(self) -> None:
-        files, remaining = NodeFiles(self._controller, self._node), self._tasks
+        files, remaining, nodes = NodeFiles(self._controller, self._node), self._tasks, ClientNodes(self._controller)
         while remaining:
             page = files.ask(ReadJobFiles([*map(_directory_name, remaining[:MAX_DIRECTORIES])], self._path))
             if not page:
                 raise CommandError(f"node {self._node} sent no files")
             for job, file in zip(remaining, page, strict=False):
-                self._metrics[job.job_id] = self._parse(job, file)
+                if file.error not in (NO_DIRECTORY, DOUBTED):
+                    self._metrics[job.job_id] = self._parse(LiveTree(self._place_of(job, nodes).call), file)
             remaining = remaining[len(page) :]
 
-    def _end_of(self, job: JobInfo) -> NodeEnd:
-        return NodeEnd(self._controller, self._node, job.job_id, _directory_name(job))
+    def _read_each(self, tasks: list[JobInfo]) -> None:
+        """Read the tasks whose node does not provide their files."""
+        ahead, selection = ReadAhead(self._controller), Selection.of_file(self._path)
+        nodes, find = ClientNodes(self._controller, ahead), encode(Find(selection.directory, selection.pattern))
+        for window in ahead.windows(tasks):
+            places = {job.job_id: self._place_of(job, nodes) for job in window}
+            ahead.fetch((self._node, place.to_request(find)) for place in places.values())
+            fetch_from_copies(ahead, [(place, [selection]) for place in places.values()])
+            self._metrics |= {job_id: self._read_one(place, selection) for job_id, place in places.items()}
 
-    def _parse(self, job: JobInfo, file: JobFile) -> Metrics:
+    def _read_one(self, place: Place, selection: Selection) -> Metrics:
+        try:
+            with explaining_errors():
+                located = locate(place, selection)
+                entry, data = read_file(located.source, self._path, MAX_FILE_BYTES)
+        except NoDirectoryError:
+            return _explain(NO_DIRECTORY)
+        except NodeOffError:
+            return Metrics({}, f"node {self._node} is off or unreachable")
+        except (CommandError, RpcError) as error:
+            return Metrics({}, str(error))
+        if entry is None or entry.size > MAX_FILE_BYTES:
+            metrics = _explain(errno.EFBIG if entry else errno.ENOENT)
+        else:
+            metrics = self._parse(located.source, JobFile(data, entry.mtime_ns))
+        notice = "" if located.copy and located.copy.head.labels.get("is_final") else located.notice
+        return metrics._replace(note="; ".join(filter(None, (metrics.note, notice))))
+
+    def _place_of(self, job: JobInfo, nodes: ClientNodes) -> Place:
+        return Place(nodes, job.job_id, self._node, _directory_name(job), directory_of(job) or "")
+
+    def _parse(self, source: Source, file: JobFile) -> Metrics:
         if file.error:
             return _explain(file.error)
-        self._sample = job
+        self._sample = source
         return Metrics({}, _MISSING) if file.mtime_ns == self._snapshot_mtime_ns else parse_metrics(file.data)
 
     @cached_property
     def _snapshot_mtime_ns(self) -> int | None:
         """The time of the file that the snapshot itself has from a local run, which is no task's result."""
-        original = (OriginalsReader().read(self._end_of(self._sample)) or {}).get(self._path)
+        assert self._sample is not None
+        original = (OriginalsReader().read(self._sample) or {}).get(self._path)
         return (original.target or original).mtime_ns if original else None

@@ -3,23 +3,28 @@
 Symbolic links are never followed. Only the digests stay in memory; the chunks to upload are read again.
 """
 
+import errno
 import hashlib
 import os
 import stat
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import islice
 from pathlib import Path
 
 from flurm.client.errors import CommandError
 from flurm.client.sync.ignore import FLURM_FILE
 from flurm.client.sync.selection import select_entries, unreadable
+from flurm.trees import walking
+from flurm.trees.listing import DIRECTORY, FAILED, FILE, LINK, SKIPPED, Entry, HardLinks
+from flurm.trees.snapshots import to_manifest
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import CHUNK_BYTES, File, Limits, Manifest
 from protocol.sizes import format_size
 
 MAX_LISTED = 5
-_OPEN_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class FileChangedError(CommandError):
@@ -28,21 +33,27 @@ class FileChangedError(CommandError):
 
 @dataclass
 class Tree:
-    """The entries of a directory that are not ignored, with relative paths."""
+    """The entries of a directory that are not ignored, in order."""
 
     root: Path
-    directories: list[str] = field(default_factory=list)
-    sizes: dict[str, int] = field(default_factory=dict)
-    """The regular files."""
-    links: dict[str, str] = field(default_factory=dict)
+    entries: list[Entry] = field(default_factory=list)
     outside_links: list[str] = field(default_factory=list)
     """The symbolic links that are left out because they lead out of `root`."""
-    mtimes_ns: dict[str, int] = field(default_factory=dict)
-    modes: dict[str, int] = field(default_factory=dict)
-    """The permissions of the directories and regular files."""
 
-    def __len__(self) -> int:
-        return len(self.directories) + len(self.sizes) + len(self.links)
+    @cached_property
+    def sizes(self) -> dict[str, int]:
+        """The sizes of the regular files, by path."""
+        return {entry.path: entry.size for entry in self.entries if entry.kind == FILE}
+
+    @cached_property
+    def links(self) -> dict[str, str]:
+        """The targets of the symbolic links, by path."""
+        return {entry.path: entry.target for entry in self.entries if entry.kind == LINK}
+
+    @cached_property
+    def directories(self) -> list[str]:
+        """The paths of the directories."""
+        return [entry.path for entry in self.entries if entry.kind == DIRECTORY]
 
 
 class Snapshot:
@@ -50,15 +61,10 @@ class Snapshot:
 
     def __init__(self, tree: Tree) -> None:
         """Read and hash the files of a tree. Raises CommandError."""
-        self.tree = tree
+        self.tree, self._files, links = tree, walking.Tree(str(tree.root)), HardLinks()
         self._locations: dict[bytes, tuple[str, int, int]] = {}
-        files = [file for path in sorted(tree.sizes) if (file := self._hash_file(path))]
-        links = [(os.fsencode(path), os.fsencode(target)) for path, target in sorted(tree.links.items())]
-        self.manifest = Manifest(sorted(map(os.fsencode, tree.directories)), files, links, [], [])
-        for path in self.manifest.paths():
-            self.manifest.mtimes_ns.append(min(max(tree.mtimes_ns[os.fsdecode(path)], 0), wire.MAX_MTIME_NS))
-        with_modes = (*self.manifest.directories, *(file.path for file in files))
-        self.manifest.modes.extend(tree.modes[os.fsdecode(path)] for path in with_modes)
+        hashed = (self._hash_file(entry) if entry.kind == FILE else entry for entry in tree.entries)
+        self.manifest = to_manifest([links.link_up(entry) for entry in hashed if entry])
         try:
             self.digest, self.packed_manifest = wire.encode_manifest(self.manifest)
         except wire.InvalidSnapshotError as error:
@@ -69,87 +75,67 @@ class Snapshot:
         for digest in digests:
             path, offset, size = self._locations[digest]
             try:
-                fd = os.open(f"{self.tree.root}/{path}", _OPEN_FLAGS)
-                try:
-                    data = os.pread(fd, size, offset)
-                finally:
-                    os.close(fd)
+                with open(self._files.open(path), "rb", buffering=0) as file:
+                    data = walking.read_at(file.fileno(), offset, size)
             except OSError:
                 data = b""
             if hashlib.sha256(data).digest() != digest:
                 raise FileChangedError(f"--sync: {path} keeps changing; wait for it, or list it in {FLURM_FILE}")
             yield wire.compress(data)
 
-    def _hash_file(self, path: str) -> File | None:
+    def _hash_file(self, listed: Entry) -> Entry | None:
         """Describe a file as it is now. Return None if it has vanished."""
-        chunks, size = [], 0
+        names, size = [], 0
         try:
-            fd = os.open(f"{self.tree.root}/{path}", _OPEN_FLAGS)  # A file object would cost as much as the digest.
+            fd = self._files.open(listed.path)  # A file object would cost as much as the digest.
             try:
-                info = os.fstat(fd)
-                while size % CHUNK_BYTES == 0 and (data := _read(fd, size, min(CHUNK_BYTES, info.st_size - size))):
-                    chunks.append(hashlib.sha256(data).digest())
-                    self._locations[chunks[-1]] = path, size, len(data)
+                entry = walking.describe(listed.path, os.fstat(fd))
+                while size % CHUNK_BYTES == 0 and size < entry.size:
+                    if not (data := walking.read_at(fd, size, min(CHUNK_BYTES, entry.size - size))):
+                        break
+                    self._locations[digest := hashlib.sha256(data).digest()] = entry.path, size, len(data)
+                    names.append(digest.hex())
                     size += len(data)
             finally:
                 os.close(fd)
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise unreadable(self.tree.root / path, error) from None
-        self.tree.mtimes_ns[path], self.tree.modes[path] = info.st_mtime_ns, info.st_mode & 0o777
-        return File(os.fsencode(path), size, bool(info.st_mode & stat.S_IXUSR), tuple(chunks))
-
-
-def _read(fd: int, offset: int, size: int) -> bytes:
-    """Read `size` bytes unless the file ends. A network file system may return less at a time."""
-    data = b""
-    while len(data) < size and (more := os.pread(fd, size - len(data), offset + len(data))):
-        data += more
-    return data
+            raise unreadable(self.tree.root / listed.path, error) from None
+        return entry._replace(size=size, blobs=names)
 
 
 def scan(root: Path, limits: Limits, left_out: Container[str] = ()) -> Tree:
     """List what a snapshot of a directory contains. Raises CommandError, also if it exceeds a limit."""
     tree, prefix_length = Tree(root), len(str(root).rstrip("/")) + 1
-    for entry in select_entries(root, left_out):
-        try:
-            _add_entry(tree, entry.path[prefix_length:], entry)
-        except FileNotFoundError:
-            continue  # An editor's temporary file.
-        except OSError as error:
-            raise unreadable(entry.path, error) from None
-        # A little more than the limit is read, so that the error can say where the files are.
-        if len(tree) > 2 * limits.max_files:
-            break
-    _check_limits(tree, limits, is_partial=len(tree) > 2 * limits.max_files)
+    # A little more than the limit is read, so that the error can say where the files are.
+    selected = {entry.path[prefix_length:] for entry in islice(select_entries(root, left_out), 2 * limits.max_files + 1)}
+    for entry in walking.Tree(str(root), lambda path: bool(path) and path not in selected, crosses_mounts=True).walk():
+        if entry.path and entry.kind != SKIPPED:
+            _add_entry(tree, entry)
+    _check_limits(tree, limits, is_partial=len(selected) > 2 * limits.max_files)
     return tree
 
 
-def _add_entry(tree: Tree, path: str, entry: os.DirEntry[str]) -> None:
-    """Add an entry unless it is a special file. Raises CommandError or OSError."""
-    if len(os.fsencode(path)) > wire.MAX_PATH_BYTES or len(os.fsencode(entry.name)) > wire.MAX_NAME_BYTES:
-        raise CommandError(f"--sync: the path {entry.path} is too long; rename it, or list it in {FLURM_FILE}")
-    info = entry.stat(follow_symlinks=False)
-    tree.mtimes_ns[path], tree.modes[path] = info.st_mtime_ns, info.st_mode & 0o777
-    if stat.S_ISREG(info.st_mode):
-        tree.sizes[path] = info.st_size
-    elif stat.S_ISDIR(info.st_mode):
-        tree.directories.append(path)
-    elif stat.S_ISLNK(info.st_mode):
-        target = Path(os.path.realpath(entry.path))
-        if target.is_relative_to(tree.root):
-            tree.links[path] = os.path.relpath(target, (tree.root / path).parent)
-        else:
-            tree.outside_links.append(path)
+def _add_entry(tree: Tree, entry: Entry) -> None:
+    if not wire.is_inner_path(os.fsencode(entry.path)):
+        raise CommandError(f"--sync: the path {tree.root / entry.path} is too long; rename it, or list it in {FLURM_FILE}")
+    if entry.kind == FAILED:
+        raise unreadable(tree.root / entry.path, OSError(errno.EIO, entry.target))
+    if entry.kind != LINK:
+        tree.entries.append(entry)
+    elif (target := Path(os.path.realpath(tree.root / entry.path))).is_relative_to(tree.root):
+        tree.entries.append(entry._replace(target=os.path.relpath(target, (tree.root / entry.path).parent)))
+    else:
+        tree.outside_links.append(entry.path)
 
 
 def _check_limits(tree: Tree, limits: Limits, *, is_partial: bool) -> None:
     at_least = "at least " if is_partial else ""
     size = sum(tree.sizes.values())
-    if len(tree) > limits.max_files:
-        counts = Counter(_top_directory(path) for path in (*tree.directories, *tree.sizes, *tree.links))
-        problem = f"{at_least}{len(tree):,} files, and the limit is {limits.max_files:,} (sync_max_files)"
+    if len(tree.entries) > limits.max_files:
+        counts = Counter(_top_directory(entry.path) for entry in tree.entries)
+        problem = f"{at_least}{len(tree.entries):,} files, and the limit is {limits.max_files:,} (sync_max_files)"
         rows = ["Most files are in:", *(f"{count:>12,}  {name}" for name, count in counts.most_common(MAX_LISTED))]
     elif size > limits.max_bytes:
         problem, rows = f"{format_size(size)}, and the limit is {format_size(limits.max_bytes)} (sync_max_size)", []

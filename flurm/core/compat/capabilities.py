@@ -41,3 +41,8 @@ def supports_pauses(cluster: Cluster) -> bool:
 def supports_directory_nodes(cluster: Cluster) -> bool:
     """Return whether a job can be restricted to the nodes with its working directory. A sibling could not check it."""
     return cluster.machine_version >= 9 and cluster.settings.has_lab_defaults and cluster.federation is None
+
+
+def supports_naming_single_copies(cluster: Cluster) -> bool:
+    """Return whether the state can record which jobs have their files on only one machine."""
+    return cluster.machine_version >= 9

@@ -98,17 +98,7 @@ def unmovable_directories(cluster: Cluster, job: Job) -> list[JobDirectory]:
     return [item for item in job.directories if not (can_move(item) or is_given_up(cluster, job, item))]
 
 
-def has_single_copy(cluster: Cluster, directory: JobDirectory) -> bool:
-    """Return whether a directory's newest files are on at most one machine that responds."""
-    is_doubled = directory.holder != directory.node and is_up(cluster, directory.holder) and not directory.problem
-    return not (directory.is_shared or (is_doubled and is_up(cluster, directory.node)))
-
-
 def count_single_copies(cluster: Cluster) -> dict[str, CopyCount]:
-    """Return the count of each node that has jobs with only one copy. On a node that is down, that is all of them."""
-    counts = {
-        name: count if is_up(cluster, name) else CopyCount(count.jobs, count.jobs - count.single, "it is down")
-        for name, count in sorted(cluster.copy_counts.items())
-        if name in cluster.nodes
-    }
+    """Return the count of each node with jobs that have one copy. A holder counts those whose node is down."""
+    counts = {name: count for name, count in sorted(cluster.copy_counts.items()) if name in cluster.nodes}
     return {name: count for name, count in counts.items() if count.single > 0}

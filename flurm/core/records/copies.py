@@ -28,3 +28,5 @@ class CopyCount(Record, frozen=True):
     jobs: int = 0
     single: int = 0
     reason: str = ""
+    job_ids: tuple[int, ...] = ()
+    """The latest of those jobs."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.daemon.allocation_check import JobPhase
 from flurm.node.output_records import OUTPUT_SUFFIX
-from flurm.util.tree_copy.store import Store
+from flurm.trees.store import Store
 from protocol.directory_cleanup import Directory, Reply, Request
 from protocol.job_directory import job_of_directory
 

@@ -1,7 +1,7 @@
 """The files that this node has to copy, their holders, and the decisions when and where to send it.
 
-The spool has a record of each copy, which outlives the job so that a lost holder can be replaced. Times are those of
-the wall clock. `Ledger` does no I/O except on these records, and belongs to one thread.
+The spool has a record of each copy, which outlives the job so that a lost holder can be replaced. Rounds are
+scheduled by the monotonic clock. `Ledger` does no I/O except on these records, and belongs to one thread.
 """
 
 import contextlib
@@ -16,6 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from flurm.node import spool
+from flurm.node.copies import durability, states
+from flurm.node.copies.states import Copy, DirectoryCopy, Effect, Ending, Stage
 from flurm.node.daemon.messages import StepLaunched
 from flurm.node.output_records import OUTPUT_SUFFIX, record_names
 from protocol import job_copies as wire
@@ -24,18 +26,9 @@ from protocol.job_directory import is_array_task
 RECORDS_DIR = "copied"
 UNREACHABLE_S, REFUSED_S, AWAY_S = 15.0, 30.0, 600.0
 """How long a holder may fail to answer, how long it is then skipped, and when an ended job gets another."""
-RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S, BEHIND_S = 2.0, 30.0, 30.0, 600.0
+RETRY_DELAY_S, LATE_S, REPORT_INTERVAL_S = 2.0, 30.0, 30.0
 SHORT_TASK_S = 2.0
 """How long the first run of an array task goes without a watcher, in case it ends by then."""
-
-
-class Ending(msgspec.Struct, frozen=True):
-    """When a job stopped on this node, and whether it may have been interrupted while it wrote."""
-
-    time_s: float
-    is_clean: bool = False
-    is_torn: bool = False
-    """Whether its files are known or must be assumed to be half written."""
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -47,85 +40,13 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     crc: int = 0
 
 
-class Copy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The second copy of one job's directory or output."""
-
-    job_id: int
-    run: int
-    name: str
-    """The name of the job's directory, or the one under which `flurm clean` lists the output of a job without any."""
-    started_s: float
-    holder: str = ""
-    ending: Ending | None = None
-    is_done: bool = False
-    problem: str = ""
-
-    def describe_problem(self) -> str:
-        """Return why the copy is not current, or ""."""
-        return self.problem
-
-
-class DirectoryCopy(Copy, frozen=True, kw_only=True, tag="directory"):
-    """The copy of a job's directory."""
-
-    rank: int
-    digest: str
-    is_filled: bool = False
-    is_shared: bool = False
-    generation: int = 0
-    """The holder's number of the latest whole generation from this node, or 0."""
-    made_s: float = 0
-    changed_s: float = 0
-    """When a change was first seen that is in no whole generation yet, or 0."""
-    lag: str = ""
-    """The problem to report once that is too long ago."""
-    earlier: DirectoryCopy | None = None
-    """The unfinished copy of an earlier run, until this one has taken over the directory."""
-    uid: int | None = None
-    """The owner on this node, while the directory may be copied together with others (`short_jobs`)."""
-
-    @property
-    def key(self) -> str:
-        """The name of the record."""
-        return self.name
-
-    def describe_problem(self) -> str:
-        """Return why the copy is not current, or ""."""
-        return "; ".join(filter(None, [self.lag, self.problem]))
-
-    def with_lag(self, now_s: float, skipped: str | None) -> DirectoryCopy:
-        """Return the record after a round. Only the time in which the job runs counts towards `lag`.
-
-        `skipped` is None if the latest generation is outdated, and otherwise a file that it has left out, or "".
-        """
-        if skipped == "":
-            return replace(self, changed_s=0, lag="")
-        if self.ending or not self.is_filled:
-            return self
-        changed_s, lag = self.changed_s or now_s, self.lag
-        if now_s - changed_s > BEHIND_S:
-            lag = f"{wire.BEHIND}, because {skipped!r} is always being written" if skipped else lag or wire.BEHIND
-        return replace(self, changed_s=changed_s, lag=lag)
-
-    @property
-    def is_short_job(self) -> bool:
-        """Whether its job has succeeded in its first run before any generation was made."""
-        return self.uid is not None and not (self.run or self.holder) and bool(self.ending and self.ending.is_clean)
-
-    def report(self) -> wire.DirectoryReport:
-        """Return what the controller has to know."""
-        return wire.DirectoryReport(
-            self.job_id, self.name, self.rank, self.run, self.holder if self.generation else "", self.generation,
-            int(self.made_s), self.is_done, self.is_shared, self.describe_problem()[: wire.MAX_TEXT_CHARS],
-        )  # fmt: skip
-
-
 class OutputCopy(Copy, frozen=True, kw_only=True, tag="output"):
     """The copy of a batch script's output."""
 
     uid: int
     """The owner on this node."""
     positions: dict[str, Position] = {}
+    is_done: bool = False
 
     @property
     def key(self) -> str:
@@ -137,10 +58,10 @@ AnyCopy = DirectoryCopy | OutputCopy
 
 
 class Round(msgspec.Struct, frozen=True):
-    """The result of an attempt on the copy `before`. `after` is None if there is nothing left to copy."""
+    """The result of an attempt on the copy `before`. For output, it is the new record, or None for none."""
 
     before: AnyCopy
-    after: AnyCopy | None
+    result: states.Event | OutputCopy | None
     delay_s: float = 0
     failed_holder: str = ""
     error_number: int = 0
@@ -160,7 +81,11 @@ class Ledger:
     def __init__(self, spool_dir: Path) -> None:
         """Load the records in a spool directory."""
         self._directory = spool_dir / RECORDS_DIR
-        self.copies: dict[str, AnyCopy] = {copy.key: copy for copy in self._load()}
+        self.copies: dict[str, AnyCopy] = {copy.key: copy for copy in load_copies(spool_dir)}
+        self.effects: list[tuple[DirectoryCopy, Effect]] = []
+        """What the caller has yet to do, each with the state that calls for it."""
+        self.held_alone: dict[int, str] = {}
+        """The jobs of other nodes whose files only this one has, each with the reason."""
         self._open = {key: _Progress() for key, copy in self.copies.items() if not copy.is_done}
         self.holders: dict[str, wire.Holder] | None = None
         """The controller's latest list, or None before the first."""
@@ -174,6 +99,9 @@ class Ledger:
         self._job_counts, self._holder_counts, self._troubled = Counter[int](), Counter[str](), set[str]()
         for key, copy in self.copies.items():
             self._count(key, copy, 1)
+        for key, known in durability.list_unsynced(spool_dir).items():
+            if known is durability.Durability.DOUBTED:
+                self._advance(key, states.Restarted())
 
     @property
     def has_work(self) -> bool:
@@ -191,33 +119,39 @@ class Ledger:
             self._put(output)
         if launch.rank is None:
             return
-        known = self.copies.get(name)
-        copy = DirectoryCopy(job_id=job_id, run=run, name=name, started_s=now_s, rank=launch.rank, digest=launch.digest)
-        if isinstance(known, DirectoryCopy) and known.run >= launch.run:
-            if known.run > launch.run or known.ending is None:
-                return
-            copy = replace(known, ending=None, is_done=False, started_s=now_s)
-        elif isinstance(known, DirectoryCopy):
-            earlier = known.earlier or (None if known.is_done else known)
-            copy = replace(copy, holder=known.holder, earlier=earlier)
-        else:
-            copy = replace(copy, uid=launch.uid)
+        copy = DirectoryCopy(
+            job_id=job_id,
+            run=run,
+            name=name,
+            started_s=now_s,
+            rank=launch.rank,
+            digest=launch.digest,
+            stage=Stage.FILLING,
+            uid=launch.uid,
+        )
+        if name in self.copies:
+            self._advance(name, states.Launched(copy))
+            return
         self._put(copy)
-        if is_array_task(name) and not (run or known):
+        if is_array_task(name) and not run:
             self._open[name].due_s = now_s + SHORT_TASK_S
 
     def note_end(self, job_id: int, run: int | None, ending: Ending) -> None:
         """Make the last copies of a job that has no step left. `run` is its restart count as Slurm sends it."""
         for key in (*record_names(job_id), self._directory_keys.get(job_id, "")):
             copy = self.copies.get(key)
-            if copy and copy.job_id == job_id and copy.ending is None and run in (None, copy.run & 0xFFFF):
+            if not (copy and copy.job_id == job_id and copy.ending is None and run in (None, copy.run & 0xFFFF)):
+                continue
+            if isinstance(copy, DirectoryCopy):
+                self._advance(key, states.Deleted() if self.holders == {} else states.Stopped(ending))
+            else:
                 self._put(None if self.holders == {} else replace(copy, ending=ending), key)
 
     def note_steps(self, job_ids: Collection[int], listed_s: float) -> None:
         """End the jobs that were not running at some time, and whose end this daemon has missed."""
         for copy in [self.copies[key] for key in self._open]:
             if copy.ending is None and copy.job_id not in job_ids and copy.started_s < listed_s:
-                self.note_end(copy.job_id, None, Ending(listed_s, is_torn=True))
+                self.note_end(copy.job_id, None, Ending(0, is_torn=True))
 
     def note_holders(self, holders: list[wire.Holder], now_s: float) -> None:
         """Take in the controller's list, and copy again what was on a holder that is gone or has stayed away."""
@@ -229,16 +163,17 @@ class Ledger:
         }  # fmt: skip
         for key, copy in list(self.copies.items()) if lost or not holders else ():
             if not holders and copy.ending and not copy.holder:
+                self._advance(key, states.Deleted())
                 self._put(None, key)
             elif holders and copy.is_done and copy.holder in lost:
-                self._put(replace(copy, is_done=False))
+                self._send_again(copy)
 
     def note_damage(self, request: wire.SendAgain) -> str | None:
-        """Send a copy again that its holder has found damaged, and return its key if this node knows it."""
+        """Send a copy again that its holder has lost or found damaged, and return its key if this node knows it."""
         for key in [request.name] if request.name else record_names(request.job_id):
             copy = self.copies.get(key)
             if copy and (copy.job_id, copy.holder) == (request.job_id, request.holder):
-                self._put(replace(copy, is_done=False, **({} if request.name else {"positions": {}})))
+                self._send_again(copy)
                 return key
         return None
 
@@ -249,7 +184,7 @@ class Ledger:
     def due(self, now_s: float) -> Iterator[tuple[AnyCopy, wire.Holder | None]]:
         """Yield the copies that need a round, each with its holder if any node can be that."""
         for key, progress in self._open.items() if self.holders else ():
-            if progress.is_busy or now_s < progress.due_s < now_s + AWAY_S:  # The clock may be set back.
+            if progress.is_busy or now_s < progress.due_s:
                 continue
             copy = self.copies[key]
             if (holder := self._choose_holder(copy, progress, now_s)) is None and copy.ending and copy.problem:
@@ -267,18 +202,20 @@ class Ledger:
 
     def finish(self, result: Round, now_s: float) -> None:
         """Take in the result of a round, during which the job may have ended or started again."""
-        key, after = result.before.key, result.after
+        key, outcome = result.before.key, result.result
         if (progress := self._open.get(key)) is None:
             return
         current, progress.is_busy = self.copies[key], False
         if (current.job_id, current.run) != (result.before.job_id, result.before.run):
             return
-        if current.ending != result.before.ending:
-            if after and after.run == current.run:
-                self._put(replace(after, ending=current.ending, started_s=current.started_s, is_done=False))
-            return
-        self._put(after, key)
-        progress.due_s = now_s + result.delay_s
+        has_changed = current.ending != result.before.ending
+        if isinstance(outcome, OutputCopy) and has_changed:
+            self._put(replace(outcome, ending=current.ending, started_s=current.started_s, is_done=False))
+        elif isinstance(outcome, OutputCopy | None):
+            self._put(current if has_changed else outcome, key)
+        elif not (has_changed and isinstance(outcome, states.Absent | states.Failed)):  # That may no longer hold.
+            self._advance(key, outcome)
+        progress.due_s = 0 if has_changed else now_s + result.delay_s
         if not result.failed_holder:
             progress.failing_since_s = None
             return
@@ -303,15 +240,33 @@ class Ledger:
                 directories.append(report)
         are_all_up = all(map(self._is_up, self._holder_counts))
         doubtful = (self.copies[key] for key in (sorted({*self._open, *self._troubled}) if are_all_up else self.copies))
-        reasons = {copy.job_id: text for copy in doubtful if (text := self._why_single(copy, now_s))}
+        reasons = self.held_alone | {copy.job_id: text for copy in doubtful if (text := self._why_single(copy, now_s))}
         reason = max(reasons.items(), default=(0, ""))[1][: wire.MAX_TEXT_CHARS]
-        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], len(self._job_counts), len(reasons), reason)
+        jobs, named = len(self._job_counts) + len(self.held_alone), sorted(reasons)[-wire.MAX_NAMED_JOBS :]
+        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], jobs, len(reasons), reason, named)
 
     def note_reported(self, report: wire.CopyReport, now_s: float) -> None:
         """Note that a controller has a report."""
         self._reported |= {item.name: (item, now_s) for item in report.directories if item.name in self.copies}
 
+    def _advance(self, key: str, event: states.Event) -> None:
+        if not isinstance(copy := self.copies.get(key), DirectoryCopy):
+            return
+        after, effects = states.advance(copy, event)
+        self._put(after, key)
+        self.effects += [(after or copy, effect) for effect in effects]
+        if Effect.LOOK in effects:
+            self._open[key].due_s = 0
+
+    def _send_again(self, copy: AnyCopy) -> None:
+        if isinstance(copy, DirectoryCopy):
+            self._advance(copy.key, states.HolderLost())
+        else:
+            self._put(replace(copy, is_done=False, positions={}))
+
     def _why_single(self, copy: AnyCopy, now_s: float) -> str:
+        if isinstance(copy, DirectoryCopy) and copy.stage is Stage.DOUBTED and copy.generation:
+            return ""  # Its holder knows how many copies there are.
         if problem := copy.describe_problem():
             return problem
         if copy.holder and not self._is_up(copy.holder):
@@ -371,10 +326,32 @@ class Ledger:
                 self._directory.mkdir(0o700, exist_ok=True)
                 spool.write_record(self._directory, key, msgspec.to_builtins(copy))
 
-    def _load(self) -> Iterator[AnyCopy]:
-        for path in self._directory.glob("[!.]*"):
-            with contextlib.suppress(OSError, msgspec.ValidationError):  # A power failure has truncated it.
-                yield msgspec.convert(spool.read_record(self._directory, path.name), AnyCopy)
+
+def load_copies(spool_dir: Path) -> Iterator[AnyCopy]:
+    """Yield the copies that a spool records."""
+    return filter(None, (load_copy(spool_dir, path.name) for path in (spool_dir / RECORDS_DIR).glob("[!.]*")))
+
+
+def load_copy(spool_dir: Path, key: str) -> AnyCopy | None:
+    """Return one record, or None if there is none or a power failure has truncated it."""
+    with contextlib.suppress(OSError, msgspec.ValidationError):
+        if record := spool.read_record(spool_dir / RECORDS_DIR, key):
+            copy: AnyCopy = msgspec.convert(_with_stage(record), AnyCopy)
+            return replace(copy, started_s=0)  # The time may be from another boot.
+    return None
+
+
+def _with_stage(record: dict[str, Any]) -> dict[str, Any]:
+    """Return a record with the stage that the flags of release 0.4.0 stand for."""
+    if "stage" in record:
+        return record
+    if record.get("is_done"):
+        stage = Stage.SHARED if record.get("is_shared") else Stage.COPIED
+    elif record.get("is_filled"):
+        stage = Stage.STOPPED if record.get("ending") else Stage.RUNNING
+    else:
+        stage = Stage.UNSEEN if record.get("ending") else Stage.FILLING
+    return record | {"stage": stage, "earlier": record.get("earlier") and _with_stage(record["earlier"])}
 
 
 def _add(counts: Counter[Any], key: object, change: int) -> None:

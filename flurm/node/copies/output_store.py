@@ -14,17 +14,17 @@ import time
 import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from flurm.node import spool
 from flurm.node.output_records import record_names
-from flurm.util.file_copy.operations import Fields
+from flurm.trees import blob_files
+from flurm.trees.blobs import DAMAGED
+from flurm.trees.calls import CopyError
+from flurm.trees.store import make_private, require_room
 from flurm.util.output_errors import write_all
-from flurm.util.tree_copy import blob_files
-from flurm.util.tree_copy.blobs import DAMAGED
-from flurm.util.tree_copy.calls import CopyError
-from flurm.util.tree_copy.store import make_private, require_room
 from protocol.job_copies import OutputHeader
 from protocol.job_output import CHUNK_BYTES
 
@@ -38,9 +38,9 @@ class OutputStore:
 
     def __init__(self, root: Path) -> None:
         """Use this directory, which is created with the first copy."""
-        self._root = root
+        self._root, self._origins = root, (0, set[str]())
 
-    def append(self, files: list[tuple[Fields, int]], data: bytes) -> list[bool]:
+    def append(self, files: list[tuple[OutputHeader, int]], data: bytes) -> list[bool]:
         """Write consecutive pieces of `data`, each from an offset to its header's size, and say which were stored.
 
         Raises CopyError if there is no room.
@@ -49,8 +49,8 @@ class OutputStore:
         self._root.mkdir(0o700, exist_ok=True)
         require_room(self._root, len(data))
         stored, rest = [], memoryview(data)
-        for fields, offset in files:
-            header = msgspec.convert(fields | {"updated_s": time.time()}, OutputHeader)
+        for sent, offset in files:
+            header = msgspec.structs.replace(sent, updated_s=sent.updated_s or time.time())
             stored.append(self._write(header, offset, rest[: header.size - offset]))
             rest = rest[header.size - offset :]
         return stored
@@ -83,7 +83,7 @@ class OutputStore:
         marks = (self._root.with_name(blob_files.DAMAGED_DIR)).glob("[0-9]*")
         return list(filter(None, (self._load(mark.name + _HEADER_SUFFIX) for mark in marks)))
 
-    def _read_checked(self, header: OutputHeader, record: Fields, start: int, end: int) -> bytes:
+    def _read_checked(self, header: OutputHeader, record: dict[str, Any], start: int, end: int) -> bytes:
         """Return the whole chunks that cover a range. Release 0.4.0 recorded no checksums. Raises CopyError."""
         chunks, crcs = [], record.get("crcs")
         for offset in range(start, end, CHUNK_BYTES):
@@ -107,6 +107,14 @@ class OutputStore:
     def headers(self) -> Iterator[OutputHeader]:
         """Yield the headers of all copies."""
         return filter(None, (self._load(path.name) for path in self._root.glob(f"[0-9]*{_HEADER_SUFFIX}")))
+
+    def list_origins(self) -> set[str]:
+        """Return the nodes whose output this one holds."""
+        with contextlib.suppress(FileNotFoundError):
+            if (mtime_ns := self._root.stat().st_mtime_ns) != self._origins[0]:
+                names = (name.partition(".")[2].rpartition(".stdout")[0] for name in os.listdir(self._root))  # noqa: PTH208
+                self._origins = mtime_ns, set(filter(None, names))
+        return self._origins[1]
 
     def remove(self, header: OutputHeader) -> None:
         """Delete a copy, unless that of another job has replaced it."""
@@ -146,7 +154,7 @@ class OutputStore:
         return self._root / _file_name(record_names(header.job_id).choose(header.name), header.node, header.stream)
 
 
-def _continues(known: Fields, header: OutputHeader, offset: int) -> bool:
+def _continues(known: dict[str, Any], header: OutputHeader, offset: int) -> bool:
     """Return whether a piece follows what is stored. Otherwise the sender begins again, and all checksums are new."""
     stored = known.get("job_id"), known.get("owner"), known.get("size")
     return "crcs" in known and stored == (header.job_id, header.owner, offset)

@@ -15,10 +15,10 @@ from flurm.node.copies.ledger import RETRY_DELAY_S, OutputCopy, Position, Round
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.otp import OtpError
-from flurm.util.file_copy.operations import decode, encode
-from flurm.util.tree_copy.calls import CopyError, decode_reply
+from flurm.trees.calls import CopyError, decode_reply
+from flurm.trees.messages import encode, split
 from protocol.extensions import CopiedOutput
-from protocol.job_copies import Holder, OutputHeader
+from protocol.job_copies import Appended, AppendOutput, Holder, OutputHeader
 
 INTERVAL_S, TIMEOUT_S, MAX_JOBS = 1.5, 10.0, 200
 
@@ -74,10 +74,10 @@ def _run_round(system: NodeSystem, copies: Sequence[OutputCopy], holder: Holder)
     error_number, reply = request_file_op(_identity(files[0].request) | {"do": "read_changes"}, system, block)
     if error_number:
         raise OSError(error_number, os.strerror(error_number))
-    fields, data = decode(reply)
+    fields = split(reply)
     results = msgspec.convert(fields["files"], list[_Change | None])
     changes = [(file, change) for file, change in zip(files, results, strict=True) if change is not None]
-    refused = _append(system, holder, changes, data)
+    refused = _append(system, holder, changes, fields["data"])
     by_job: dict[int, dict[str, _Change]] = {file.copy.job_id: {} for file in files}
     for index, (file, change) in enumerate(changes):
         by_job[file.copy.job_id][file.stream] = _START_AGAIN if index in refused else change
@@ -107,13 +107,14 @@ def _append(system: NodeSystem, holder: Holder, changes: list[tuple[_File, _Chan
                 copy.job_id, node, stream, request["user"], copy.name, copy.run, request["path"], change.mtime_ns,
                 change.position.offset, is_final,
             )  # fmt: skip
-            entries[index] = msgspec.to_builtins(header), change.offset
+            entries[index] = header, change.offset
     if not entries:
         return set()
-    append = CopiedOutput(node, encode({"do": "append", "files": list(entries.values())}, data))
+    append = CopiedOutput(node, encode(AppendOutput([*entries.values()], data)))
     answer = peers.ask_holder((holder.host, holder.port), system.env.authority.signer, append, TIMEOUT_S)
-    reply, _ = decode_reply(answer)
-    return {index for index, is_stored in zip(entries, reply["stored"], strict=True) if not is_stored}
+    return {
+        index for index, is_stored in zip(entries, decode_reply(answer, Appended).stored, strict=True) if not is_stored
+    }
 
 
 def _result(copy: OutputCopy, changes: dict[str, _Change], holder: Holder) -> Round:

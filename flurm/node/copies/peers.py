@@ -7,7 +7,7 @@ import time
 from flurm.net import rpc
 from flurm.node.daemon.controllers import STANDBY_ERRORS, ControllerClient, return_code
 from flurm.node.daemon.settings import PREFERRED_VERSION
-from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError, Exchange
+from flurm.trees.calls import MAX_MESSAGE_BYTES, CopyError, Exchange
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno, errno_text

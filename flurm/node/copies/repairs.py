@@ -1,7 +1,7 @@
 """Replacing what this node has found damaged.
 
 A data set never changes, so its holder fetches the lost blobs from another. A copy is sent again by the node that has
-the job's directory or output, which then sends only what is missing.
+the job's directory or output, which then sends only what is missing, unless another holder has the same generation.
 """
 
 import errno
@@ -13,7 +13,10 @@ from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.data_sets import checksums, holding
 from flurm.node.data_sets.leader import ask_leader
 from flurm.node.data_sets.service import open_cache
-from flurm.util.tree_copy.calls import CopyError
+from flurm.trees import holders
+from flurm.trees.calls import CopyError, direct
+from flurm.trees.listing import Head
+from flurm.trees.stored import StoredTree
 from protocol.data_sets import FindVersion, VersionInfo
 from protocol.job_copies import FindHolders, SendAgain
 
@@ -28,7 +31,7 @@ def list_repairs(env: NodeEnvironment) -> Iterator[tuple[str, Callable[[], None]
             yield f"the copy {name}", partial(_repair_version, env, name.removeprefix(holding.PREFIX))
         elif "node" in head.labels:
             request = SendAgain(head.labels["job_id"], name.rpartition(".")[0], env.settings.node_name)
-            yield f"the copy {name}", partial(_ask_origin, env, head.labels["node"], request)
+            yield f"the copy {name}", partial(_repair_copy, env, name, head, request)
     for header in service.open_output_store(env.settings).list_damaged():
         request = SendAgain(header.job_id, "", env.settings.node_name)
         yield f"the {header.stream} of job {header.job_id}", partial(_ask_origin, env, header.node, request)
@@ -50,7 +53,24 @@ def _repair_version(env: NodeEnvironment, version_id: str) -> None:
 def _repair_cached(env: NodeEnvironment, version_id: str) -> None:
     version, store = _find_version(env, version_id), service.open_store(env.settings)
     call, head = holding.connect(version, store, env.authority.signer)
-    checksums.repair(open_cache(env).root / version_id, call, head.pages)
+    checksums.repair(open_cache(env).root / version_id, StoredTree(call, head.pages))
+
+
+def _repair_copy(env: NodeEnvironment, name: str, head: Head, request: SendAgain) -> None:
+    origin, own = head.labels["node"], service.open_store(env.settings).copy(name)
+    others = peers.find_holders(env.controllers, FindHolders(env.settings.node_name, [origin])) or []
+    exchanges = {
+        each.name: peers.exchange_with((each.host, each.port), env.authority.signer, name)
+        for each in others
+        if each.is_up
+    }
+    try:
+        source, _ = holders.connect(
+            {node: direct(each) for node, each in exchanges.items()}, holders.digest_of(head.pages)
+        )
+        holders.supply(source, head.latest_pages + head.pages, own)
+    except CopyError:
+        _ask_origin(env, origin, request)
 
 
 def _ask_origin(env: NodeEnvironment, node: str, request: SendAgain) -> None:

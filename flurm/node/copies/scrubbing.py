@@ -18,8 +18,8 @@ from flurm.node.copies.output_store import OutputStore
 from flurm.node.data_sets import checksums
 from flurm.node.data_sets.cache import Cache
 from flurm.util import scrub_pace
-from flurm.util.tree_copy.blob_files import note_damage
-from flurm.util.tree_copy.store import Store
+from flurm.trees.blob_files import note_damage
+from flurm.trees.store import Store
 
 RECORD_NAME = "scrubbed"
 

@@ -5,13 +5,10 @@ read the copy, and only daemons may change it.
 """
 
 import errno
-import io
 import threading
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-
-import msgspec
 
 from flurm.node.copies.cleanup import CopyCleaner
 from flurm.node.copies.output_store import OutputStore
@@ -21,15 +18,15 @@ from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.settings import FlurmdSettings
 from flurm.slurm.sanitize import sanitize_text
-from flurm.util.file_copy import operations
-from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError, decode_reply
-from flurm.util.tree_copy.store import READ_OPERATIONS, Store
+from flurm.trees import messages as operations
+from flurm.trees.calls import MAX_MESSAGE_BYTES, CopyError, answer
+from flurm.trees.store import Store
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.directory_cleanup import Reply, Request
 from protocol.errno import Errno
 from protocol.extensions import CopiedOutput, StoredCopy
-from protocol.job_copies import SendAgain
+from protocol.job_copies import Appended, AppendOutput, OutputChunk, ReadOutput, SendAgain
 from protocol.messages.launch import ForwardData
 
 STORE_DIR = "copies"
@@ -60,39 +57,22 @@ def is_owner(caller: Identity, owner: str) -> bool:
 
 
 def serve(request: StoredCopy, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
-    """Perform one operation on a copy, or `create` several small copies, in the background."""
+    """Perform a request on a copy in the background."""
     settings, caller = system.env.settings, exchange.identity
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
 
-    def execute() -> bytes:
-        store, (fields, data) = open_store(settings), operations.decode(request.data)
+    def perform(operation: operations.StoreRequest) -> object:
+        store = open_store(settings)
         if caller.uid not in settings.trusted_uids:
-            if fields.get("do") not in READ_OPERATIONS:
-                return CopyError(errno.EACCES, "only a node's daemon may change a copy").encode()
+            if not isinstance(operation, operations.StoreRead):
+                raise CopyError(errno.EACCES, "only a node's daemon may change a copy")
             if (head := store.head(request.name)) is None or not is_owner(caller, head.owner):
-                return CopyError(errno.ENOENT, "there is no such copy").encode()
-        if fields.get("do") == "create":
-            return _create_copies(store, fields["copies"], data)
-        return store.execute(request.name, fields, data)
+                raise CopyError(errno.ENOENT, "there is no such copy")
+        return store.copy(request.name)(operation)
 
-    return in_background(execute, is_daemon=caller.uid in settings.trusted_uids)
-
-
-def _create_copies(store: Store, copies: list[operations.Fields], data: bytes) -> bytes:
-    """Store a first run's generation of several copies, and reply with its number in each, or 0 if it is refused."""
-    blobs, generations = io.BytesIO(data), []
-    for copy in copies:
-        puts = [({"do": "put", "blob": name}, blobs.read(size)) for name, size in copy["blobs"]]
-        try:
-            for request, blob in ((copy | {"do": "open"}, b""), *puts, (copy | {"do": "commit"}, b"")):
-                head = decode_reply(store.execute(copy["name"], request, blob))[0]
-        except CopyError as error:
-            if error.number == errno.ENOSPC:
-                return error.encode()
-            head = {"generation": 0}
-        generations.append(head["generation"])
-    return operations.encode({"generations": generations})
+    work = partial(answer, request.data, operations.StoreRequest, perform)
+    return in_background(work, is_daemon=caller.uid in settings.trusted_uids)
 
 
 def serve_output(request: CopiedOutput, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:
@@ -100,24 +80,18 @@ def serve_output(request: CopiedOutput, exchange: RpcExchange, system: NodeSyste
     settings, caller = system.env.settings, exchange.identity
     is_daemon = caller.uid in settings.trusted_uids
 
-    def execute() -> bytes:
-        store, (fields, data) = open_output_store(settings), operations.decode(request.data)
-        try:
-            if fields["do"] == "append" and is_daemon:
-                return operations.encode({"stored": store.append(fields["files"], data)})
-            if fields["do"] != "read":
+    def perform(operation: ReadOutput | AppendOutput) -> object:
+        store = open_output_store(settings)
+        if isinstance(operation, AppendOutput):
+            if not is_daemon:
                 raise CopyError(errno.EACCES, "only a node's daemon may change a copy")
-            header = store.header(fields["job_id"], request.origin, fields["stream"])
-            if header is None or not (is_daemon or is_owner(caller, header.owner)):
-                raise CopyError(errno.ENOENT, "there is no such copy")
-            chunk = b"" if fields["offset"] is None else store.read(header, fields["offset"])
-            return operations.encode({"header": msgspec.to_builtins(header)}, chunk)
-        except CopyError as error:
-            return error.encode()
-        except (KeyError, TypeError, OverflowError) as error:
-            raise ValueError(str(error)) from None
+            return Appended(store.append(operation.files, operation.data))
+        header = store.header(operation.job_id, request.origin, operation.stream)
+        if header is None or not (is_daemon or is_owner(caller, header.owner)):
+            raise CopyError(errno.ENOENT, "there is no such copy")
+        return OutputChunk(header, b"" if operation.offset is None else store.read(header, operation.offset))
 
-    return in_background(execute, is_daemon=is_daemon)
+    return in_background(partial(answer, request.data, ReadOutput | AppendOutput, perform), is_daemon=is_daemon)
 
 
 def serve_send_again(request: SendAgain, exchange: RpcExchange, system: NodeSystem) -> Response:

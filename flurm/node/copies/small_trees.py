@@ -3,66 +3,74 @@
 import errno
 import json
 import os
-import signal
-from typing import Any
+from functools import partial
+from pathlib import Path
+from typing import Any, Literal, NoReturn
 
-from flurm.node.copies.watcher import NICENESS, Watcher
-from flurm.util.file_copy.operations import Fields, Message, encode
-from flurm.util.tree_copy.calls import CopyError
+import msgspec
 
-MAX_TREE_BYTES, MAX_BYTES = 1 << 20, 4 << 20
-_LOOK = {"is_new_holder": True, "ending": {"is_clean": True}}
+from flurm.node.copies.watcher import is_filled, load_originals, open_tree
+from flurm.portable.files import is_on_network_file_system
+from flurm.trees.calls import CopyError
+from flurm.trees.messages import encode
+from flurm.trees.packing import ChangedError, Outbox, read_closed_file
+from flurm.trees.sending import Draft, give_up, mark_original, require_readable
+
+MAX_BYTES = 32 << 20
+"""The most content that one round reads, if equal blobs count once."""
+
+
+class SmallTree(msgspec.Struct):
+    """The first generation of a directory, if it is "filled". One that is "unusual" needs a watcher."""
+
+    state: Literal["unfilled", "shared", "filled", "unusual"]
+    pages: list[str] = []
+    blobs: list[str] = []
+
+
+class SmallTrees(msgspec.Struct):
+    """The first few directories, and the name and size of each blob in `data`."""
+
+    trees: list[SmallTree]
+    sizes: dict[str, int]
+    data: bytes
 
 
 def read_small_trees(request: dict[str, Any], block_fd: int) -> None:
-    """Append a result for the first few `Watcher` requests in `block_fd`, and the blobs of their first generations.
-
-    A result has the `state` that the watcher finds. If that is "due", it has the generation's `pages` and the names and
-    sizes of its `blobs`. The state is None for a directory that needs a watcher of its own.
-    """
-    os.nice(NICENESS)
-    signal.signal(signal.SIGIO, signal.SIG_IGN)
-    results, data = list[Fields](), bytearray()
-    for tree in json.loads(os.pread(block_fd, os.fstat(block_fd).st_size, 0)):
-        if len(data) + MAX_TREE_BYTES > MAX_BYTES:
+    """Append `SmallTrees` for the `Watcher` requests in `block_fd`."""
+    trees, blobs = list[SmallTree](), dict[str, bytes]()
+    for each in json.loads(os.pread(block_fd, os.fstat(block_fd).st_size, 0)):
+        if sum(map(len, blobs.values())) > MAX_BYTES:
             break
-        result, blobs = _read_tree(tree)
-        results.append(result | {"blobs": [(name, len(blob)) for name, blob in blobs.items()]})
-        data += b"".join(blobs.values())
+        try:
+            trees.append(_read_tree(Path(each["path"]), each["marker"].encode(), blobs))
+        except ChangedError, CopyError, OSError:  # The directory's own watcher reports the error, if it is one.
+            trees.append(SmallTree("unusual"))
     with open(block_fd, "ab", closefd=False) as block:
-        block.write(encode({"trees": results}, bytes(data)))
+        block.write(
+            encode(SmallTrees(trees, {name: len(blob) for name, blob in blobs.items()}, b"".join(blobs.values())))
+        )
 
 
-def _read_tree(tree: Fields) -> tuple[Fields, dict[str, bytes]]:
-    watcher = Watcher(tree, holder := _EmptyHolder())
-    try:
-        if (state := watcher.look(_LOOK)["state"]) != "due":
-            return {"state": state}, {}
-        reply = watcher.send({"commit": {}})
-    except CopyError, OSError:  # The directory's own watcher reports the error, if it is one.
-        return {"state": None}, {}
-    if not reply.get("generation") or reply["unreadable"]:
-        return {"state": None}, {}
-    return {"state": state, "pages": holder.pages}, holder.blobs
+def _read_tree(root: Path, marker: bytes, blobs: dict[str, bytes]) -> SmallTree:
+    if not is_filled(root, marker):
+        return SmallTree("unfilled")
+    if is_on_network_file_system(str(root)):
+        return SmallTree("shared")
+    tree, draft = open_tree(root), Draft(outbox := _Collector(_refuse))
+    entries = map(partial(mark_original, load_originals(root)), map(require_readable, tree.walk()))
+    draft.apply(draft.compare(entries), partial(read_closed_file, tree), give_up)
+    blobs |= outbox.blobs
+    return SmallTree("filled", draft.pages, [*outbox.blobs])
 
 
-class _EmptyHolder:
-    """A `Call` that answers as a holder without any generation would, and keeps what it is sent."""
+class _Collector(Outbox):
+    """Keeps the blobs of a small directory."""
 
-    def __init__(self) -> None:
-        self.blobs: dict[str, bytes] = {}
-        self.pages: list[str] = []
+    def flush(self) -> None:
+        if max(self.added_bytes, self.expected_bytes) > MAX_BYTES // 2:
+            _refuse(None)
 
-    def __call__(self, request: Fields, data: bytes) -> Message:
-        match request["do"]:
-            case "head":
-                return {}, b""
-            case "missing":
-                return {"blobs": request["blobs"]}, b""
-            case "put" if len(data) + sum(map(len, self.blobs.values())) <= MAX_TREE_BYTES:
-                self.blobs[request["blob"]] = data
-                return {}, b""
-            case "commit":
-                self.pages = request["pages"]
-                return {"generation": 1}, b""
-        raise CopyError(errno.EFBIG, "the directory is not small")
+
+def _refuse(request: object, /) -> NoReturn:
+    raise CopyError(errno.EFBIG, "the directory is not small")

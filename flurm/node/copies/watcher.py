@@ -1,49 +1,102 @@
-"""The process that watches and copies one job's directory as the job's user. The zygote forks it.
+"""The process that follows one job's directory as the job's user (`flurm.trees.instants`). The zygote forks it.
 
-It has no credentials, and talks only to flurmd, which passes its calls on to the holder.
-
-    from flurmd   {"do": "look", "is_new_holder": false, "ending": null}
-    to flurmd     {"do": "reply", "state": "unfilled" | "shared" | "current" | "waiting" | "due"}
-    from flurmd   {"do": "send", "commit": {...}}
-    both          the operations of `flurm.util.tree_copy.store`, and their replies
-    to flurmd     {"do": "reply", "generation": 3}, with 0 if it is not whole, and without any if a file has changed
+It has no credentials, and talks only to flurmd. That sends a `Look`, serves the watcher's requests for the holder and
+for the job's processes, and then gets the `Outcome`. The run's `Ending` comes on a second connection, because the next
+run waits for the verdict on it even while a large file is being sent.
 """
 
 import contextlib
 import errno
+import gc
 import json
 import os
 import signal
 import socket
+import threading
 import time
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
+import msgspec
+from msgspec.structs import replace
+
+from flurm.node.copies.states import Ending
+from flurm.node.event_loop import wait_readable
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.portable.files import is_on_network_file_system, list_mount_points
 from flurm.portable.sockets import receive_exactly
+from flurm.trees.calls import MAX_MESSAGE_BYTES, Call, CopyError, direct
+from flurm.trees.instants.follower import Follower
+from flurm.trees.instants.saves import Stop
+from flurm.trees.listing import OMITTED
+from flurm.trees.live import is_venv_link
+from flurm.trees.messages import Commit, Operation, decode, encode
+from flurm.trees.source import TEMP_PREFIX
+from flurm.trees.walking import Tree
 from flurm.unpacking import submission_files
-from flurm.util.file_copy.operations import Fields, Message, decode, encode
-from flurm.util.tree_copy import pauses
-from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, Call, CopyError, decode_reply
-from flurm.util.tree_copy.sending import ChangedError, Moment, send_tree
+from flurm.unpacking.watch_records import RecordFile, locate
 from protocol import job_directory as names
+from protocol.request import Request
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import UserIdentity
 
-MIN_INTERVAL_S = 8.0
-"""The time between two generations that differ only in restless files."""
 NICENESS = 10
+EVENT_DELAY_S, EVENT_CPU_SHARE = 0.02, 0.02
 _CLOSED = "the process that reads the directory has ended"
 
 
-def send_frame(channel: socket.socket, *parts: bytes) -> None:
+class Look(Operation, frozen=True):
+    """The command for one round. Without a `commit`, there is nowhere to copy to."""
+
+    commit: Commit | None
+    is_new_holder: bool
+    ending: Ending | None
+
+
+class Outcome(Operation, frozen=True):
+    """The result of a round."""
+
+    state: Literal["unfilled", "shared", "filled"] = "filled"
+    generation: int | None = None
+    """The number of a new generation, which is 0 if its files may be torn."""
+    age_s: float = 0
+    behind_s: float = 0
+    saving: str = ""
+    omitted: dict[str, str] = {}
+    problem: str = ""
+    """Why the directory cannot be read."""
+    holder_error: tuple[int, str] | None = None
+
+
+class Pids(msgspec.Struct):
+    """Some processes."""
+
+    pids: list[int]
+
+
+class Answer(msgspec.Struct):
+    """Whether something has worked."""
+
+    is_true: bool
+
+
+class ListProcesses(Operation, Request[Pids], frozen=True):
+    """Return the job's processes on this node."""
+
+
+class Freeze(Operation, Request[Answer], frozen=True):
+    """Freeze them for a moment, and say whether their steps can do that."""
+
+
+class Thaw(Operation, Request[Answer], frozen=True):
+    """Let them go on, and say whether they have stood still."""
+
+
+def send_frame(channel: socket.socket, message: bytes) -> None:
     """Send a message with its length. Raises OSError."""
-    channel.sendall(sum(map(len, parts)).to_bytes(4) + parts[0])
-    for part in parts[1:]:
-        channel.sendall(part)
+    channel.sendall(len(message).to_bytes(4))
+    channel.sendall(message)
 
 
 def receive_frame(channel: socket.socket) -> bytes:
@@ -54,134 +107,155 @@ def receive_frame(channel: socket.socket) -> bytes:
     return receive_exactly(channel, size, _CLOSED, socket.MSG_WAITALL)
 
 
-def run_watcher(request: dict[str, Any], unused_fd: int, channel: socket.socket) -> None:
+def run_watcher(request: dict[str, Any], ending_fd: int, channel: socket.socket) -> None:
     """Become the user, and serve flurmd until it closes the connection. Call this in a dedicated process."""
-    close_fds_except(channel.fileno())
+    close_fds_except(ending_fd, channel.fileno())
     reset_signals()
     signal.signal(signal.SIGIO, signal.SIG_IGN)
     os.nice(NICENESS)
     become_user(cast("UserIdentity", {"umask": 0o077} | request))
-    watcher = Watcher(request, partial(_call_holder, channel))
+    gc.enable()
+
+    def exchange(message: bytes) -> bytes:
+        send_frame(channel, message)
+        return receive_frame(channel)
+
+    watcher = Watcher(request, direct(exchange), socket.socket(fileno=ending_fd))
     with contextlib.suppress(ConnectionError):
         while True:
-            command, cpu_s = decode(receive_frame(channel))[0], time.process_time()
-            try:
-                reply = watcher.look(command) if command["do"] == "look" else watcher.send(command)
-            except CopyError as error:
-                reply = {"holder_error": str(error), "errno": error.number}
-            except OSError as error:
-                reply = {
-                    "error": f"cannot read {error.filename or request['path']}: {error.strerror}",
-                    "errno": error.errno,
-                }
-            send_frame(channel, encode(reply | {"do": "reply", "cpu_s": time.process_time() - cpu_s}))
-
-
-def _call_holder(channel: socket.socket, request: Fields, data: bytes) -> Message:
-    send_frame(channel, encode(request), data)
-    return decode_reply(receive_frame(channel))
+            send_frame(channel, encode(watcher.look(decode(receive_frame(channel), Look))))
+    watcher.await_verdict()
 
 
 class Watcher:
-    """The state of one directory between flurmd's commands."""
+    """The state of one directory between flurmd's commands. It is also the `Job` of its follower."""
 
-    def __init__(self, request: dict[str, Any], call: Call) -> None:
-        """Prepare for the directory `path` of a run, whose `marker` says that it is filled, and its `outputs`."""
-        self._root, self._marker, self._call = request["path"], request["marker"].encode(), call
-        self._finder = pauses.PauseFinder(request["outputs"])
-        self._originals: dict[str, list[int]] | None = None
-        self._left_out: set[str] = set()
-        self._attached: dict[str, str] = {}
-        self._digest: int | None = None
-        self._copied: tuple[int | None, float] = None, 0.0
-        """The digest of the tree in the holder's latest generation, and its time."""
-        self._plan: list[tuple[Moment, bool]] = []
-        """The generations to make, each with whether it is whole."""
-        self._never_closed: dict[str, bool] = {}
-        self._gaps = {"unreadable": "", "skipped": ""}
-        """The files that the latest generation lacks."""
+    def __init__(self, request: dict[str, Any], call: Call, endings: socket.socket) -> None:
+        """Prepare for the directory `path` of a `run`, whose `marker` says that it is filled, and its `outputs`."""
+        self._request, self._root, self._call, self._endings = request, Path(request["path"]), call, endings
+        self._follower: Follower | None = None
+        self._was_watching = False
+        self._thread: threading.Thread | None = None
 
-    def look(self, command: Fields) -> Fields:
-        """Decide whether to copy now. Raises OSError."""
-        if not self._is_filled():
-            return {"state": "unfilled"}
-        if is_on_network_file_system(self._root):
-            return {"state": "shared"}
-        if command["is_new_holder"]:
-            self._copied = None, 0.0
-        self._left_out = {names.ORIGINALS_NAME, names.EARLIER_NAME, *self._mount_points()}
-        self._attached = _find_submission(self._root)
-        if not self._attached:
-            self._left_out.add(names.SUBMISSION_NAME)
-        ending, finder, everything = command["ending"], self._finder, Moment(restless=self._never_closed)
-        if ending and (ending["is_clean"] or ending["is_torn"]):
-            self._plan = [(everything, ending["is_clean"])]
-            return {"state": "due"}
-        now_s = ending["time_s"] if ending else time.time()
-        found = pauses.look(self._root, self._left_out, finder.since_s(now_s), finder.watched(), now_s)
-        finder.observe(found)
-        self._digest, self._plan = found.digest, []
-        if ending:
-            moment = finder.moment_after_kill()
-            self._plan = [(moment._replace(skips_changes=True), True)] if moment else []
-            self._plan.append((everything, False))
-        elif found.digest == self._copied[0]:
-            return {"state": "current"} | self._gaps
-        elif (moment := finder.moment()) and (not moment.restless or abs(now_s - self._copied[1]) >= MIN_INTERVAL_S):
-            self._plan = [(moment, True)]
-        return {"state": "due" if self._plan else "waiting"}
+    def await_verdict(self) -> None:
+        """Wait until the ending has been judged, or flurmd has gone without reporting one."""
+        if self._thread:
+            self._thread.join()
 
-    def send(self, command: Fields) -> Fields:
-        """Make the generations that the last look has planned. Raises CopyError or OSError."""
-        if self._originals is None:
-            self._originals = _load_originals(self._root)
+    def look(self, command: Look) -> Outcome:
+        """Perform one round."""
         try:
-            for moment, is_whole in self._plan:
-                result = send_tree(
-                    self._root, self._call, moment, left_out=self._left_out, originals=self._originals,
-                    commit=command["commit"] | {"is_whole": is_whole}, attached=self._attached,
-                )  # fmt: skip
-        except ChangedError as error:
-            self._finder.note_changed(error.path)
-            if moment.time_ns is None:  # The job has ended, so this is another process's doing.
-                self._never_closed[error.path] = False
-            return {}
-        self._finder.note_copied()
-        self._copied = None if moment.skips_changes else self._digest, time.time()
-        unreadable = next((f"cannot read {path}: {text}" for path, text in result.unreadable.items()), "")
-        self._gaps = {"unreadable": unreadable, "skipped": result.skipped}
-        has_whole = any(is_whole for _, is_whole in self._plan)
-        return {"generation": result.head.generation * has_whole} | self._gaps
+            if not is_filled(self._root, self._request["marker"].encode()):
+                return Outcome("unfilled")
+            if self._follower is None and is_on_network_file_system(str(self._root)):
+                return Outcome("shared")
+            return self._look(self._follower or self._start(command), command)
+        except CopyError as error:
+            return Outcome(holder_error=(error.number, str(error)))
+        except ConnectionError:
+            raise
+        except OSError as error:
+            return Outcome(problem=f"cannot read {error.filename or self._root}: {error.strerror}")
 
-    def _is_filled(self) -> bool:
-        """Return whether the directory is this run's. The job may have deleted or overwritten the marker."""
+    def list_pids(self) -> list[int]:
+        """Return the job's processes."""
+        return self._call(ListProcesses()).pids
+
+    def freeze(self) -> bool:
+        """Have them frozen."""
+        return self._call(Freeze()).is_true
+
+    def thaw(self) -> bool:
+        """Have them thawed."""
+        return self._call(Thaw()).is_true
+
+    def _start(self, command: Look) -> Follower:
+        self._record, self._was_watching = RecordFile(self._root, self._request["run"]), command.ending is None
+        scratch, originals = locate(self._root).parent, load_originals(self._root)
+        self._follower = Follower(open_tree(self._root), self, scratch, originals, self._request["outputs"])
+        self._thread = threading.Thread(target=self._listen, args=[self._follower], name="reads events", daemon=True)
+        self._thread.start()
+        return self._follower
+
+    def _look(self, follower: Follower, command: Look) -> Outcome:
+        head, request, ending = None, command.commit, command.ending
+        if command.is_new_holder:
+            follower.forget_holder()
+        if ending and request:
+            self.await_verdict()
+            request = replace(request, is_whole=not (ending.is_torn or self._record.record.cut))
+            head = follower.copy(self._call, request, has_stopped=True)
+        elif not ending:
+            is_due = follower.look()
+            self._record.update(exempt=follower.list_exempt())
+            head = follower.copy(self._call, request) if request and is_due else None
+        since_s = follower.behind_since_s
+        return Outcome(
+            generation=None if head is None else head.generation if head.remains is None else 0,
+            age_s=follower.age_s,
+            behind_s=0 if since_s is None else time.monotonic() - since_s,
+            saving=next(iter(follower.list_saves()), ""),
+            omitted=follower.omitted,
+        )
+
+    def _listen(self, follower: Follower) -> None:
+        """Read events as they come, so that their times are right, until the run ends."""
         try:
-            with open(os.open(f"{self._root}/{names.MARKER_NAME}", os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-                text = file.read(256) or b""
-        except FileNotFoundError:
-            return Path(self._root).is_dir() and any(Path(self._root).iterdir())
-        is_other = text in (b"", names.UNPACKING, names.RESTORING) or names.run_in_marker(text) is not None
-        return text == self._marker or not is_other
+            while self._endings.fileno() not in wait_readable([self._endings.fileno(), *follower.watches.fds], None):
+                cpu_s = time.thread_time()
+                follower.read_events()
+                wait_readable(
+                    [self._endings.fileno()], min(EVENT_DELAY_S + (time.thread_time() - cpu_s) / EVENT_CPU_SHARE, 0.5)
+                )
+            ending = msgspec.json.decode(receive_frame(self._endings), type=Ending)
+            cut = "" if ending.is_clean or ending.is_torn else follower.find_cut(_to_stop(ending), self._was_watching)
+            self._record.update(exempt=[], cut=cut if self._was_watching else self._record.record.cut or cut)
+        except ConnectionError:
+            pass  # flurmd is stopping, and its successor starts another watcher.
+        finally:
+            self._record.unlock()
 
-    def _mount_points(self) -> list[str]:
-        prefix = os.path.realpath(self._root) + "/"
-        return [
-            point.removeprefix(prefix) for point in map(os.fsdecode, list_mount_points()) if point.startswith(prefix)
-        ]
+
+def _to_stop(ending: Ending) -> Stop:
+    offset_s = time.monotonic() - time.time()
+    times = {name: time_s + offset_s for name, time_s in ({"exited_s": ending.time_s} | ending.stop_times).items()}
+    terminated_s = times.get("terminated_s")
+    if terminated_s is not None and terminated_s > times["exited_s"]:  # It had failed by itself.
+        terminated_s = None
+    return Stop(times["exited_s"], ending.is_signaled, terminated_s, times.get("killed_s"))
 
 
-def _find_submission(root: str) -> dict[str, str]:
+def is_filled(root: Path, marker: bytes) -> bool:
+    """Return whether a directory is that of the run with this marker. The job may have deleted or overwritten it."""
     try:
-        path = submission_files.find(Path(root))
-    except OSError:  # The job's files matter more, and `flurm rerun` says if the submission is missing.
-        return {}
-    return {names.SUBMISSION_NAME: str(path)} if path else {}
+        with open(os.open(root / names.MARKER_NAME, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+            text = file.read(256) or b""
+    except FileNotFoundError:
+        return root.is_dir() and any(root.iterdir())
+    is_other = text in (b"", names.UNPACKING, names.RESTORING) or names.run_in_marker(text) is not None
+    return text == marker or not is_other
 
 
-def _load_originals(root: str) -> dict[str, list[int]]:
+def open_tree(root: Path) -> Tree:
+    """Return what the copy of a job's directory consists of. Raises OSError."""
+    prefix = os.path.realpath(root) + "/"
+    mounts = (point.removeprefix(prefix) for point in map(os.fsdecode, list_mount_points()) if point.startswith(prefix))
+    left_out, attached = {names.ORIGINALS_NAME, names.EARLIER_NAME, names.SUBMISSION_NAME, *mounts}, {}
+    with contextlib.suppress(OSError):  # The job's files matter more, and `flurm rerun` says if this one is missing.
+        if submission := submission_files.find(root):
+            attached[names.SUBMISSION_NAME] = str(submission)
+            left_out.remove(names.SUBMISSION_NAME)
+
+    def is_left_out(path: str) -> bool:
+        return path in left_out or TEMP_PREFIX in path or is_venv_link(tree, path)
+
+    tree = Tree(str(root), is_left_out, attached, dict.fromkeys(names.CACHE_NAMES, (OMITTED, names.CACHE_REASON)))
+    return tree
+
+
+def load_originals(root: Path) -> dict[str, list[int]]:
+    """Return the version of each file as the job received it."""
     try:
-        return {
-            path: list(version) for path, version in json.loads(Path(root, names.ORIGINALS_NAME).read_bytes()).items()
-        }
-    except OSError, ValueError, TypeError, AttributeError:  # All files are then sent.
+        return msgspec.convert(json.loads((root / names.ORIGINALS_NAME).read_bytes()), dict[Any, list[int]])
+    except OSError, ValueError:  # All files then count as the job's own.
         return {}

@@ -10,7 +10,7 @@ from flurm.node import job_directory
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.node.data_sets.leader import ask_leader
-from flurm.util.tree_copy.calls import CopyError
+from flurm.trees.calls import CopyError
 from protocol.extensions import MayConvertFiles
 
 DIRECTORIES_PER_PROCESS = 100

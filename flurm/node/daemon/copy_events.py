@@ -1,5 +1,6 @@
 """The messages from the steps actor to the actor that copies jobs' files (`actors.flurmd.copies`)."""
 
+import os
 import posixpath
 
 from flurm.node.daemon import messages as m
@@ -32,4 +33,7 @@ def announce_end(steps: StepsActor, event: StepEnded | StepFailedToStart, job: N
         return
     ended_s, is_lost = (event.usage.ended_s, event.lost) if isinstance(event, StepEnded) else (0.0, False)
     is_clean = not (event.wait_status or event.slurm_rc or is_lost)
-    steps.cast(m.COPIES, m.JobStopped(event.key.job_id, event.key.restart_count, ended_s, is_clean, is_lost))
+    # A shell reports the signal that has ended its program as an exit code above 128.
+    is_signaled = os.WIFSIGNALED(event.wait_status) or os.WEXITSTATUS(event.wait_status) > 128
+    key, times = event.key, event.stop_times if isinstance(event, StepEnded) else {}
+    steps.cast(m.COPIES, m.JobStopped(key.job_id, key.restart_count, ended_s, is_clean, is_lost, is_signaled, times))

@@ -5,12 +5,15 @@ waiting for a retry, or be running elsewhere in the same directory on shared sto
 keeps asking until the job has been purged.
 """
 
+import contextlib
 import errno
+import json
 import os
 import random
 import threading
 import time
-from collections.abc import Callable, Container
+from collections import defaultdict
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -52,6 +55,22 @@ def start_sweep(system: NodeSystem, active_ids: Container[int]) -> None:
 
     if (spool_dir / job_directory.RECORDS_DIR).is_dir():
         background_thread("removes expired job directories", run).start()
+
+
+def sync_directories(system: NodeSystem, names: Iterable[str]) -> list[str]:
+    """Make job directories durable, each as its user, and return those that are."""
+    spool_dir, synced = Path(system.env.settings.spool_dir), []
+    by_owner = defaultdict[tuple[int, int, tuple[int, ...]], dict[str, str]](dict)
+    for name in names:
+        if record := job_directory.load_record(spool_dir, name):
+            by_owner[record["uid"], record["gid"], tuple(record["gids"])][name] = record["path"]
+        else:
+            synced.append(name)
+    for (uid, gid, gids), paths in by_owner.items():
+        request = {"do": "sync", "uid": uid, "gid": gid, "gids": gids}
+        with contextlib.suppress(OSError, OtpError):  # It is tried again.
+            synced += [] if request_file_op(request, system, json.dumps([*paths.values()]).encode())[0] else paths
+    return synced
 
 
 def sweep(

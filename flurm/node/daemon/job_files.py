@@ -13,18 +13,24 @@ from typing import Any
 
 import msgspec
 
-from flurm.node import job_directory, output_records
+from flurm.node import job_directory, output_records, spool
+from flurm.node.copies import durability, ledger
+from flurm.node.copies.durability import Durability
+from flurm.node.copies.states import Stage
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import DeferredResponse, FileOp, Response, RpcExchange, rc_response
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.user_file_ops import defer_file_op, request_file_op
-from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
+from flurm.trees.calls import MAX_MESSAGE_BYTES
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.extensions import CopyFiles
-from protocol.job_files import MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
+from protocol.job_files import DOUBTED, MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
 from protocol.messages.launch import ForwardData
+
+SYNC_TIMEOUT_S = 20
+"""A request that has to wait longer for the disk is repeated by its client."""
 
 
 def directory_owner(request: CopyFiles, caller: Identity, system: NodeSystem) -> int | None:
@@ -38,7 +44,22 @@ def serve(request: CopyFiles, exchange: RpcExchange, system: NodeSystem) -> Resp
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
-    return defer_file_op(FileOp(directory | {"do": "copy"}, request.data), system)
+    if request.directory_name:
+        directory |= _describe_durability(Path(system.env.settings.spool_dir), request.directory_name, directory)
+    return defer_file_op(directory | {"do": "copy"}, system, request.data)
+
+
+def _describe_durability(spool_dir: Path, name: str, record: dict[str, Any]) -> dict[str, Any]:
+    """Return whether a directory `is_doubted`, or `needs_sync` because its job has ended and nothing has it safe."""
+    if (known := durability.find(spool_dir, name)) is not Durability.UNSYNCED:
+        return {"is_doubted": known is Durability.DOUBTED and _stage_of(spool_dir, name) is not Stage.SHARED}
+    if _stage_of(spool_dir, name) is Stage.COPIED or spool.list_running_steps(spool_dir, record["job_id"]):
+        return {}
+    return {"needs_sync": True, "timeout_s": SYNC_TIMEOUT_S}
+
+
+def _stage_of(spool_dir: Path, name: str) -> Stage | None:
+    return getattr(ledger.load_copy(spool_dir, name), "stage", None)
 
 
 def serve_many(request: ReadJobFiles, exchange: RpcExchange, system: NodeSystem) -> DeferredResponse:
@@ -75,15 +96,16 @@ def read_many(
         if record := job_directory.load_record(spool_dir, name):
             uid = record["uid"] if uid is None else uid
             if uid == (recorded_owner(record, caller) if caller else record["uid"]):
-                owned[name] = record
+                owned[name] = record | _describe_durability(spool_dir, name, record)
     read: dict[str, JobFile] = {}
     if owned:
         operation = {"do": "read_small", "path": request.path, "max_bytes": MAX_FILE_BYTES}
-        paths = json.dumps([record["path"] for record in owned.values()]).encode()
+        paths = json.dumps([(record["path"], record.get("needs_sync", False)) for record in owned.values()]).encode()
         error_number, data = run_as_user(next(iter(owned.values())) | operation, paths)
         if error_number:
             raise OSError(error_number, "cannot read the files")
         read = dict(zip(owned, msgspec.json.decode(data, type=list[JobFile]), strict=False))
+    read |= {name: JobFile(error=DOUBTED) for name in read if owned[name].get("is_doubted")}
     covered = takewhile(lambda name: name in read or name not in owned, request.directory_names)
     return [read.get(name, JobFile(error=NO_DIRECTORY)) for name in covered]
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from flurm.node import spool, usage_history
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import DeferredResponse, FileOp, Response, rc_response
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, rc_response
 from flurm.node.daemon.user_file_ops import defer_file_op
 from flurm.node.output_records import build_read_request, load_paths
 from protocol.auth.identity import Identity
@@ -41,4 +41,7 @@ def read_output(request: JobOutputRequest, system: NodeSystem) -> Response | Def
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
     operation = build_read_request(spool_dir, paths, request.stream) | {"do": "read", "offset": request.offset}
     operation |= {"for_third_party": request.for_third_party, "for_status": request.for_status}
-    return defer_file_op(FileOp(operation, reply_address=paths[request.stream]), system)
+    step = spool_dir / paths.get("name", "")
+    if not system.env.settings.has_slurm_conf and ((step / spool.STATUS).exists() or not step.exists()):
+        operation["needs_sync"] = True
+    return defer_file_op(operation, system, reply_address=paths[request.stream])

@@ -53,6 +53,15 @@ class JobStopped(msgspec.Struct, frozen=True):
     ended_s: float
     is_clean: bool
     is_lost: bool
+    is_signaled: bool = False
+    stop_times: dict[str, float] = {}
+    """As in `StepEnded`."""
+
+
+class HeldAlone(msgspec.Struct, frozen=True):
+    """A cast with the jobs of other nodes whose files only this one has, each with the reason."""
+
+    reasons: dict[int, str]
 
 
 class AwaitGpuRelease(msgspec.Struct, frozen=True):

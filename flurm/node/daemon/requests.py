@@ -19,6 +19,7 @@ from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDARD_TRES, Tres
 from flurm.net import rpc
 from flurm.node import inventory
+from flurm.node.copies import healing
 from flurm.node.copies import service as copy_service
 from flurm.node.daemon import (
     batch_launch,
@@ -70,7 +71,7 @@ from protocol.extensions import (
     decode_request,
     find_extension,
 )
-from protocol.job_copies import SendAgain
+from protocol.job_copies import FindFiles, SendAgain
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
 from protocol.messages import Allocation, AllocationInfoRequest
@@ -360,6 +361,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,
+    FindFiles: healing.serve_find,
     SendAgain: copy_service.serve_send_again,
     CopiedOutput: copy_service.serve_output,
     CleanDirectories: directory_cleanup.serve,

@@ -39,14 +39,6 @@ class Response(NamedTuple):
     body: Record
 
 
-class FileOp(NamedTuple):
-    """An operation of `flurm.node.user_file_ops`, whose data is the reply to a request."""
-
-    request: dict[str, Any]
-    block: bytes = b""
-    reply_address: str | None = None
-
-
 class DeferredResponse(NamedTuple):
     """A response that takes too long for a handler, so `wait` computes it in a background thread.
 
@@ -55,8 +47,6 @@ class DeferredResponse(NamedTuple):
 
     wait: Callable[[], Response]
     fallback: Callable[[], Response]
-    file_op: FileOp | None = None
-    """The operation that is all the work of `wait`, which a batch can perform together with others."""
 
 
 def rc_response(return_code: int) -> Response:

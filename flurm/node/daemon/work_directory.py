@@ -6,7 +6,7 @@ It looks as the sender, in a process with a short time limit, so the answer show
 import errno
 
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import DeferredResponse, FileOp, Response, RpcExchange, rc_response
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.user_file_ops import defer_file_op
 from flurm.slurm.local_accounts import describe_local_user
 from flurm.slurm.sanitize import restore_text
@@ -24,6 +24,6 @@ def serve(request: LookAtDirectory, exchange: RpcExchange, system: NodeSystem) -
             return rc_response(errno.EACCES)
         words = request.words and [*map(restore_text, request.words)]
         fields = {"path": restore_text(request.path), "words": words, "homes": request.homes}
-        return defer_file_op(FileOp(user | fields | {"do": "look", "timeout_s": LOOK_TIMEOUT_S}), system).wait()
+        return defer_file_op(user | fields | {"do": "look", "timeout_s": LOOK_TIMEOUT_S}, system).wait()
 
     return DeferredResponse(respond, lambda: rc_response(Errno.ESLURMD_TOO_MANY_RPCS))

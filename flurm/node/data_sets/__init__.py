@@ -1,6 +1,6 @@
 """A node's part in data sets, which `actors.flurmd.storage` drives.
 
-A version has two forms. Its two *holders* keep a copy in their store (`flurm.util.tree_copy`). Any node whose jobs use
+A version has two forms. Its two *holders* keep a copy in their store (`flurm.trees`). Any node whose jobs use
 it *caches* it as plain files, which it may evict.
 
     leader   requests to the leader

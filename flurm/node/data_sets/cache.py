@@ -24,11 +24,13 @@ import msgspec
 from flurm.node import job_directory, spool
 from flurm.node.data_sets import checksums
 from flurm.portable.files import sync_file_system
+from flurm.trees import restoring
+from flurm.trees.calls import CopyError
+from flurm.trees.listing import DIRECTORY, FILE, Entry
+from flurm.trees.store import reserve_bytes
+from flurm.trees.stored import StoredTree
+from flurm.trees.walking import Tree
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES, NoRoomError, free_bytes
-from flurm.util.tree_copy import listing, resuming
-from flurm.util.tree_copy.calls import Call, CopyError
-from flurm.util.tree_copy.listing import DIRECTORY, FILE, Head
-from flurm.util.tree_copy.store import reserve_bytes
 from protocol.data_sets import ID_PATTERN, VersionInfo
 
 CACHE_DIR = "data"
@@ -96,7 +98,7 @@ class Cache:
                 if version_id not in used:
                     self._evict(version_id, asked_s)
 
-    def fetch(self, version: VersionInfo, call: Call, head: Head, progress: Callable[[int], None]) -> None:
+    def fetch(self, version: VersionInfo, source: StoredTree, progress: Callable[[int], None]) -> None:
         """Get a version from a copy, continuing an earlier attempt. Raises CopyError, NoRoomError or OSError."""
         self.root.mkdir(exist_ok=True)
         self.root.chmod(0o711)
@@ -107,7 +109,7 @@ class Cache:
             staging.mkdir(0o700, exist_ok=True)
             (staging / "files").mkdir(exist_ok=True)
             try:
-                self._download(version, call, head, str(staging / "files"), progress)
+                self._download(version, source, str(staging / "files"), progress)
             except NoRoomError, OSError:
                 self._remove([staging])
                 raise
@@ -119,10 +121,10 @@ class Cache:
         staging.rename(self.root / version.id)
 
     def _download(
-        self, version: VersionInfo, call: Call, head: Head, root: str, progress: Callable[[int], None]
+        self, version: VersionInfo, source: StoredTree, root: str, progress: Callable[[int], None]
     ) -> None:
-        _check_declared_size(version, listing.read_entries(call, head.pages))
-        present = resuming.measure_tree(root)
+        _check_declared_size(version, source.entries())
+        present = restoring.measure_tree(root)
         progress(present)
         remaining = space_for(version) - present
 
@@ -143,7 +145,7 @@ class Cache:
         if remaining > self.room_bytes() or (disk.f_files and not present and disk.f_favail < 2 * version.files):
             raise no_room()
         try:
-            resuming.resume_restore(call, head.pages, root, count)
+            restoring.restore_tree(source, root, progress=count, resumes_files=True)
         except OSError as error:
             if error.errno == errno.ENOSPC:
                 raise no_room() from None
@@ -176,7 +178,7 @@ class Cache:
                 job_directory.remove_tree({"path": str(path)}, -1)
 
 
-def _check_declared_size(version: VersionInfo, entries: Iterable[listing.Entry]) -> None:
+def _check_declared_size(version: VersionInfo, entries: Iterable[Entry]) -> None:
     """Raise CopyError if a listing, which a user has made, has more than the size for which room is kept."""
     size = 0
     for count, entry in enumerate(entries):
@@ -186,7 +188,6 @@ def _check_declared_size(version: VersionInfo, entries: Iterable[listing.Entry])
 
 
 def _make_read_only(root: str) -> None:
-    for entry in listing.walk(root):
+    for entry in Tree(root).walk():
         if entry.kind in (DIRECTORY, FILE):
-            is_executable = entry.kind == DIRECTORY or entry.mode & 0o100
-            os.chmod(f"{root}/{entry.path}", 0o555 if is_executable else 0o444)  # noqa: PTH101
+            os.chmod(f"{root}/{entry.path}", checksums.read_only_mode(entry))  # noqa: PTH101

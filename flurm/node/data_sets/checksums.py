@@ -11,16 +11,17 @@ import contextlib
 import errno
 import json
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 
 import google_crc32c
 
+from flurm.portable.files import sync_file_system
+from flurm.trees.listing import BLOB_BYTES, DIRECTORY, Entry
+from flurm.trees.source import TEMP_PREFIX
+from flurm.trees.stored import StoredTree
+from flurm.trees.writing import Writer
 from flurm.util.atomic_write import replace_file, temp_path_for
-from flurm.util.output_errors import write_all
-from flurm.util.tree_copy import listing
-from flurm.util.tree_copy.calls import BLOB_BYTES, Call
-from flurm.util.tree_copy.restoring import read_pieces
 
 SUMS_SUFFIX, DAMAGED_SUFFIX = ".sums", ".damaged"
 Pause = Callable[[], None]
@@ -71,36 +72,29 @@ def check(directory: Path, pause: Pause) -> list[str]:
     return damaged
 
 
-def repair(directory: Path, call: Call, pages: Sequence[str]) -> None:
-    """Write a version's damaged files again, in place, because jobs are using it. Raises CopyError or OSError."""
+def repair(directory: Path, source: StoredTree) -> None:
+    """Write a version's damaged files again, while jobs use the others. Raises CopyError or OSError."""
     damaged = set(list_damaged(directory))
+    parents = {str(parent) for path in damaged for parent in PurePosixPath(path).parents}
+    entries = (entry for entry in source.entries() if entry.path in damaged or entry.path in parents)
     with _open_files(directory) as top:
-        for entry in listing.read_entries(call, pages):
-            if entry.path in damaged:
-                _rewrite(top, entry, call)
+        os.fchmod(top, 0o755)
+        for parent in sorted(parents):
+            with contextlib.suppress(FileNotFoundError):
+                os.chmod(parent, 0o755, dir_fd=top)  # noqa: S103
+        with Writer(".", TEMP_PREFIX, directory_fd=top) as writer:
+            writer.write_all(source.read_entries(entry._replace(mode=read_only_mode(entry)) for entry in entries))
+        for parent in parents:
+            with contextlib.suppress(FileNotFoundError):  # The damage was in the list of names.
+                os.chmod(parent, 0o555, dir_fd=top)  # noqa: S103
+    sync_file_system(directory.parent)
     directory.with_suffix(SUMS_SUFFIX).unlink(missing_ok=True)  # The damage may have been in there.
     directory.with_suffix(DAMAGED_SUFFIX).unlink(missing_ok=True)
 
 
-def _rewrite(top: int, entry: listing.Entry, call: Call) -> None:
-    parents = [str(parent) for parent in reversed(PurePosixPath(entry.path).parents)]
-    for parent in parents:
-        with contextlib.suppress(FileExistsError):
-            os.mkdir(parent, dir_fd=top)
-        os.chmod(parent, 0o755, dir_fd=top)  # noqa: S103
-    if entry.kind == listing.LINK:
-        with contextlib.suppress(FileExistsError):
-            os.symlink(entry.target, entry.path, dir_fd=top)
-    else:
-        with _open(top, entry.path, os.O_WRONLY | os.O_CREAT) as fd:
-            for _, _, data in read_pieces(call, [entry]):
-                write_all(fd, data)
-            os.ftruncate(fd, entry.size)
-            os.utime(fd, ns=(entry.mtime_ns, entry.mtime_ns))
-            os.fsync(fd)
-            os.fchmod(fd, 0o555 if entry.mode & 0o100 else 0o444)
-    for parent in parents:
-        os.chmod(parent, 0o555, dir_fd=top)  # noqa: S103
+def read_only_mode(entry: Entry) -> int:
+    """Return the mode that an entry has in the cache."""
+    return 0o555 if entry.kind == DIRECTORY or entry.mode & 0o100 else 0o444
 
 
 def _checksum(top: int, path: str, pause: Pause) -> int | str | None:

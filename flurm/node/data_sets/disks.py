@@ -14,8 +14,8 @@ from flurm.node.data_sets.checksums import DAMAGED_SUFFIX
 from flurm.slurm import name_service
 from flurm.slurm.sanitize import restore_text
 from flurm.util.disk_space import free_bytes
-from flurm.util.tree_copy import blob_files
-from flurm.util.tree_copy.store import Store
+from flurm.trees import blob_files
+from flurm.trees.store import Store
 from protocol.data_sets import WatchedDisk
 
 SAME_DISK_BYTES = 16 << 20

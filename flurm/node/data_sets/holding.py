@@ -3,22 +3,18 @@
 import contextlib
 import errno
 from collections.abc import Callable
+from typing import Any
 
 from flurm.node.copies.peers import exchange_with
-from flurm.util.file_copy.operations import Fields, Message, decode
-from flurm.util.tree_copy import holders, sending
-from flurm.util.tree_copy.calls import Call, CopyError, direct
-from flurm.util.tree_copy.listing import Head
-from flurm.util.tree_copy.store import Store
+from flurm.trees import holders
+from flurm.trees.calls import Call, CopyError, direct
+from flurm.trees.listing import Head
+from flurm.trees.messages import Open
+from flurm.trees.store import Store
 from protocol.auth import FrameSigner
 from protocol.data_sets import VersionInfo
 
 PREFIX = "data-"
-
-
-def local_call(store: Store, version_id: str) -> Call:
-    """Return the way to this node's copy of a version."""
-    return direct(lambda request: store.execute(PREFIX + version_id, *decode(request)))
 
 
 def list_heads(store: Store) -> dict[str, Head]:
@@ -27,10 +23,10 @@ def list_heads(store: Store) -> dict[str, Head]:
     return {name.removeprefix(PREFIX): store.head(name) or Head() for name in names}
 
 
-def open_copy(store: Store, version: VersionInfo) -> Fields:
+def open_copy(store: Store, version: VersionInfo) -> Head:
     """Create a version's copy, and return its head. Raises CopyError."""
     labels = {"data_set": version.name, "is_shared": version.is_shared}
-    return local_call(store, version.id)({"do": "open", "owner": version.owner, "labels": labels}, b"")[0]
+    return store.copy(PREFIX + version.id)(Open(version.owner, 0, labels))
 
 
 def reusable_bytes(store: Store, version: VersionInfo) -> int:
@@ -49,7 +45,7 @@ def _related_heads(store: Store, version: VersionInfo) -> dict[str, Head]:
 
 def connect(version: VersionInfo, store: Store, signer: FrameSigner) -> tuple[Call, Head]:
     """Return the way to a version's blobs, here and on its holders, and its head. Raises CopyError."""
-    calls = {"this node": local_call(store, version.id)} if store.head(PREFIX + version.id) else {}
+    calls = {"this node": store.copy(PREFIX + version.id)} if store.head(PREFIX + version.id) else {}
     for holder in sorted(version.holders, key=lambda holder: not holder.is_up):
         assert holder.address is not None
         calls[holder.node] = direct(exchange_with(holder.address, signer, PREFIX + version.id))
@@ -58,20 +54,20 @@ def connect(version: VersionInfo, store: Store, signer: FrameSigner) -> tuple[Ca
 
 def repair_version(version: VersionInfo, store: Store, signer: FrameSigner) -> None:
     """Fetch the blobs that this node's copy of a version has lost. Raises CopyError."""
-    sending.mirror(*connect(version, store, signer), local_call(store, version.id))
+    holders.mirror(*connect(version, store, signer), store.copy(PREFIX + version.id))
 
 
 def copy_version(version: VersionInfo, store: Store, signer: FrameSigner, check: Callable[[], None]) -> None:
     """Make this node a holder of a version. `check` may raise CopyError to stop. Raises CopyError or OSError."""
-    local = local_call(store, version.id)
+    local = store.copy(PREFIX + version.id)
 
-    def target(request: Fields, data: bytes) -> Message:
+    def target(request: Any, /) -> Any:
         check()
-        return local(request, data)
+        return local(request)
 
     try:
         open_copy(store, version)
-        sending.mirror(*connect(version, store, signer), target)
+        holders.mirror(*connect(version, store, signer), target)
     except CopyError as error:
         if error.number == errno.ENOSPC:
             with contextlib.suppress(OSError):

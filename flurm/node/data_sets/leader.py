@@ -4,7 +4,7 @@ import errno
 
 from flurm.net import rpc
 from flurm.node.daemon.controllers import STANDBY_ERRORS, ControllerClient, return_code
-from flurm.util.tree_copy.calls import CopyError
+from flurm.trees.calls import CopyError
 from protocol.constants import MessageType
 from protocol.errno import errno_text
 from protocol.errors import ProtocolError

@@ -18,18 +18,14 @@ from flurm.node.data_sets import checksums, holding
 from flurm.node.data_sets.cache import Cache
 from flurm.node.data_sets.leader import ask_leader
 from flurm.slurm import name_service
-from flurm.util.file_copy import operations
-from flurm.util.file_copy.operations import Fields
+from flurm.trees import messages as operations
+from flurm.trees.calls import MAX_MESSAGE_BYTES, CopyError, answer
+from flurm.trees.listing import Head
 from flurm.util.terminal_text import sanitize_text
-from flurm.util.tree_copy.calls import MAX_MESSAGE_BYTES, CopyError
-from flurm.util.tree_copy.store import READ_OPERATIONS
 from protocol.auth.identity import Identity
 from protocol.data_sets import CacheData, CacheState, FindVersion, ListUsedVersions, UseDataCopy
 from protocol.sizes import format_size
 
-_UPLOAD_OPERATIONS = ("missing", "put", "reserve", "commit", "discard")
-_UPLOAD_ARGUMENTS = ("do", "blobs", "blob", "size", "pages", "prefix")
-"""An uploader may not set the labels, which say who can read the version."""
 _UNKNOWN = "there is no such data set; it may have been removed"
 
 
@@ -44,33 +40,26 @@ def serve_copy(request: UseDataCopy, exchange: RpcExchange, system: NodeSystem) 
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
 
-    def execute() -> bytes:
-        try:
-            return execute_for(exchange.identity, request.id, *operations.decode(request.data), system.env)
-        except CopyError as error:
-            return error.encode()
-
-    return in_background(execute, is_daemon=False)
+    perform = partial(perform_for, exchange.identity, request.id, system.env)
+    return in_background(partial(answer, request.data, operations.StoreRequest, perform), is_daemon=False)
 
 
-def execute_for(caller: Identity, version_id: str, fields: Fields, data: bytes, env: NodeEnvironment) -> bytes:
-    """Perform an operation on a version's copy if the caller may. Raises CopyError, OSError or ValueError."""
-    store, name, operation = open_store(env.settings), holding.PREFIX + version_id, str(fields.get("do"))
-    if operation == "open":
+def perform_for(caller: Identity, version_id: str, env: NodeEnvironment, request: operations.StoreRequest) -> object:
+    """Perform a request on a version's copy if the caller may. Raises CopyError, OSError or ValueError."""
+    store, name = open_store(env.settings), holding.PREFIX + version_id
+    if isinstance(request, operations.Open):
         return _open_upload(caller, version_id, env)
     head = store.head(name)
     is_own = head is not None and _is_owner(caller, head.owner, env)
     if head is None or not (is_own or (head.labels.get("is_shared") and head.generation)):
         raise CopyError(errno.ENOENT, _UNKNOWN)
-    if operation in READ_OPERATIONS:
-        return store.execute(name, fields, data)
-    if head.generation or operation not in _UPLOAD_OPERATIONS:
+    if not isinstance(request, operations.StoreRead) and (head.generation or isinstance(request, operations.Create)):
         raise CopyError(errno.EROFS, "a version of a data set cannot be changed")
-    allowed = {key: fields[key] for key in _UPLOAD_ARGUMENTS if key in fields}
-    return store.execute(name, allowed, data)
+    # An uploader may not set the labels, which say who can read the version.
+    return store.copy(name)(operations.Commit(request.pages) if isinstance(request, operations.Commit) else request)
 
 
-def _open_upload(caller: Identity, version_id: str, env: NodeEnvironment) -> bytes:
+def _open_upload(caller: Identity, version_id: str, env: NodeEnvironment) -> Head:
     store, cache, node = open_store(env.settings), open_cache(env), env.settings.node_name
     upload = ask_leader(env.controllers, FindVersion(version_id))
     if upload is None or not _is_owner(caller, upload.owner, env):
@@ -82,7 +71,7 @@ def _open_upload(caller: Identity, version_id: str, env: NodeEnvironment) -> byt
     if needed > (room := cache.room_bytes()):
         text = f"no room: it needs {format_size(needed)}, and has {format_size(max(0, room))} beyond its reserve"
         raise CopyError(errno.ENOSPC, text)
-    return operations.encode(holding.open_copy(store, upload))
+    return holding.open_copy(store, upload)
 
 
 def serve_cache(request: CacheData, exchange: RpcExchange, system: NodeSystem) -> Response | DeferredResponse:

@@ -18,6 +18,8 @@ from flurm.node.event_loop import EventLoop
 from flurm.portable.sockets import NO_SIGNAL
 
 CommandHandler = Callable[[dict[str, Any]], None]
+FREEZE = "freeze"
+"""The command whose handler gets the connection that it has come from, as the field "connection"."""
 
 
 class ControlServer:
@@ -151,4 +153,5 @@ class _ControlClient:
             return
         *lines, self._received = (self._received + data).split(b"\n")
         for line in lines:
-            self._on_command(json.loads(line))
+            command = json.loads(line)
+            self._on_command(command | {"connection": self.connection} if command == {"do": FREEZE} else command)

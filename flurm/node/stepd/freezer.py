@@ -1,7 +1,8 @@
-"""Freezing, thawing and killing all processes of a fenced step."""
+"""Freezing, thawing and killing all processes of a step, for its fence or for a copy of its directory."""
 
 import os
 import signal
+import time
 from typing import TYPE_CHECKING
 
 from flurm.node import cgroups, processes, spool
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
 
 STEP_VARIABLE = "FLURM_FENCED_STEP"
 """The environment variable by which flurmd finds a step's processes if both its stepd and its guard were killed."""
-_MAX_PASSES = 100
+_MAX_PASSES, _POLL_INTERVAL_S = 100, 0.001
 
 
 class Freezer:
@@ -41,6 +42,25 @@ class Freezer:
             running = [pid for pid in found if (info := table.get_process_info(pid)) and not info.is_stopped]
             processes.signal_all(running, signal.SIGSTOP)
             self._stopped.update((pid, pid) for pid in running)
+
+    def hold_still(self, deadline_s: float) -> bool:
+        """Freeze the step, and return whether it stands still by a time. With a cgroup, its programs see no signal."""
+        group = cgroups.find_step_cgroup(self._plan)
+        if is_in_group := bool(group and group.write("cgroup.freeze", "1")):
+            moving = []
+        else:
+            self.freeze()
+            moving = list(self._stopped)
+        while time.monotonic() < deadline_s:
+            moving = [
+                pid
+                for pid in moving
+                if (info := table.get_process_info(pid)) and not (info.is_stopped or info.has_ended)
+            ]
+            if group.read_counter("cgroup.events", "frozen") if group and is_in_group else not moving:
+                return True
+            time.sleep(_POLL_INTERVAL_S)
+        return False
 
     def thaw(self) -> None:
         """Continue the processes that `freeze` has stopped."""

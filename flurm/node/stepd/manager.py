@@ -7,6 +7,7 @@ flurmd and the zygote, and a restarted flurmd reconnects (see `control_socket`).
     from flurmd   {"do": "signal", "signum": 10, "target": "script"|"children"|"all"}
                   {"do": "terminate", "grace_s": 30, "reason": "DUE TO TIME LIMIT"}   CONT, TERM, later KILL
                   {"do": "suspend"}   {"do": "resume"}   {"do": "notify", "text": "written to the job's stderr"}
+                  {"do": "freeze"}   on a connection of its own (`instant_freeze`)
     to flurmd     {"event": "started", "pid": 4711, "manager": 4710}
                   {"event": "ended", "status": {the spool's status record}}
 
@@ -28,7 +29,7 @@ from typing import TYPE_CHECKING, Any, cast
 from flurm.node import cgroups, containers, output_records, processes, scratch, shutdown, spool, starter
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.event_loop import EventLoop, wait_readable
-from flurm.node.stepd import helper_processes, task
+from flurm.node.stepd import helper_processes, instant_freeze, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.full_disk import find_full_disk
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
@@ -98,6 +99,8 @@ class Stepd:
         self._gate: LeaseGate | None = None
         self._is_revoked = False
         self._grace_end_s = 0.0
+        self._stop_times: dict[str, float] = {}
+        """When the tasks had exited, and when the step's processes were first sent SIGTERM and SIGKILL."""
         self.started_s = time.time()
         self._channel = channel
         if channel is not None:
@@ -116,6 +119,7 @@ class Stepd:
                 self._run_epilog(self._awaiting_epilog.pop(0))
             else:
                 self._run_once()
+        self._stop_times["exited_s"] = time.time()
         for child in self.tasks:
             self._read_task_messages(child)
         self._await_shutdown_signal()
@@ -191,6 +195,7 @@ class Stepd:
             "script_pid": script_pid,
             "script_start": processes.start_time(script_pid) if script_pid else None,
             "started_s": self.started_s,
+            "can_freeze": True,
             "node_id": self.plan.get("node_id", 0),
             "tasks": [(child.plan.get("id", 0), child.pid) for child in self.tasks],
         }
@@ -339,6 +344,7 @@ class Stepd:
                 if signum in (signal.SIGTERM, signal.SIGKILL):
                     self._mark_termination_requested()
                     self._write_cancel_notice()
+                    self._stop_times.setdefault("killed_s" if signum == signal.SIGKILL else "terminated_s", time.time())
                 if signum == signal.SIGTERM and target == "all":
                     self._grace_end_s = time.monotonic() + self.plan.get("run", {}).get("grace_s", 0)
                 processes.signal_all(self._signal_targets(target), signum)
@@ -354,6 +360,8 @@ class Stepd:
             case {"do": "resume"}:
                 self.clock.resume("suspended")
                 self.terminator.resume()
+            case {"do": "freeze", "connection": connection}:
+                instant_freeze.serve(self.plan, connection, self._await_lease)
             case {"do": "time limit"}:
                 self.monitor.update_time_limit(command)
             case {"do": "notify", "text": str(text)}:
@@ -367,6 +375,7 @@ class Stepd:
         The running tasks are marked as terminated by request.
         """
         self._mark_termination_requested()
+        self._stop_times.setdefault("terminated_s", time.time())
         self.terminator.terminate(grace_s)
 
     def _mark_termination_requested(self) -> None:
@@ -446,6 +455,8 @@ class Stepd:
         """
         programs = self.plan.get("programs", {})
         self._kill_remaining()
+        if self.terminator.killed_s is not None:
+            self._stop_times.setdefault("killed_s", time.time() - (time.monotonic() - self.terminator.killed_s))
         if self.plan.get("scratch") and not self._reap_children():
             self._remove_scratch()
         if self.unkillable or self._reap_children():
@@ -503,6 +514,7 @@ class Stepd:
             "used": [(child.plan.get("id", 0), self.meter.peaks.get(child.pid, ())) for child in self.tasks],
             "started_s": self.started_s,
             "ended_s": time.time(),
+            "stop_times": self._stop_times,
             "unkillable": self.unkillable,
             "interrupted": self._sigterm.interrupted,
             "full_disk": next(filter(None, (child.full_disk for child in self.tasks)), None),

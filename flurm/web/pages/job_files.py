@@ -6,31 +6,28 @@ Nodes are asked as the job's owner, with the requests of `flurm show` and `flurm
 import errno
 import posixpath
 from collections.abc import AsyncIterator, Iterator
-from functools import partial
 from typing import Any, NamedTuple
 
 from starlette.responses import Response, StreamingResponse
 
-from flurm.client.copies import MAX_DESCRIBED, FoundCopy, search_holders
+from flurm.client.copies import MAX_DESCRIBED
 from flurm.client.cp.archive import read_archive
-from flurm.client.cp.copy_end import CopyEnd
-from flurm.client.cp.node_files import NodeOffError
-from flurm.client.cp.transfer import End, Source, call
+from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
+from flurm.client.cp.places import Place, locate
+from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError
 from flurm.controller.node_queries import query_node
 from flurm.core.jobs.arrays import format_job_id
 from flurm.core.jobs.copies import is_up
 from flurm.core.records.jobs import Job
-from flurm.util.file_copy import operations
-from flurm.util.file_copy.operations import Fields, Message
-from flurm.util.file_copy.pages import MAX_MESSAGE_BYTES
-from flurm.util.tree_copy.calls import CopyError
+from flurm.trees.calls import MAX_MESSAGE_BYTES
+from flurm.trees.source import Selection, Source
 from flurm.web.pages.probes import NodeQueryError
 from flurm.web.pages.request import PageError, PageRequest
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.extensions import CopyFiles, StoredCopy, encode_request
-from protocol.job_copies import directory_copy_name
+from protocol.extensions import encode_request
+from protocol.job_copies import Holders
 from protocol.job_directory import find_job_directory
 from protocol.request import Request
 
@@ -49,7 +46,7 @@ class CopyRow(NamedTuple):
 
 
 class _JobFiles:
-    """The blocking requests for one job's files."""
+    """The blocking requests for one job's files, as `flurm.client.cp.places.Nodes`."""
 
     def __init__(self, page: PageRequest, job: Job, timeout_s: float) -> None:
         self._env, self._probes, self._job, self._timeout_s = page.site.system.env, page.site.probes, job, timeout_s
@@ -57,29 +54,18 @@ class _JobFiles:
         self._name = posixpath.basename(self.directory or "")
         self.nodes = _nodes_by_rank(job)
 
-    def execute(self, request: Fields, data: bytes) -> Message:
-        """Perform an operation in the directory on the job's first node. Raises CommandError."""
-        reply = self._ask(self.nodes[0], CopyFiles(self._job.id, self._name, operations.encode(request, data)))
-        try:
-            return operations.decode(reply)
-        except ValueError as error:
-            raise CommandError(f"node {self.nodes[0]} sent invalid data: {error}") from None
+    def place(self, rank: int) -> Place:
+        """Return the directory on one of the job's nodes."""
+        root = posixpath.normpath(self.directory or self._job.script.work_dir or "/")
+        return Place(self, self._job.id, self.nodes[rank], self._name, root, rank)
 
-    def find_copy(self, rank: int) -> FoundCopy | None:
-        """Return the newest copy of one node's directory that can be reached."""
+    def find_holders(self, node: str) -> Holders:
+        return self._probes.find_holders(node)
 
-        def exchange(holder: str, request: bytes) -> bytes:
-            try:
-                return self._ask(holder, StoredCopy(directory_copy_name(self._name, rank), request))
-            except CommandError as error:
-                raise CopyError(errno.EIO, str(error)) from None
+    def open_snapshot(self, digest: str) -> None:
+        return None
 
-        node = self.nodes[rank]
-        return next(
-            iter(search_holders(self._probes.find_holders(node), node, lambda name: partial(exchange, name))), None
-        )
-
-    def _ask(self, node: str, request: Request[bytes]) -> bytes:
+    def ask(self, node: str, request: Request[bytes]) -> bytes:
         reply: object = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
         if is_up(self._env.published.cluster, node):
             reply = query_node(
@@ -89,7 +75,7 @@ class _JobFiles:
         if reply == Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR:
             raise NodeOffError(f"node {node} is off or unreachable, and no copy can be reached")
         if reply in (Errno.ESLURM_INVALID_JOB_ID, errno.ENOENT):
-            raise CommandError(f"node {node} no longer has the job's directory")
+            raise NoDirectoryError(f"node {node} no longer has the job's directory")
         if isinstance(reply, int):
             raise CommandError(str(NodeQueryError(node, reply)))
         return bytes(getattr(reply, "data", b""))
@@ -132,7 +118,7 @@ async def fetch_copies(page: PageRequest, job: Job) -> list[CopyRow]:
         for rank, node in list(files.nodes.items())[:MAX_DESCRIBED]:
             if (known := recorded.get(rank)) and known.is_shared:
                 continue
-            copy, problem = files.find_copy(rank), known.problem if known else ""
+            copy, problem = next(iter(files.place(rank).find_copies()), None), known.problem if known else ""
             if copy or known or not rank:
                 holder, made_s = (copy.holder, int(copy.head.updated_s)) if copy else ("", 0)
                 yield CopyRow(node, is_up(cluster, node), holder, made_s, problem)
@@ -151,24 +137,18 @@ async def send_archive(page: PageRequest, job: Job) -> Response:
     if not _may_download(page, job):
         raise PageError(403, "Only a job's owner can download its files, once it has started")
     files = _JobFiles(page, job, READ_TIMEOUT_S)
-    source, notes = _select_source(job, page.query.get("path", "").strip()), list[str]()
+    selection, notes = _select_source(job, page.query.get("path", "").strip()), list[str]()
 
-    def open_end() -> End:
-        end: End = files
-        try:
-            found = call(end, "find", source.directory, pattern=source.pattern)[0]
-        except NodeOffError:
-            if not (files.directory and (copy := files.find_copy(0))):
-                raise
-            end = CopyEnd(files.nodes[0], copy, files.directory, notes.append)
-            notes.append(f"{end.node} is off or unreachable, so this is {end.describe()}")
-            found = call(end, "find", source.directory, pattern=source.pattern)[0]
-        if not found.identity:
-            raise CommandError(f"the job's directory has no {source.pattern[:200]}")
-        return end
+    def open_source() -> Source:
+        with explaining_errors():
+            located = locate(files.place(0), selection)
+        if not located.found.identity:
+            raise CommandError(f"the job's directory has no {selection.pattern[:200]}")
+        notes.extend(filter(None, [located.notice]))
+        return located.source
 
     try:
-        pieces = read_archive(await user.run_in_thread(open_end), source, notes)
+        pieces = read_archive(await user.run_in_thread(open_source), selection, notes)
     except CommandError as error:
         raise PageError(404, "The files are not available", str(error)) from None
 
@@ -181,7 +161,7 @@ async def send_archive(page: PageRequest, job: Job) -> Response:
     return StreamingResponse(read_pieces(), media_type="application/x-tar", headers=headers)
 
 
-def _select_source(job: Job, text: str) -> Source:
+def _select_source(job: Job, text: str) -> Selection:
     """Resolve a path from the working directory. An empty one means all of the job's own directory."""
     work_dir, own = job.script.work_dir or "/", _directory_of(job)
     if not (text or own):  # The working directory may be the user's whole home.
@@ -190,4 +170,4 @@ def _select_source(job: Job, text: str) -> Source:
     path = posixpath.relpath(posixpath.join(work_dir, text), root) if text else "."
     if path.partition("/")[0] == ".." or "\0" in text or len(text) > MAX_PATH_LENGTH:
         raise PageError(400, "The path must be inside the job's directory", root)
-    return Source(*posixpath.split(root if path == "." else path))
+    return Selection.of_file(root if path == "." else path)

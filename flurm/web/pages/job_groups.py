@@ -8,7 +8,7 @@ page of the queue is a short merge.
 import heapq
 from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from typing import NamedTuple
 
 from immutables import Map
@@ -51,12 +51,8 @@ class JobGroupCache:
     It keeps the groups of the most recently viewed version of the queue.
     """
 
-    def __init__(self, key: Callable[[Job], Hashable | None] | None = None) -> None:
-        """Start empty. Jobs are grouped when the queue is first viewed.
-
-        `key` may refine `group_key`, and return None to leave a job out.
-        """
-        self._key = key or group_key
+    def __init__(self) -> None:
+        """Start empty. Jobs are grouped when the queue is first viewed."""
         self._cached: tuple[Map[int, Job], dict[Hashable, JobGroup]] = Map(), {}
 
     def visible_groups(self, context: Context) -> list[JobGroup]:
@@ -70,10 +66,10 @@ class JobGroupCache:
         jobs, groups = self._cached
         changes = defaultdict[Hashable, tuple[list[Job], list[Job]]](lambda: ([], []))
         for _, old, new in iter_changed_jobs(jobs, cluster.jobs):
-            if old is not None and (key := self._key(old)) is not None:
-                changes[key][0].append(old)
-            if new is not None and (key := self._key(new)) is not None:
-                changes[key][1].append(new)
+            if old is not None:
+                changes[group_key(old)][0].append(old)
+            if new is not None:
+                changes[group_key(new)][1].append(new)
         groups = groups.copy()
         for key, (removed, added) in changes.items():
             _, members, total = groups.pop(key, (None, list[Job](), 0))
@@ -89,13 +85,6 @@ def group_key(job: Job) -> Hashable:
     spec = job.spec
     placement = job.partition, job.allocation is None, job.suspension.by_signal
     return spec.user_id, spec.account, spec.mcs_label, spec.partitions, placement, job.state, job.flags
-
-
-def copies_key(job: Job) -> Hashable | None:
-    """Return `group_key` and the fields that `has_single_copy` reads, or None for a job without a directory."""
-    if not job.directories:
-        return None
-    return group_key(job), frozenset((d.node, d.holder, bool(d.problem), d.is_shared) for d in job.directories)
 
 
 def _replace_jobs(jobs: list[Job], removed: list[Job], added: list[Job]) -> list[Job]:

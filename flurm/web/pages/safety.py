@@ -1,20 +1,16 @@
 """The front page's notes on the safety of work: the "failover" and "copies" lines of `flurm status`."""
 
 import os
-from collections.abc import Iterator
-from itertools import islice
 from typing import Any
 
 import anyio.to_thread
 import msgspec
 
-from flurm.bridge.jobs.copies import summarize_single_copies
+from flurm.bridge.jobs.copies import summarize_for_caller
 from flurm.client import tolerance
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.controller.environment import ControllerSystem
-from flurm.core.jobs.copies import has_single_copy
-from flurm.core.records.jobs import Job
 from flurm.web.auth import HttpUser, PersistentRpcError
 from flurm.web.pages import rows
 from flurm.web.pages.request import PageRequest
@@ -23,7 +19,6 @@ from protocol.auth import Identity
 from protocol.extensions import GetFaultTolerance
 
 TTL_S, MAX_WAIT_S = 3.0, 1.0
-MAX_LISTED = 20
 
 
 async def gather(page: PageRequest) -> None:
@@ -46,25 +41,18 @@ def view(page: PageRequest) -> dict[str, Any]:
     elif "tolerance" in page.gathered:
         failover = tolerance.describe(known) if known else "the leader has not said how many machines may fail"
     context = page.context
-    single = summarize_single_copies(context.cluster)
-    jobs = list(islice(_jobs_with_one_copy(page), MAX_LISTED + 1)) if context.cluster.copy_counts else []
+    single = summarize_for_caller(context)
     sees_all_nodes = page.viewer.can_see_nodes() and not has_hidden_partitions(context)
     return {
         "failover": failover,
         "survives_failure": bool(known and known["failures"] and not known["failed"]),
         "single_copies": single if sees_all_nodes and single.jobs else None,
-        "single_jobs": [rows.JobRow(job, context) for job in jobs[:MAX_LISTED]],
-        "has_more_single_jobs": len(jobs) > MAX_LISTED,
+        "single_jobs": [
+            (job_id, (job := context.cluster.jobs.get(job_id)) and rows.JobRow(job, context))
+            for job_id in single.job_ids
+        ],
+        "has_more_single_jobs": len(single.job_ids) < single.jobs,
     }
-
-
-def _jobs_with_one_copy(page: PageRequest) -> Iterator[Job]:
-    """Yield the jobs whose copies `flurm show` would describe to the user, if a directory lacks its second one."""
-    context = page.context
-    for group in page.site.copy_groups.visible_groups(context):
-        first = group.first
-        if context.may_modify(first) and any(has_single_copy(context.cluster, item) for item in first.directories):
-            yield from group.jobs
 
 
 def _ask_leader(system: ControllerSystem) -> dict[str, Any] | None:

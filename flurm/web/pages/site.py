@@ -6,7 +6,7 @@ import anyio
 
 from flurm.controller.environment import ControllerSystem
 from flurm.web.pages.forecast import ForecastCache
-from flurm.web.pages.job_groups import JobGroupCache, copies_key
+from flurm.web.pages.job_groups import JobGroupCache
 from flurm.web.pages.probes import NodeProbes, RefreshingCache
 from flurm.web.pages.render_queue import RenderQueue
 from flurm.web.pages.repeated_forms import RecentForms
@@ -33,7 +33,7 @@ class Site:
         """The number of open event streams by uid."""
         self.oidc_threads = anyio.CapacityLimiter(OIDC_THREADS)
         """The only threads that wait for the identity provider."""
-        self.job_groups, self.copy_groups = JobGroupCache(), JobGroupCache(copies_key)
+        self.job_groups = JobGroupCache()
         self.probes = NodeProbes(system.env)
         self.usage_sampler = UsageSampler(system.env, self.probes)
         self.histories = RefreshingCache()

@@ -164,16 +164,20 @@ def test_holder_without_room_is_passed_over_and_a_job_without_a_copy_is_counted(
         node.check(f"mkdir -p {STORE}; mount -t tmpfs -o size=500M,mode=700 tmpfs {STORE}")
     try:
         job = project.submit("--sync --nodelist node1 sh resume.sh 0")
-        assert "no room" in lab.wait_for("flurm status", "1 job has files on only one machine")
-        assert "1 job has files on only one machine" in lab.controller.run("flurm status").stdout
+        wait_until(
+            lambda: re.search(rf"on only one machine .*no room.*: .*\b{job}$", project.check("flurm status"), re.M),
+            TIMEOUT_S / 4,
+        )
+        assert re.search(rf"(?m)on only one machine .*\b{job}$", lab.controller.run("flurm status").stdout)
         assert "no room" in lab.wait_for(f"flurm show {job}", "JobDirCopy=None Of=node1")
-    finally:
         lab.node("node3").check(f"umount {STORE}")
-    try:
         lab.wait_for(f"flurm show {job}", "JobDirCopy=node3")
-        wait_until(lambda: "only one machine" not in project.check("flurm status"), TIMEOUT_S / 4)
+        wait_until(
+            lambda: not re.search(rf"only one machine .*\): .*\b{job}\b", project.check("flurm status")), TIMEOUT_S / 4
+        )
     finally:
-        lab.node("node2").check(f"umount {STORE}")
+        for node in lab.nodes[1:]:
+            node.run(f"umount {STORE}")
 
 
 def test_copying_continues_after_a_restart_of_the_node_daemon(lab, project):
@@ -215,7 +219,7 @@ def test_only_the_owner_gets_output_and_results_on_a_laptop_while_the_node_is_of
     assert re.search(r"\| secret\n  This output is from the copy on node2", project.check(f"flurm why {job}"))
     assert project.check(f"python -c 'import flurm; print(flurm.job({job}).output())'") == "secret\n\n"
     copied = project.run(f"flurm cp {job}:. . && cksum out/model | cmp - out/sum")
-    assert copied.exit == 0 and "copying from the copy on node2, made" in copied.stderr, copied
+    assert copied.exit == 0 and "this is the copy on node2, made" in copied.stderr, copied
     project.check(f"flurm cp '{job}:out/s*' one && cmp one/sum out/sum")
     assert "jobs have files on only one machine" in project.check("flurm status")
 
@@ -225,12 +229,13 @@ def test_only_the_owner_gets_output_and_results_on_a_laptop_while_the_node_is_of
     log_in(other := add_laptop(lab.network, "other"), lab.controller, "bob")
     name = holder.check(f"cd {STORE}; echo job-{job}-*").strip()
     program = f"""
-from flurm.client import connection, copies
+from flurm.client import connection
+from flurm.client.cp import places
 from flurm.client.cp.node_files import NodeFiles
 from protocol.extensions import CopiedOutput
 import sys
 client = connection.client_from_config()
-print(copies.exchange_with(client, 'node2', '{name}')(b'{{"do": "head"}}'))
+print(places.exchange_with(places.ClientNodes(client), 'node2', '{name}')(b'{{"do": "head"}}'))
 request = b'{{"do": "read", "job_id": {job}, "stream": "stdout", "offset": 0}}'
 print(NodeFiles(client, 'node2').ask(CopiedOutput('node1', request)))
 """

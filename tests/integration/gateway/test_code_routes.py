@@ -16,10 +16,11 @@ import flurm.testing
 from flurm.client.batch_submit import build_submission, submit, wrap_command
 from flurm.client.connection import client_from_config
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.sync.download import Download
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.controller.code_snapshots import repair
 from flurm.controller.code_snapshots.replication import Copy
-from flurm.jobdir.unpack import Source, unpack
+from flurm.jobdir.unpack import unpack
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.storage.code_store import CorruptSnapshotError, open_store
 from flurm.storage.errors import StorageError
@@ -53,7 +54,7 @@ def stored(tmp_path, gateway):
 
 
 def unpack_into(directory, gateway, snapshot, run=0):
-    unpack(Source(lambda: gateway, snapshot.digest), snapshot.digest, directory, run)
+    unpack(Download(lambda: gateway, snapshot.digest), snapshot.digest, directory, run)
     return read_tree(directory)
 
 
@@ -102,11 +103,11 @@ def test_next_job_downloads_only_what_the_previous_directory_lacks(tmp_path, gat
     write_tree(previous, {"edited": "x", "large": files["large"][:-1] + b"x"})
     (previous / "pipe").unlink()
     os.mkfifo(previous / "pipe")
-    source, downloaded = Source(lambda: gateway, snapshot.digest), []
-    source.chunks = lambda wanted: downloaded.extend(wanted) or Source.chunks(source, wanted)
+    source, downloaded = Download(lambda: gateway, snapshot.digest), []
+    source.chunks = lambda wanted: downloaded.extend(wanted) or Download.chunks(source, wanted)
     unpack(source, snapshot.digest, tmp_path / "job-2-abcdef", 0)
     assert read_tree(tmp_path / "job-2-abcdef") == files
-    assert [file.path for file in downloaded] == [b"edited", b"large", b"pipe"]
+    assert [file.path for file in downloaded] == ["edited", "large", "pipe"]
 
 
 def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, application):

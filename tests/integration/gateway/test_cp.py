@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from flurm.util.file_copy.pages import PAGE_BYTES
+from flurm.trees.rows import PAGE_BYTES
 from tests.support.hosts import laptop_lab
 from tests.support.hosts.laptop import USER, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
@@ -19,12 +19,12 @@ ASK_NODE = """
 import sys
 from flurm.client import job_monitor
 from flurm.client.connection import client_from_config
-from flurm.client.cp.job_directories import NodeEnd
-from flurm.client.cp.transfer import call
+from flurm.client.cp.places import ClientNodes, Place
+from flurm.trees.messages import Find
 controller = client_from_config()
 (job,) = job_monitor.fetch_with_history(sys.argv[1], controller)
-node = NodeEnd(controller, job.batch_host, job.job_id, job.work_dir.rpartition("/")[2])
-print(call(node, "find", "", pattern="train.py")[0].identity)
+node = Place(ClientNodes(controller), job.job_id, job.batch_host, job.work_dir.rpartition("/")[2])
+print(node.call(Find("", "train.py")).identity)
 """
 
 

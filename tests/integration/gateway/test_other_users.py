@@ -12,7 +12,7 @@ import pytest
 
 from flurm.client import users
 from flurm.client.connection import client_for_login
-from flurm.client.cp.job_directories import NodeEnd
+from flurm.client.cp.places import ClientNodes, Place
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_monitor import kill_job
 from flurm.client.purged_jobs import fetch_job_history
@@ -20,6 +20,7 @@ from flurm.client.tunnels import websocket
 from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
 from flurm.net.gateway_client import GatewayError
 from flurm.node import output_records
+from flurm.trees.messages import Find
 from protocol import code_snapshots as code
 from protocol import messages as wire
 from protocol import tunnels
@@ -45,8 +46,7 @@ def cancel(client, hers):
 
 
 def find_directory(client, hers):
-    node = NodeEnd(client, hers.node, hers.job_id, "")
-    return node.execute({"do": "find", "path": "/", "pattern": "etc"}, b"")[0]["identity"]
+    return Place(ClientNodes(client), hers.job_id, hers.node, "").call(Find("/", "etc")).identity
 
 
 def has_her_chunks(client, hers):

@@ -33,7 +33,7 @@ LINUX_ONLY_FILES = {
     "flurm/node/private_dirs.py": "a job's own /tmp",
     "flurm/node/spank/host.py": "SPANK plugins",
     "flurm/node/spool.py": "POSIX ACLs, where supported",
-    "flurm/util/tree_copy/sending.py": "file leases, where supported",
+    "flurm/trees/walking.py": "file leases, where supported",
     "flurm/util/direct_io.py": "writing past the page cache, where supported",
     "flurm/upgrade/trust.py": "POSIX ACLs, on Linux",
     "flurm/net/reachability.py": "TCP_QUICKACK, on Linux",

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from flurm.util.tree_copy import store
-from flurm.util.tree_copy.calls import BLOB_BYTES, direct
-from flurm.util.tree_copy.sending import send_tree
-from tests.support.copies import Holder, contents, write
+from flurm.trees import store
+from flurm.trees.calls import direct
+from flurm.trees.listing import BLOB_BYTES
+from tests.support.copies import Holder, contents, send, write
 from tests.support.upgrade.releases import RELEASE_0_4_0, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
@@ -42,12 +42,12 @@ def run_old(tmp_path, monkeypatch):
 def test_previous_release_holds_a_new_copy(tmp_path, run_old):
     holder = Holder(tmp_path / "store")
     call = direct(lambda message: run_old("sys.stdout.buffer.write(exchange(sys.stdin.buffer.read()))", message).stdout)
-    send_tree(str(tmp_path / "tree"), call)
+    send(tmp_path / "tree", call)
     assert holder.restore() == contents(tmp_path / "tree")
 
 
 def test_previous_release_restores_and_continues_a_new_copy(tmp_path, run_old):
-    send_tree(str(tmp_path / "tree"), (holder := Holder(tmp_path / "store")).call)
+    send(tmp_path / "tree", (holder := Holder(tmp_path / "store")).call)
     (tmp_path / "restored").mkdir()
     run_old("restoring.restore_tree(call, listing.read_head(call).pages, 'restored')")
     assert contents(tmp_path / "restored") == contents(tmp_path / "tree")

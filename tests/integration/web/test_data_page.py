@@ -1,5 +1,7 @@
 """The page of data sets, and a job's inputs on its page."""
 
+import re
+
 from immutables import Map
 
 from flurm.core.commands import UpdateNode
@@ -8,7 +10,6 @@ from flurm.core.records.jobs import CodeSnapshot
 from flurm.core.records.storage import DataVersion, JobInput
 from flurm.core.records.tables import put_job
 from flurm.web.pages import job as job_page
-from flurm.web.pages import safety
 from tests.support.core.shared_lab import SharedLab
 from tests.support.core.world import ALICE
 from tests.support.web.harness import MARKUP, WebClient, token_of
@@ -42,25 +43,13 @@ def test_inputs_are_shown_as_text_and_only_to_those_who_may_read_the_script(web_
     assert "<img src=x" not in root.html and "corpus" not in other.html
 
 
-def test_first_page_follows_the_copies_of_jobs_and_examines_one_of_those_that_are_alike(web_ui, monkeypatch):
-    lab, examined = SharedLab(), []
-    monkeypatch.setattr(safety, "has_single_copy", lambda _, item: examined.append(item) or bool(item.problem))
-    lab.cluster = lab.cluster.with_(copy_counts=Map(n1=CopyCount(1, 1, "no room")))
-    jobs = [lab.job(lab.sbatch(ALICE, name="train")) for _ in range(5)]
-    for single, expected in ((2, "Only one copy: 2 train ."), (4, "Only one copy: 4 train .")):
-        for job in jobs:
-            directory = JobDirectory(0, 0, "n1", "n2", problem="no room" * (job.id == single))
-            lab.cluster = put_job(lab.cluster, job.with_(directories=(directory,)))
-        web_ui.show(lab)
-        examined.clear()
-        assert expected in WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/").text and len(examined) == 2
-
-
 def test_first_page_names_a_job_whose_only_copy_is_on_a_node_that_is_down(web_ui):
     lab = SharedLab()
     job = lab.job(lab.sbatch(ALICE, name="train")).with_(directories=(JobDirectory(0, 0, "n1"),))
-    lab.cluster = put_job(lab.cluster, job).with_(copy_counts=Map(n1=CopyCount(1, 1, "no room")))
+    lab.cluster = put_job(lab.cluster, job).with_(copy_counts=Map(n1=CopyCount(2, 2, "no room", (1, 77))))
     lab.do(UpdateNode(0, "n1", "down", "power", now_s=lab.now_s))
     web_ui.show(lab)
-    root, other = (WebClient(web_ui.port, token_of(web_ui.env, name)).get("/") for name in ("root", "nobody"))
-    assert "Only one copy: 1 train" in root.text and "Only one copy" not in other.text
+    assert re.search(
+        "2 jobs have .* Only one copy: 1 train ?, 77",
+        WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/").text,
+    )

@@ -7,7 +7,8 @@ from tests.support.hosts.project import Project
 from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.waiting import wait_until
 
-STORE = "/var/spool/flurm/slurmd/copies"
+SPOOL = "/var/spool/flurm/slurmd"
+STORE = f"{SPOOL}/copies"
 
 
 class ThreeNodes(SeparateHomes):
@@ -30,11 +31,13 @@ class ThreeNodes(SeparateHomes):
         self._off.append(self.node(name))
         self._off[-1].power_off()
 
-    def power_on(self) -> None:
-        """Boot the nodes that are off, and wait until all are in service."""
+    def power_on(self, *, empties_disks: bool = False) -> None:
+        """Boot the nodes that are off, by choice without their users' files, and wait until all are in service."""
         while self._off:
             (node := self._off.pop()).boot()
             self.mount_disks(node)
+            if empties_disks:
+                node.check(f"rm -rf {SPOOL}/* /mnt/*/flurm-jobs")
             node.check("flurmd")
         self.wait_for_nodes(3, "idle,mixed,allocated")
 

@@ -25,7 +25,7 @@ from protocol.directory_cleanup import Request
 from protocol.errno import Errno
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
-from protocol.job_copies import CopyReport, CountSingleCopies, FindHolders, GetJobCopies, SendAgain
+from protocol.job_copies import CopyReport, CountSingleCopies, FindFiles, FindHolders, GetJobCopies, JobFiles, SendAgain
 from protocol.job_output import JobOutputRequest
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
@@ -68,6 +68,7 @@ ON_THE_WIRE = [
     (data_sets.ListFullDisks(), "fulldisks", b""),
     (data_sets.ListDamagedDisks(), "damageddisks", b""),
     (SendAgain(7, "", "n1"), "sendagain", b'{"job_id":7,"name":"","holder":"n1"}'),
+    (FindFiles([JobFiles(7, "a.0", 0, True)]), "hasfiles", b'{"files":[[7,"a.0",0,true,""]]}'),
     (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
     (table.MayConvertFiles(), "convert", b""),
     (table.LookAtOwnDirectory(table.LookAtDirectory("/p")), "look", b'{"look":{"path":"/p","words":null,"homes":[]}}'),

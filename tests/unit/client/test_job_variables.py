@@ -13,8 +13,9 @@ from flurm.client.batch_submit import build_submission, wrap_command
 from flurm.client.errors import CommandError
 from flurm.client.rerun.submission import Submission
 from flurm.config.records import Config
+from flurm.trees import live
+from flurm.trees.messages import Read
 from flurm.unpacking import submission_files
-from flurm.util.file_copy import operations
 from protocol.job_directory import OWN_NAMES, SUBMISSION_NAME
 from protocol.job_variables import parse_environment, without_shell_values
 from tests.support.code_snapshots import write_tree
@@ -155,6 +156,4 @@ def test_file_of_0_4_0_stays_if_the_new_one_cannot_be_private(tmp_path):
 @pytest.mark.parametrize(("path", "pattern"), [("", SUBMISSION_NAME), ("", ".*"), ("", "a"), ("a", ".flurm-s*")])
 def test_file_of_0_4_0_is_not_read_for_any_source(tmp_path, path, pattern):
     write_tree(tmp_path, {SUBMISSION_NAME: SECRET, f"a/{SUBMISSION_NAME}": SECRET})
-    request = {"do": "read", "path": path, "pattern": pattern, "marker": "m", "name": "x", "cursor": []}
-    reply, data = operations.execute(tmp_path, request, b"", OWN_NAMES)
-    assert "error" not in reply and not data
+    assert not live.perform(live.Directory(tmp_path, OWN_NAMES), Read(path, pattern, [], "m", "x")).data

@@ -5,7 +5,6 @@ import os
 import time
 
 import pytest
-from msgspec import to_builtins
 from msgspec.structs import replace
 
 from flurm.client.connection import ControllerClient
@@ -17,11 +16,11 @@ from flurm.client.output.sources import NODE_UNREACHABLE, Chunk, OutputFile, Sou
 from flurm.client.steps.node_client import NodeClient
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.slurm.run_records import JobRuns
-from flurm.util.file_copy.operations import decode, encode
+from flurm.trees.messages import encode, split
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState, OpenMode
 from protocol.extensions import TO_NODE, CopiedOutput, decode_request, find_extension
-from protocol.job_copies import Holder, Holders, OutputHeader
+from protocol.job_copies import Holder, Holders, OutputChunk, OutputHeader
 from protocol.job_output import CHUNK_BYTES
 from protocol.messages import ForwardData, JobDescription, JobInfo
 
@@ -51,11 +50,11 @@ class FakeCluster:
     def serve(self, node, message):
         self.requests.append(request := decode_request(find_extension(TO_NODE, message), message))
         if isinstance(request, CopiedOutput):
-            content, offset = self.copies[request.origin], decode(request.data)[0]["offset"] or 0
+            content, offset = self.copies[request.origin], split(request.data)["offset"] or 0
             header = OutputHeader(
                 7, request.origin, "stdout", "alice", "", 9, "out", 0, len(content), False, time.time()
             )
-            return ForwardData(data=encode({"header": to_builtins(header)}, content[offset:]))
+            return ForwardData(data=encode(OutputChunk(header, content[offset:])))
         if isinstance(content := self.files[node], int):
             return RpcError(content)
         if content is None:

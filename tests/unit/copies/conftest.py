@@ -1,6 +1,8 @@
+import signal
+
 import pytest
 
-from flurm.util.tree_copy import store
+from flurm.trees import store
 from tests.support.copies import Holder
 
 
@@ -19,3 +21,11 @@ def holder(tmp_path, small_reserve):
 def tree(tmp_path):
     (tmp_path / "tree").mkdir()
     return tmp_path / "tree"
+
+
+@pytest.fixture
+def ignored_sigio():
+    """Ignore the signal with which the kernel breaks a lease, as the watcher does."""
+    handler = signal.signal(signal.SIGIO, signal.SIG_IGN)
+    yield
+    signal.signal(signal.SIGIO, handler)

@@ -4,18 +4,21 @@ import os
 import random
 import shutil
 
-import msgspec
 import pytest
 
 from flurm.node.copies import scrubbing
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.data_sets.cache import Cache
-from flurm.util.tree_copy import blob_files, holders, listing, restoring, sending
-from flurm.util.tree_copy.calls import BLOB_BYTES, CopyError, direct
-from flurm.util.tree_copy.sending import MAX_PACKED_BYTES, mirror, send_tree
+from flurm.trees import blob_files, holders, packing, restoring
+from flurm.trees.calls import CopyError, direct
+from flurm.trees.holders import mirror
+from flurm.trees.listing import BLOB_BYTES
+from flurm.trees.messages import Put
+from flurm.trees.packing import MAX_PACKED_BYTES
+from flurm.trees.stored import StoredTree
 from protocol.job_copies import OutputHeader
 from protocol.job_output import CHUNK_BYTES
-from tests.support.copies import HARMS, Holder, contents, write
+from tests.support.copies import HARMS, Holder, contents, send, write
 
 SIZES = (0, 1, 5000, MAX_PACKED_BYTES + 1, BLOB_BYTES, BLOB_BYTES + 1)
 
@@ -38,10 +41,10 @@ def scrub(holder):
 @pytest.mark.parametrize("harm", HARMS)
 @pytest.mark.parametrize("is_numbered", [False, True])
 def test_each_damaged_blob_is_refused_and_then_sent_again(tree, holder, harm, is_numbered, monkeypatch):
-    monkeypatch.setattr(sending, "MAX_NAMED_CHUNKS", 1 if is_numbered else 9)
+    monkeypatch.setattr(packing, "MAX_NAMED_CHUNKS", 1 if is_numbered else 9)
     fill(tree, rng := random.Random(f"{harm} {is_numbered}"))
     write(tree, {"large": rng.randbytes(BLOB_BYTES + 9)})
-    send_tree(str(tree), holder.call)
+    send(tree, holder.call)
     for blob in blobs_of(holder):
         HARMS[harm](blob, rng)
         shutil.rmtree(holder.store.root / blob_files.EQUAL_DIR, ignore_errors=True)  # A deleted blob is there too.
@@ -49,7 +52,7 @@ def test_each_damaged_blob_is_refused_and_then_sent_again(tree, holder, harm, is
             holder.restore()
         assert list(holder.store.list_damaged()) == [holder.name] and blob_files.last_damage_s(holder.store.root)
         holder.received = 0
-        send_tree(str(tree), holder.call)
+        send(tree, holder.call)
         assert holder.received <= BLOB_BYTES + 5000
         assert (holder.restore(), holder.store.list_damaged()) == (contents(tree), {})
 
@@ -57,7 +60,7 @@ def test_each_damaged_blob_is_refused_and_then_sent_again(tree, holder, harm, is
 @pytest.mark.parametrize("seed", range(40))
 def test_damaged_head_gives_the_right_files_or_an_error(tree, holder, seed):
     write(tree, {"a": b"1"})
-    digest = holders.digest_of(send_tree(str(tree), holder.call).head.pages)
+    digest = holders.digest_of(send(tree, holder.call).pages)
     rng = random.Random(seed)
     HARMS["change" if seed > 2 else list(HARMS)[seed]](holder.store.root / holder.name / "head", rng)
     try:
@@ -65,19 +68,19 @@ def test_damaged_head_gives_the_right_files_or_an_error(tree, holder, seed):
     except CopyError as error:
         assert "n1: " in str(error)
     else:
-        assert [entry.path for entry in listing.read_entries(call, head.pages)] == ["", "a"]
+        assert [entry.path for entry in StoredTree(call, head.pages).entries()] == ["", "a"]
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_two_holders_with_different_damage_give_the_tree_and_repair_each_other(tree, holder, tmp_path, seed):
     fill(tree, rng := random.Random(seed))
-    head, other = send_tree(str(tree), holder.call).head, Holder(tmp_path / "other")
+    head, other = send(tree, holder.call), Holder(tmp_path / "other")
     mirror(holder.call, head, other.call)
     for pair in zip(blobs_of(holder), blobs_of(other), strict=True):
         rng.choice(list(HARMS.values()))(rng.choice(pair), rng)
     call, head = holders.connect({"n1": holder.call, "n2": other.call}, holders.digest_of(head.pages))
     (restored := tmp_path / "restored").mkdir()
-    restoring.restore_tree(call, head.pages, str(restored))
+    restoring.restore_tree(StoredTree(call, head.pages), str(restored))
     assert contents(restored) == contents(tree)
     for each in (holder, other):
         scrub(each)
@@ -87,19 +90,19 @@ def test_two_holders_with_different_damage_give_the_tree_and_repair_each_other(t
 
 def test_damage_on_every_holder_names_the_file(tree, holder, tmp_path):
     write(tree, {"weights": os.urandom(2 * MAX_PACKED_BYTES)})
-    head, other = send_tree(str(tree), holder.call).head, Holder(tmp_path / "other")
+    head, other = send(tree, holder.call), Holder(tmp_path / "other")
     mirror(holder.call, head, other.call)
     for each in (holder, other):
         HARMS["change"](max(blobs_of(each), key=lambda path: path.stat().st_size), random.Random(0))
     call, _ = holders.connect({"n1": holder.call, "n2": other.call}, holders.digest_of(head.pages))
     with pytest.raises(CopyError, match=r"weights is damaged: n1: .*; n2: "):
-        list(restoring.read_pieces(call, listing.read_entries(call, head.pages)))
+        list((source := StoredTree(call, head.pages)).read_entries(source.entries()))
     assert len(list(tmp_path.glob(f"*/{blob_files.DAMAGED_DIR}/copy/*"))) == 2
 
 
 def test_reader_finds_the_damage_that_a_holder_of_0_4_0_passes_on(tree, holder):
     write(tree, {"a": b"0.001"})
-    send_tree(str(tree), holder.call)
+    send(tree, holder.call)
     holder.call = direct(lambda request: holder.exchange(request).replace(b"\n0.001", b"\n0.009"))
     with pytest.raises(CopyError, match="a is damaged"):
         holder.restore()
@@ -109,14 +112,14 @@ def test_reader_finds_the_damage_that_a_holder_of_0_4_0_passes_on(tree, holder):
 def test_weekly_pass_finds_damage_in_every_copy_that_shares_it(tree, holder, harm):
     write(tree, {"weights": os.urandom(2 * MAX_PACKED_BYTES)})
     for each in (holder, other := Holder(holder.store.root, "other")):
-        send_tree(str(tree), each.call)
+        send(tree, each.call)
     scrub(holder)
     assert holder.store.list_damaged() == {} and not blob_files.last_damage_s(holder.store.root)
     HARMS[harm](max(blobs_of(holder), key=lambda path: path.stat().st_size), random.Random(0))
     scrub(holder)
     # A deleted link is replaced by another to the same content.
     assert list(holder.store.list_damaged()) == ([] if harm == "delete" else ["copy", "other"])
-    send_tree(str(tree), holder.call)
+    send(tree, holder.call)
     assert holder.store.list_damaged() == {} and other.restore() == contents(tree)
 
 
@@ -144,17 +147,17 @@ def test_pass_continues_after_a_restart_and_then_rests_for_a_week(tree, holder, 
 
 def test_blob_that_does_not_match_its_name_is_not_stored(holder):
     with pytest.raises(CopyError, match="does not match its name"):
-        holder.call({"do": "put", "blob": "0" * 24}, b"data")
+        holder.call(Put("0" * 24, b"data"))
 
 
 def test_equal_content_of_one_user_is_sent_and_stored_once(tree, holder):
     write(tree, {"weights": os.urandom(BLOB_BYTES + 9), "code": os.urandom(50_000)})
-    send_tree(str(tree), holder.call)
+    send(tree, holder.call)
     (tree / "weights").rename(tree / "renamed")
     (tree / "code").chmod(0o700)
     holder.received, other, bobs = 0, Holder(holder.store.root, "other"), Holder(holder.store.root, "bobs", "bob")
     for each in (holder, other, bobs):
-        send_tree(str(tree), each.call)
+        send(tree, each.call)
     assert holder.received + other.received < 2000 < BLOB_BYTES < bobs.received
     holder.store.remove(holder.name)
     assert other.restore() == contents(tree)
@@ -170,7 +173,7 @@ def test_copy_of_output_gives_the_right_bytes_or_an_error(tmp_path, harm, seed):
 
     def append(offset, piece):
         header = OutputHeader(7, "n1", "stdout", "alice", "job-7-output", 0, "out", 0, offset + len(piece), False)
-        assert store.append([(msgspec.to_builtins(header), offset)], piece) == [True]
+        assert store.append([(header, offset)], piece) == [True]
         return header
 
     for _ in range(4):
@@ -191,7 +194,7 @@ def test_output_that_a_power_failure_has_cut_off_is_sent_again_without_blaming_t
         OutputStore(tmp_path / "_output"),
         OutputHeader(7, "n1", "stdout", "a", "job-7-output", 0, "", 0, 3, True),
     )
-    store.append([(msgspec.to_builtins(header), 0)], b"one")
+    store.append([(header, 0)], b"one")
     (tmp_path / "_output/7.n1.stdout").write_bytes(b"")
     store.check(header, lambda: None)  # Its time is 0, and so before this boot.
     assert len(store.list_damaged()) == 1 and not blob_files.last_damage_s(tmp_path)

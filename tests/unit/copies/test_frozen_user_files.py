@@ -6,19 +6,27 @@ import tarfile
 
 import pytest
 
+from flurm.client.cp.places import Place, locate
+from flurm.client.cp.transfer import Copier
 from flurm.jobdir.unpack import unpack
 from flurm.node.copies import scrubbing
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.data_sets import checksums, holding
 from flurm.node.data_sets.cache import Cache
 from flurm.storage.code_store import open_store
-from flurm.util.tree_copy import holders, listing, restoring
-from flurm.util.tree_copy.calls import CopyError
-from flurm.util.tree_copy.sending import mirror, send_tree
+from flurm.trees import holders, restoring
+from flurm.trees.calls import CopyError
+from flurm.trees.holders import mirror
+from flurm.trees.messages import GetHead
+from flurm.trees.sending import send_tree
+from flurm.trees.snapshots import sized_chunks
+from flurm.trees.source import Selection
+from flurm.trees.stored import StoredTree
+from flurm.trees.walking import Tree
 from protocol import code_snapshots as wire
 from protocol.job_directory import OWN_NAMES
 from tests.support.code_snapshots import read_tree
-from tests.support.copies import HARMS, Holder
+from tests.support.copies import HARMS, Holder, OneHolder
 from tests.support.upgrade.frozen import directory_of, frozen_versions
 from tests.support.upgrade.frozen import user_files as stored
 
@@ -44,7 +52,7 @@ class StoredSnapshot:
             return store.read_manifest(self.digest)
 
     def chunks(self, files):
-        digests = [digest for file in files for digest in file.chunks]
+        digests = [digest for file in files for digest, _ in sized_chunks(file)]
         with open_store(self.state_dir, stored.UID) as store:
             return iter([*map(wire.open_chunk, digests, store.read_chunks(digests))])
 
@@ -61,14 +69,25 @@ def test_snapshot_and_copy_give_the_directory_as_the_job_left_it(top, tmp_path):
     source, call = StoredSnapshot(top), Holder(top / "spool/copies", f"{stored.DIRECTORY}.0").call
     unpack(source, source.digest, directory := tmp_path / stored.DIRECTORY, 1)
     assert read_tree(directory) == stored.SENT
-    restoring.restore_tree(call, listing.read_head(call).pages, str(directory), left_out=OWN_NAMES)
+    restoring.restore_tree(StoredTree(call, call(GetHead()).pages), str(directory), left_out=OWN_NAMES)
     assert read_tree(directory) == stored.LEFT
+
+
+def test_download_from_a_copy_gets_the_unchanged_files_from_the_snapshot(top, tmp_path):
+    holder = Holder(top / "spool/copies", f"{stored.DIRECTORY}.0")
+    nodes = OneHolder(holder, StoredSnapshot(top))
+    located = locate(
+        Place(nodes, 12, "gpu1", stored.DIRECTORY, "/jobs/12"), selection := Selection("/jobs", "12", True)
+    )
+    copier = Copier(print, lambda totals: None)
+    copier.download(located.source, selection, str(tmp_path / "got"), is_directory=True)
+    assert (read_tree(tmp_path / "got"), copier.totals.failures) == (stored.LEFT, 0)
 
 
 def test_next_run_keeps_the_directory_and_continues_its_copy(top):
     source, holder = StoredSnapshot(top), Holder(top / "spool/copies", f"{stored.DIRECTORY}.0")
     unpack(source, source.digest, directory := top / "jobs" / stored.DIRECTORY, 1)
-    send_tree(str(directory), holder.call, left_out=OWN_NAMES)
+    send_tree(Tree(str(directory), OWN_NAMES.__contains__), holder.call)
     assert {path: data for path, data in holder.restore().items() if data is not None} == stored.LEFT
 
 
@@ -101,7 +120,7 @@ def test_cached_data_set_is_reread_and_repaired_in_place(top, harm, name):
     if name.startswith("files/"):
         assert checksums.list_damaged(directory) == [name.removeprefix("files/")]
         assert harm == "delete" or not (directory / name).stat().st_mode & 0o444
-    checksums.repair(directory, call, listing.read_head(call).pages)
+    checksums.repair(directory, StoredTree(call, call(GetHead()).pages))
     scrub(top)
     assert (read_tree(directory / "files"), checksums.list_damaged(directory)) == (stored.LEFT, [])
 

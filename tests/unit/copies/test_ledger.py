@@ -3,12 +3,14 @@
 import errno
 
 import pytest
-from msgspec.structs import replace
 
-from flurm.node.copies.ledger import AWAY_S, BEHIND_S, UNREACHABLE_S, Ending, Ledger, Round
+from flurm.node import spool
+from flurm.node.copies import durability
+from flurm.node.copies.ledger import AWAY_S, RECORDS_DIR, UNREACHABLE_S, Ledger, Round
+from flurm.node.copies.states import BEHIND_S, Committed, Deleted, Ending, Looked, Stage, Stopped, advance
 from flurm.node.daemon.messages import StepLaunched
 from flurm.node.output_records import MAX_RECORDS
-from protocol.job_copies import BEHIND, Holder
+from protocol.job_copies import BEHIND, Holder, SendAgain
 
 NAME, CLEAN = "job-7-abcdef", Ending(5, is_clean=True)
 
@@ -24,7 +26,7 @@ def launch(ledger, run=0):
 def succeed(ledger, now_s=1):
     """Complete the round that is due, and return its holder."""
     ((copy, holder),) = ledger.due(now_s)
-    after = replace(copy, holder=holder.name, is_filled=True, generation=1, is_done=copy.ending is not None)
+    after = Committed(holder.name, 1, 0, copy.ending)
     ledger.finish(Round(copy, after), now_s)
     return holder.name
 
@@ -42,7 +44,7 @@ def test_failing_holder_is_replaced_unless_it_is_only_restarting(ledger, number,
     for now_s in range(10, int(switch_s) + 1):
         ((copy, holder),) = ledger.due(now_s)
         assert holder.name == "n2"
-        ledger.finish(Round(copy, replace(copy, problem="failed"), 0, "n2", number), now_s)
+        ledger.finish(Round(copy, Looked(problem="failed"), 0, "n2", number), now_s)
     assert succeed(ledger, switch_s) == "n3"
 
 
@@ -58,21 +60,48 @@ def test_finished_job_gets_a_new_copy_when_its_holder_is_gone(ledger, tmp_path, 
     assert (succeed(restarted, now_s), restarted.build_report("n1", now_s).single) == ("n3", 0)
 
 
-@pytest.mark.parametrize(
-    ("skipped", "reason"), [(None, ""), ("study.db", ", because 'study.db' is always being written")]
-)
-def test_copy_is_behind_from_ten_minutes_after_a_change_until_it_is_complete(ledger, skipped, reason):
-    changed = ledger.copies[NAME].with_lag(10, skipped)
-    assert changed.with_lag(10 + BEHIND_S, skipped).report().problem == ""
-    behind = changed.with_lag(11 + BEHIND_S, skipped)
+@pytest.mark.parametrize(("saving", "reason"), [("", ""), ("a.pt", ", because 'a.pt' is always being written")])
+def test_copy_is_behind_from_ten_minutes_after_a_change_until_it_is_complete(ledger, saving, reason):
+    def after(copy, *events):
+        for event in events:
+            copy = advance(copy, event)[0]
+        return copy
+
+    assert after(ledger.copies[NAME], Looked(BEHIND_S, saving)).report().problem == ""
+    behind = after(ledger.copies[NAME], Looked(BEHIND_S + 1, saving))
     assert behind.report().problem == BEHIND + reason
-    assert replace(behind, ending=Ending(700, is_torn=True)).with_lag(9000, None).report().problem == BEHIND + reason
-    assert behind.with_lag(9000, "").report().problem == ""
+    assert after(behind, Stopped(Ending(700, is_torn=True)), Looked()).report().problem == BEHIND + reason
+    assert after(behind, Committed("n2", 2, 0)).report().problem == ""
 
 
-def test_time_without_power_does_not_put_a_copy_behind(ledger):
-    lost = replace(ledger.copies[NAME].with_lag(10, None), ending=Ending(9000, is_torn=True))
-    assert lost.with_lag(9000, None).report().problem == ""
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_directory_that_may_have_lost_data_with_the_power_is_never_sent(ledger, tmp_path, monkeypatch, has_ended):
+    durability.note_launch(tmp_path, NAME)
+    if has_ended:
+        ledger.note_end(7, 0, CLEAN)
+    monkeypatch.setattr(durability, "_this_boot", lambda: "the next")
+    (rebooted := Ledger(tmp_path)).note_holders(holders(n3=True), 0)
+    rebooted.note_damage(SendAgain(7, NAME, "n2"))
+    (report,) = rebooted.build_report("n1", 0).directories
+    assert (list(rebooted.due(1)), report.holder, report.is_final) == ([], "n2", True)
+
+
+@pytest.mark.parametrize(
+    ("flags", "stage"),
+    [
+        ({}, Stage.FILLING),
+        ({"ending": {"time_s": 1}}, Stage.UNSEEN),
+        ({"is_filled": True, "changed_s": 5}, Stage.RUNNING),
+        ({"is_filled": True, "ending": {"time_s": 1}}, Stage.STOPPED),
+        ({"is_filled": True, "is_done": True}, Stage.COPIED),
+        ({"is_filled": True, "is_done": True, "is_shared": True}, Stage.SHARED),
+    ],
+)
+def test_record_of_0_4_0_gets_its_stage(tmp_path, flags, stage):
+    (tmp_path / RECORDS_DIR).mkdir()
+    old = {"type": "directory", "job_id": 7, "run": 0, "name": NAME, "started_s": 9, "rank": 0, "digest": "0"} | flags
+    spool.write_record(tmp_path / RECORDS_DIR, NAME, old | {"run": 1, "earlier": old})
+    assert ((copy := Ledger(tmp_path).copies[NAME]).stage, copy.earlier.stage) == (stage, stage)
 
 
 def test_contact_counts_finished_copies_without_visiting_them(ledger):
@@ -88,13 +117,14 @@ def test_contact_counts_finished_copies_without_visiting_them(ledger):
 
 
 def test_finished_copy_with_a_problem_stays_counted_until_it_is_deleted(ledger, tmp_path):
+    ledger.note_end(7, 0, CLEAN)
     ((copy, _),) = ledger.due(2)
-    ledger.finish(Round(copy, replace(copy, is_done=True, problem="cannot read x")), 2)
+    ledger.finish(Round(copy, Committed("n2", 2, 0, CLEAN, "cannot read x")), 2)
     (restarted := Ledger(tmp_path)).note_holders(holders(n2=True), 3)
     assert ledger.build_report("n1", 3).reason == restarted.build_report("n1", 3).reason == "cannot read x"
     launch(ledger, run=1)
     ((copy, _),) = ledger.due(4)
-    ledger.finish(Round(copy, None), 4)
+    ledger.finish(Round(copy, Deleted()), 4)
     report = ledger.build_report("n1", 4)
     assert (ledger.holders_in_use(), report.jobs, report.single) == ([], 0, 0)
 
@@ -104,7 +134,7 @@ def test_job_that_ends_during_a_round_gets_another(ledger):
     ledger.begin(copy)
     ledger.note_end(7, 0, CLEAN)
     assert not list(ledger.due(2))
-    ledger.finish(Round(copy, replace(copy, generation=2), 100), 3)
+    ledger.finish(Round(copy, Committed("n2", 2, 0), 100), 3)
     assert [(copy.ending, copy.generation) for copy, _ in ledger.due(3)] == [(CLEAN, 2)]
 
 
@@ -112,7 +142,7 @@ def test_round_of_an_earlier_run_does_not_count_for_the_next(ledger):
     ledger.note_end(7, 0, CLEAN)
     ((copy, _),) = ledger.due(2)
     launch(ledger, run=1)
-    ledger.finish(Round(copy, replace(copy, is_done=True)), 3)
+    ledger.finish(Round(copy, Committed("n2", 2, 0, CLEAN)), 3)
     assert [(copy.run, copy.is_done) for copy, _ in ledger.due(3)] == [(1, False)]
 
 
@@ -123,7 +153,7 @@ def test_files_of_a_job_that_died_with_the_machine_count_as_torn(ledger, tmp_pat
 
 def test_only_a_new_generation_waits_for_the_next_report(ledger):
     ledger.note_reported(ledger.build_report("n1", 1), 1)
-    ledger.finish(Round(copy := ledger.copies[NAME], replace(copy, generation=2)), 2)
+    ledger.finish(Round(ledger.copies[NAME], Committed("n2", 2, 0)), 2)
     assert ledger.build_report("n1", 2).directories == []
     ledger.note_end(7, 0, CLEAN)
     succeed(ledger, 3)

@@ -2,18 +2,17 @@
 
 import errno
 import os
-import signal
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from flurm.jobdir import restore
-from flurm.util.tree_copy.calls import CopyError
-from flurm.util.tree_copy.sending import Moment, send_tree
+from flurm.trees.calls import CopyError
+from flurm.unpacking.watch_records import RecordFile
 from protocol.job_copies import BEHIND, DirectoryPlace, JobCopies
 from protocol.job_directory import marker_text
-from tests.support.copies import write
+from tests.support.copies import send, write
 
 PLACE = DirectoryPlace(0, 0, "n1", "n2", 0, True, False, False, "")
 CHANGES = {
@@ -28,13 +27,8 @@ CHANGES = {
 @pytest.fixture
 def is_restored(tree, holder, monkeypatch):
     """Copy a directory with a checkpoint and two logs, and return the question that the next run asks."""
-    write(tree, {"model": b"\0whole", "output": b"1\n"})
-    handler = signal.signal(signal.SIGIO, signal.SIG_IGN)
-    with (tree / "log").open("wb", buffering=0) as log:
-        log.write(b"step 1\n")
-        send_tree(str(tree), holder.call, Moment(restless={"log": True}))
-        log.write(b"step 2\n")
-    signal.signal(signal.SIGIO, handler)
+    write(tree, {"model": b"\0whole", "output": b"1\n", "log": b"step 1\n"})
+    send(tree, holder.call)
     write(tree, {"output": b"1\n2\n"})
     monkeypatch.setattr(restore, "exchange_with", lambda *_: holder.exchange)
     monkeypatch.setattr(restore, "HOLDER_TIMEOUT_S", -1)
@@ -47,7 +41,7 @@ def is_restored(tree, holder, monkeypatch):
     return ask
 
 
-def test_directory_whose_logs_alone_have_grown_stays(is_restored):
+def test_directory_whose_output_alone_has_grown_stays(is_restored):
     assert not is_restored()
 
 
@@ -81,7 +75,7 @@ def test_run_on_another_node_waits_for_the_last_copy(tree, holder, tmp_path, mon
     def reports():
         yield replace(PLACE, holder="", is_being_copied=True)
         write(tree, {"model": b"last"})
-        send_tree(str(tree), holder.call)
+        send(tree, holder.call)
         yield PLACE
 
     places, here = reports(), tmp_path / "here"
@@ -89,12 +83,20 @@ def test_run_on_another_node_waits_for_the_last_copy(tree, holder, tmp_path, mon
     monkeypatch.setattr(restore, "ask", lambda *_: JobCopies([next(places)], {0: ["n1"]}))
     monkeypatch.setattr(restore, "exchange_with", lambda *_: holder.exchange)
     monkeypatch.setattr(restore, "RETRY_DELAY_S", 0)
-    restore.Restorer(SimpleNamespace(request=None), restore.Place(1, "n3", 0), here).restore()
+    restore.Restorer(SimpleNamespace(request=None), restore.Place(1, "n3", 0), here).restore(pytest.fail)
     assert (here / "model").read_bytes() == b"last"
 
 
-def test_generation_names_a_file_that_it_has_left_out(tree, holder):
-    with (tree / "study.db").open("wb", buffering=0) as database, (tree / "run.wandb").open("wb", buffering=0) as log:
-        database.write(b"\0"), log.write(b"\0")
-        result = send_tree(str(tree), holder.call, Moment(restless={"run.wandb": True, "study.db": True}))
-    assert (result.skipped, holder.restore()) == ("study.db", {"run.wandb": b"\0"})
+@pytest.mark.parametrize(("run", "is_believed"), [(0, True), (1, False)])
+def test_run_that_was_cut_in_a_save_returns_to_the_copy(tree, is_restored, run, is_believed):
+    CHANGES["half written"](tree)
+    (record := RecordFile(tree, run)).update(cut="model")
+    record.unlock()
+    assert is_restored(lost_runs=()) == is_believed
+
+
+def test_files_that_a_restart_may_have_torn_are_restored_although_the_run_had_ended_before(tree, is_restored):
+    CHANGES["not on disk"](tree)
+    (record := RecordFile(tree, 0)).update(boot="an earlier one")
+    record.unlock()
+    assert is_restored(lost_runs=())

@@ -1,18 +1,19 @@
 """The replicated places of job directories, and where they let the next run start."""
 
 import pytest
+from immutables import Map
 
 from flurm.bridge.context import Context
 from flurm.bridge.extensions import forward_data
+from flurm.bridge.jobs.copies import summarize_single_copies
 from flurm.core import commands as c
-from flurm.core.jobs import copies
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, Reason
 from flurm.jobdir.restore import Place, is_newest
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.results import PendingReason
 from protocol.extensions import encode_request
-from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies
+from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies, SingleCopies
 from protocol.job_directory import RESTORING, UNPACKING, marker_text
 from protocol.versions import NEWEST
 from tests.support.core.copied_job import COPIED, Lab
@@ -133,13 +134,13 @@ def test_copy_that_a_run_started_from_counts_until_the_run_fails_to_make_its_own
     assert [(item.node, item.holder) for item in lab.job(lab.id).directories] == [("n3", holder)]
 
 
-def test_jobs_of_a_node_that_is_down_have_one_copy_until_they_move():
+def test_job_that_two_nodes_report_as_single_counts_once_until_they_leave_the_cluster():
     lab = Lab()
-    assert copies.count_single_copies(lab.cluster) == {}
-    lab.set_state("n1", "down")
-    assert copies.count_single_copies(lab.cluster) == {"n1": CopyCount(1, 1, "it is down")}
-    lab.report(JobDirectory(0, 1, "n2", "n3"))
-    assert copies.count_single_copies(lab.cluster) == {}
+    counts = Map(
+        n1=CopyCount(3, 2, "no room", (4, 5)), n2=CopyCount(9, 9, "n3 is down", (5,)), gone=CopyCount(1, 1, "", (6,))
+    )
+    single = summarize_single_copies(lab.cluster.with_(copy_counts=counts))
+    assert single == SingleCopies(10, ["2 on n1: no room", "9 on n2: n3 is down"], [4, 5])
 
 
 @pytest.mark.parametrize(

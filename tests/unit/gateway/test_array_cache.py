@@ -28,7 +28,7 @@ class Array:
         return self._root / f"jobs/job-{self._job}_{task}-abcdef"
 
     def fill(self, task, **options):
-        return array_cache.fill_from_cache(self.directory(task), self.source.digest, records_originals=True, **options)
+        return array_cache.fill_from_cache(self.directory(task), self.source.digest, has_copy=True, **options)
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def test_damaged_cache_is_refused_and_the_unpacker_completes_the_directory(array
 
 
 def test_cache_of_another_snapshot_is_refused(array):
-    assert not array_cache.fill_from_cache(array.directory(1), "0" * 64, records_originals=False)
+    assert not array_cache.fill_from_cache(array.directory(1), "0" * 64, has_copy=False)
 
 
 def test_cache_that_others_could_change_is_refused(array):

@@ -1,21 +1,28 @@
 """The copies of `flurm cp`, between two directories of this host."""
 
 import errno
+import json
 import os
 import random
+from collections import namedtuple
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.cp import job_directories, node_files
-from flurm.client.cp.transfer import Copier, Source
+from flurm.client.cp import node_files
+from flurm.client.cp.places import ClientNodes, Place
+from flurm.client.cp.transfer import Copier
 from flurm.client.errors import CommandError, RpcError
-from flurm.node import job_directory, output_records
+from flurm.node import job_directory, output_records, served_files
 from flurm.node.daemon import job_files
 from flurm.portable.files import open_anonymous_file
-from flurm.util.file_copy import operations, pages
-from flurm.util.file_copy.pages import DIRECTORY, FILE, LINK, Entry
+from flurm.trees import live, rows
+from flurm.trees.calls import answer, direct
+from flurm.trees.live import LiveTree
+from flurm.trees.messages import DirectoryRequest, Page, Prepare, Read, encode, split
+from flurm.trees.source import Selection
 from protocol.auth.identity import Identity
 from protocol.errno import Errno
 from protocol.extensions import TO_NODE, CopyFiles, decode_request, encode_request
@@ -23,6 +30,9 @@ from protocol.messages import ForwardData
 from tests.support.code_snapshots import read_tree, write_tree
 
 LARGE = random.Random(0).randbytes(25_000)
+
+DIRECTORY, FILE, LINK = "directory", "file", "link"
+Entry = namedtuple("Entry", "kind path text mode mtime_ns size offset length", defaults=("", 0, 0, 0, 0, 0))
 
 
 class End:
@@ -32,27 +42,26 @@ class End:
         self.root, self.before, self.repeats, self.largest = root, before, repeats, 0
         root.mkdir(exist_ok=True)
 
-    def execute(self, request, data):
-        self.before(request)
-        message = operations.decode(operations.encode(request, data))
+    def exchange(self, message):
+        self.before(split(message))
         for _ in range(1 + self.repeats):
-            reply = operations.encode(*operations.execute(self.root, *message))
+            reply = answer(message, DirectoryRequest, partial(live.perform, live.Directory(self.root)))
         self.largest = max(self.largest, len(reply))
-        return operations.decode(reply)
+        return reply
 
 
 class HostileNode:
     def __init__(self, *entries, cursor=None):
         self._page = {"entries": entries, "cursor": cursor}
 
-    def execute(self, request, data):
-        return operations.decode(operations.encode(self._page, b"evil"))
+    def exchange(self, message):
+        return json.dumps(self._page).encode() + b"\nevil"
 
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr(pages, "PAGE_BYTES", 10_000)
-    monkeypatch.setattr(pages, "MAX_ENTRIES", 4)
+    monkeypatch.setattr(rows, "PAGE_BYTES", 10_000)
+    monkeypatch.setattr(rows, "MAX_ROWS", 4)
 
 
 @pytest.fixture
@@ -68,7 +77,13 @@ def laptop(tmp_path):
 def copy(sender, name, receiver, path=".", *, is_contents=False, is_directory=False):
     """Return the notices and the number of failures."""
     copier = Copier((notices := []).append, lambda totals: None)
-    copier.copy(sender, Source(*os.path.split(name), is_contents), receiver, path, is_directory=is_directory)
+    copier.upload(
+        LiveTree(direct(sender.exchange)),
+        Selection(*os.path.split(name), is_contents),
+        direct(receiver.exchange),
+        path,
+        is_directory=is_directory,
+    )
     return notices, copier.totals.failures
 
 
@@ -218,7 +233,7 @@ def test_request_is_repeated_after_an_outage_of_the_gateways(monkeypatch):
     responses = iter([outage, RpcError(Errno.ESLURMD_TOO_MANY_RPCS), ForwardData(data=b"{}\npage")])
     monkeypatch.setattr(node_files.NodeClient, "request", lambda *_: next(responses))
     monkeypatch.setattr(node_files, "RETRY_DELAY_S", 0)
-    assert job_directories.NodeEnd(None, "n1", 1, "").execute({"do": "read"}, b"") == ({}, b"page")
+    assert Place(ClientNodes(None), 1, "n1", "").call(Read("", "a", [], "", "")) == Page(data=b"page")
 
 
 def test_node_serves_only_recorded_directories_and_only_reads_a_sites(tmp_path):
@@ -231,6 +246,6 @@ def test_node_serves_only_recorded_directories_and_only_reads_a_sites(tmp_path):
     assert owners == [1001, 1002, None, None]
     assert decode_request(TO_NODE["/dev/null/flurm-files/"], encode_request(CopyFiles(7, "../outputs/7"))) is None
     with open_anonymous_file() as block, pytest.raises(OSError) as refusal:
-        block.write(operations.encode({"do": "prepare", "path": "x", "marker": "m", "is_directory": True}))
-        job_directory.copy_files(job_files._find_directory(CopyFiles(7, ""), system), block.fileno())
+        block.write(encode(Prepare("x", "m", True)))
+        served_files.serve(job_files._find_directory(CopyFiles(7, ""), system), block.fileno())
     assert refusal.value.errno == errno.EROFS and not Path(tmp_path, "x").exists()

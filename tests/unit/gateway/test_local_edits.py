@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import time
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -12,8 +13,11 @@ import pytest
 from flurm.client.cp import fetched_files, job_directories
 from flurm.client.cp.fetched_files import FetchedFiles
 from flurm.client.cp.local_edits import ACTIONS, EditGuard, Ours, Theirs
+from flurm.client.cp.places import ClientNodes
 from flurm.client.cp.transfer import Copier
-from flurm.util.file_copy import operations, pages
+from flurm.trees import live, rows
+from flurm.trees.calls import answer
+from flurm.trees.messages import DirectoryRequest
 from protocol.constants import NO_VAL
 from protocol.job_directory import MANIFEST_NAME, OWN_NAMES
 from protocol.messages import JobInfo
@@ -30,12 +34,12 @@ class Job:
         (write_tree(self.local, FILES) / "link").symlink_to("train.py")
         LocalSource(snapshot_of(self.local, {})).unpack(self.remote)
         monkeypatch.chdir(self.local)
-        monkeypatch.setattr(job_directories.NodeEnd, "ask", self._serve)
+        monkeypatch.setattr(ClientNodes, "ask", self._serve)
         monkeypatch.setattr(job_directories, "_nodes_of_runs", lambda *_: [["n1"]])
-        monkeypatch.setattr(pages, "PAGE_BYTES", 150)
+        monkeypatch.setattr(rows, "PAGE_BYTES", 150)
 
-    def _serve(self, request, retry_s):
-        return operations.encode(*operations.execute(self.remote, *operations.decode(request.data), OWN_NAMES))
+    def _serve(self, node, request):
+        return answer(request.data, DirectoryRequest, partial(live.perform, live.Directory(self.remote, OWN_NAMES)))
 
     def fetch(self, source=".", destination=".", *, force=False):
         """Return the number of failures."""

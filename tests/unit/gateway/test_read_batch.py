@@ -19,10 +19,10 @@ from flurm.client.output.task_outputs import SiblingOutputs
 from flurm.client.steps.node_client import NodeClient
 from flurm.node import output_records, user_file_ops
 from flurm.node.copies import service
-from flurm.node.daemon import read_batch, requests
+from flurm.node.daemon import requests
 from flurm.node.daemon import user_file_ops as daemon_file_ops
 from flurm.node.daemon.rpc_exchange import DeferredResponse, RpcExchange
-from flurm.util.file_copy.operations import decode, encode
+from flurm.trees.messages import Measure, Open, Prepare, encode, split
 from protocol.auth.identity import Identity
 from protocol.constants import JobState, MessageType
 from protocol.errno import Errno
@@ -45,8 +45,7 @@ class Node:
         self.controller = SimpleNamespace(uid=ALICE.uid, is_remote_login=True, config=SimpleNamespace(slurm_conf=None))
         monkeypatch.chdir(root)
         monkeypatch.setattr(NodeClient, "request", lambda _, node, kind, record, *timeout: self.serve_client(record))
-        for module in (read_batch, daemon_file_ops):
-            monkeypatch.setattr(module, "request_file_op", self.run_file_op)
+        monkeypatch.setattr(daemon_file_ops, "request_file_op", self.run_file_op)
 
     def add_task(self, output=b"", owner=ALICE):
         job_id = 100 + len(self.tasks)
@@ -64,7 +63,7 @@ class Node:
         with tempfile.TemporaryFile(buffering=0) as file:
             file.write(block)
             try:
-                user_file_ops._OPERATIONS[request["do"]](json.loads(json.dumps(request)), file.fileno())
+                user_file_ops.load_agent()[request["do"]](json.loads(json.dumps(request)), file.fileno())
             except OSError as error:
                 return error.errno, b""
             finally:
@@ -112,19 +111,19 @@ def test_each_item_is_read_only_for_its_owner_and_as_its_owner(node, caller, err
     ids = node.add_task(b"alice"), node.add_task(b"bob", BOB)
     answers = node.ask([*map(output_of, ids), *(CopyFiles(job_id, "", FIND) for job_id in ids)], caller)
     assert [(answer.error, bool(answer.data)) for answer in answers] == [(error, not error) for error in errors * 2]
-    assert node.users == users
+    assert node.users == users * 2
 
 
 def test_copy_in_a_batch_does_not_exist_for_another_user(node):
-    service.open_store(node.settings).execute("job-1-ab.0", {"do": "open", "owner": "alice"}, b"")
+    service.open_store(node.settings).copy("job-1-ab.0")(Open("alice"))
     heads = [node.ask([StoredCopy("job-1-ab.0", encode({"do": "head"}))], caller)[0] for caller in (ALICE, BOB)]
-    assert [decode(head.data)[0].get("error") for head in heads] == [None, "there is no such copy"]
+    assert [split(head.data).get("error") for head in heads] == [None, "there is no such copy"]
 
 
 def test_batch_refuses_all_but_reading_requests_even_from_root(node):
     job_id = node.add_task()
-    items = [CopyFiles(job_id, "", encode({"do": name, "path": "new"})) for name in ("prepare", "write", "measure")]
-    items += [StoredCopy("job-1-ab.0", encode({"do": "remove"})), CopiedOutput("n1", encode({"do": "append"}))]
+    items = [CopyFiles(job_id, "", encode(each)) for each in (Prepare("new", "m", True), Measure("", "out"))]
+    items += [StoredCopy("job-1-ab.0", encode(Open())), CopiedOutput("n1", encode({"do": "append"}))]
     items += [CopyFiles(job_id, "", b"{"), CleanDirectories(0, b'{"do": "read"}'), ReadBatch([])]
     assert node.ask(items, ROOT) == [Answer(errno.EINVAL)] * len(items) and not node.users
 
@@ -149,7 +148,7 @@ def test_logs_of_an_array_take_one_request(node, monkeypatch, capsysbinary, tail
         node.add_task(b"x" * 300 + b"\n%d\n" % task)
     show_logs(node, monkeypatch, tail)
     assert capsysbinary.readouterr().out == b"".join(expected % task for task in range(5))
-    assert node.addresses == ["batch"] and len(node.users) == 1
+    assert node.addresses == ["batch"]
 
 
 def test_large_and_missing_outputs_do_not_disturb_the_others(node, monkeypatch, capsysbinary):

@@ -1,6 +1,6 @@
 import pytest
 
-from flurm.util.tree_copy import store
+from flurm.trees import store
 
 
 @pytest.fixture(autouse=True)

@@ -8,20 +8,25 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from flurm.client.data_sets import open_files, transfer
 from flurm.client.data_sets import source as sources
+from flurm.client.data_sets import transfer
 from flurm.client.errors import CommandError
 from flurm.node.copies.service import open_store
 from flurm.node.data_sets import cache as caches
 from flurm.node.data_sets import holding, service
+from flurm.trees import holders
+from flurm.trees.calls import CopyError, direct
+from flurm.trees.instants import open_files
+from flurm.trees.listing import BLOB_BYTES
+from flurm.trees.messages import Commit, Create, Discard, Get, GetHead, Missing, Open, Put
+from flurm.trees.stored import StoredTree
 from flurm.util.disk_space import NoRoomError
-from flurm.util.tree_copy import holders, listing, sending
-from flurm.util.tree_copy.calls import BLOB_BYTES, CopyError, direct
 from protocol import data_sets as wire
 from protocol.auth.identity import Identity
-from tests.support.copies import contents, write
+from tests.support.copies import contents, send, write
 from tests.support.data_sets import DataWorld
 
+CHANGES = [Open(), Put("0" * 24, b""), Commit(), Discard(), Create([], b"")]
 FILES = {"a.txt": b"a", "shards/big.bin": os.urandom(2 * BLOB_BYTES + 1)}
 
 
@@ -48,18 +53,18 @@ class Node:
 
     def begin(self, name="corpus", **options):
         version_id = self.world.begin(name, size=sum(map(len, FILES.values())), files=3, **options)
-        (call := self.call_as("alice", version_id))({"do": "open"}, b"")
+        (call := self.call_as("alice", version_id))(Open())
         return version_id, call
 
     def put(self, name="corpus", **options):
         version_id, call = self.begin(name, **options)
-        head = sending.send_tree(str(self.tree), call).head
+        head = send(self.tree, call)
         self.world.ask(wire.PublishUpload(version_id, holders.digest_of(head.pages)))
         return self.world.ask(wire.FindVersion(version_id), "root")
 
     def fetch(self, version, progress=lambda size: None):
-        call = holding.local_call(self.store, version.id)
-        self.cache.fetch(version, call, listing.read_head(call), progress)
+        call = self.store.copy(holding.PREFIX + version.id)
+        self.cache.fetch(version, StoredTree(call, call(GetHead()).pages), progress)
         return self.cache.root / version.id
 
 
@@ -82,7 +87,7 @@ def interrupt_after(size):
 
 def test_repeated_upload_sends_only_what_is_missing(node):
     with pytest.raises(CopyError):
-        sending.send_tree(str(node.tree), node.begin()[1], progress=interrupt_after(2 * BLOB_BYTES))
+        send(node.tree, node.begin()[1], progress=interrupt_after(2 * BLOB_BYTES))
     node.sent = 0
     version = node.put()
     assert node.sent < 10_000
@@ -97,34 +102,36 @@ def test_new_version_leaves_the_old_one_as_it_was(node):
 
 
 @pytest.mark.parametrize("user", ["bob", "", None])
-@pytest.mark.parametrize("operation", ["open", "head", "get", "put", "missing", "commit", "discard", "remove"])
+@pytest.mark.parametrize("operation", [GetHead(), Get("0" * 24), Missing([]), *CHANGES])
 def test_private_version_and_any_upload_do_not_exist_for_others(node, user, operation):
     for version_id in (node.put().id, node.begin(is_shared=True)[0]):
         with pytest.raises(CopyError, match="no such data set"):
-            node.call_as(user, version_id)({"do": operation, "blob": "0" * 24}, b"")
+            node.call_as(user, version_id)(operation)
 
 
 def test_everybody_reads_a_shared_version(node):
     version = node.put(is_shared=True)
-    assert holders.digest_of(listing.read_head(node.call_as("bob", version.id)).pages) == version.digest
+    assert holders.digest_of(node.call_as("bob", version.id)(GetHead()).pages) == version.digest
 
 
 @pytest.mark.parametrize("user", ["alice", "bob"])
-@pytest.mark.parametrize("operation", ["open", "put", "commit", "discard", "remove"])
+@pytest.mark.parametrize("operation", CHANGES)
 def test_nobody_changes_a_version(node, user, operation):
     with pytest.raises(CopyError, match=r"cannot be changed|no such data set"):
-        node.call_as(user, node.put(is_shared=True).id)({"do": operation, "blob": "0" * 24, "pages": []}, b"")
+        node.call_as(user, node.put(is_shared=True).id)(operation)
 
 
 def test_upload_cannot_relabel_its_copy(node):
-    head = node.begin()[1]({"do": "commit", "pages": [], "labels": {"is_shared": True}}, b"")[0]
-    assert head["labels"] == {"data_set": "corpus", "is_shared": False}
+    head = node.begin()[1](Commit(labels={"is_shared": True}))
+    assert head.labels == {"data_set": "corpus", "is_shared": False}
+    with pytest.raises(CopyError, match="cannot be changed"):
+        node.begin()[1](Create([], b""))
 
 
 def test_upload_without_room_is_refused_at_once(node):
     version_id = node.world.begin(size=wire.MAX_BYTES)
     with pytest.raises(CopyError, match="no room: it needs 16 TiB"):
-        node.call_as("alice", version_id)({"do": "open"}, b"")
+        node.call_as("alice", version_id)(Open())
 
 
 def test_cached_private_version_is_refused_to_another_user(node):
@@ -150,7 +157,7 @@ def test_interrupted_fetch_is_not_ready_and_continues(node):
     assert node.cache.find(version.id) is None
     sizes = []
     assert contents(node.fetch(version, sizes.append) / "files") == contents(node.tree)
-    assert sizes == [BLOB_BYTES + 1, BLOB_BYTES, 1]
+    assert [*filter(None, sizes)] == [BLOB_BYTES + 1, BLOB_BYTES, 1]
 
 
 def test_version_that_is_larger_than_declared_is_not_fetched(node):

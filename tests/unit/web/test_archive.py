@@ -7,9 +7,10 @@ import tarfile
 import pytest
 
 from flurm.client.cp.archive import NOTES_NAME, read_archive
-from flurm.client.cp.transfer import LocalEnd, Source
+from flurm.client.cp.transfer import open_local
 from flurm.client.errors import CommandError
-from flurm.util.file_copy.pages import PAGE_BYTES
+from flurm.trees.rows import PAGE_BYTES
+from flurm.trees.source import Selection
 
 
 def test_archive_has_whole_files_and_names_what_it_leaves_out(tmp_path):
@@ -20,7 +21,7 @@ def test_archive_has_whole_files_and_names_what_it_leaves_out(tmp_path):
     (results / "latest").symlink_to("large")
     (results / "outside").symlink_to("../../elsewhere")
     os.mkfifo(results / "pipe")
-    stream = b"".join(read_archive(LocalEnd(), Source(str(tmp_path), "results"), []))
+    stream = b"".join(read_archive(open_local(), Selection(str(tmp_path), "results"), []))
     with tarfile.open(fileobj=io.BytesIO(stream)) as archive:
         assert set(archive.getnames()) == {"results", NOTES_NAME, *(f"results/{name}" for name in (*files, "latest"))}
         assert {name: archive.extractfile(f"results/{name}").read() for name in files} == files
@@ -31,7 +32,7 @@ def test_archive_has_whole_files_and_names_what_it_leaves_out(tmp_path):
 
 def test_file_that_changes_midway_fails_the_download(tmp_path):
     (tmp_path / "model").write_bytes(bytes(2 * PAGE_BYTES))
-    pieces = read_archive(LocalEnd(), Source(str(tmp_path), "model"), [])
+    pieces = read_archive(open_local(), Selection(str(tmp_path), "model"), [])
     next(pieces)
     (tmp_path / "model").write_bytes(b"shorter")
     with pytest.raises(CommandError, match="changed"):

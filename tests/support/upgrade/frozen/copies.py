@@ -4,13 +4,10 @@ import shutil
 import tempfile
 from pathlib import Path
 
-import msgspec
-
 from flurm.node.copies.output_store import OutputStore
-from flurm.util.tree_copy.calls import BLOB_BYTES
-from flurm.util.tree_copy.sending import send_tree
+from flurm.trees.listing import BLOB_BYTES
 from protocol.job_copies import OutputHeader
-from tests.support.copies import Holder, write
+from tests.support.copies import Holder, send, write
 
 ARCHIVE = "copies.tar.xz"
 FILES = {
@@ -31,8 +28,8 @@ def record(directory: Path) -> None:
         tree, holder = Path(scratch, "tree"), Holder(Path(scratch, "copies"))
         write(tree, FILES | {"a/b": b"1"})
         (tree / LINK).symlink_to(LINK_TARGET)
-        send_tree(str(tree), holder.call)
+        send(tree, holder.call)
         write(tree, {"a/b": FILES["a/b"]})
-        send_tree(str(tree), holder.call)
-        OutputStore(holder.store.root / "_output").append([(msgspec.to_builtins(OUTPUT_HEADER), 0)], OUTPUT)
+        send(tree, holder.call)
+        OutputStore(holder.store.root / "_output").append([(OUTPUT_HEADER, 0)], OUTPUT)
         shutil.move(shutil.make_archive(f"{scratch}/archive", "xztar", holder.store.root), directory / ARCHIVE)

@@ -4,20 +4,22 @@ import json
 import os
 import shutil
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from flurm.jobdir.unpack import unpack
-from flurm.node.copies.watcher import Watcher
+from flurm.node.copies.watcher import load_originals, open_tree
 from flurm.node.data_sets import holding
 from flurm.node.data_sets.cache import Cache
-from flurm.util.tree_copy import listing
-from flurm.util.tree_copy.calls import BLOB_BYTES
-from flurm.util.tree_copy.holders import digest_of
-from flurm.util.tree_copy.sending import send_tree
+from flurm.trees.holders import digest_of
+from flurm.trees.listing import BLOB_BYTES
+from flurm.trees.messages import Commit, GetHead
+from flurm.trees.packing import Outbox, read_closed_file
+from flurm.trees.sending import Draft, commit, give_up, mark_original
+from flurm.trees.stored import StoredTree
 from protocol.data_sets import VersionInfo
-from protocol.job_directory import marker_text
 from tests.support.code_snapshots import LocalSource, snapshot_of, store_snapshot, write_tree
-from tests.support.copies import Holder
+from tests.support.copies import Holder, send
 
 ARCHIVE = "user_files.tar.xz"
 UID, DIRECTORY, VERSION_ID = 1001, "job-12-abcdef", "0123456789abcdef01234567"
@@ -42,10 +44,11 @@ def record(directory: Path) -> None:
 def _record_job(directory: Path, spool: Path, source: LocalSource) -> None:
     unpack(source, source.digest, directory, 0, open_restorer=lambda: None)
     os.unlink(write_tree(directory, WRITTEN) / "deleted")  # noqa: PTH108
-    request = {"path": str(directory), "marker": marker_text(source.digest, 0).decode(), "outputs": []}
-    watcher = Watcher(request, Holder(spool / "copies", f"{DIRECTORY}.0").call)
-    watcher.look({"is_new_holder": True, "ending": {"is_clean": True}})
-    watcher.send({"commit": {"labels": {"job_id": 12, "node": "gpu1", "run": 0, "is_final": True}}})
+    tree = open_tree(directory)
+    draft = Draft(Outbox(Holder(spool / "copies", f"{DIRECTORY}.0").call))
+    entries = (mark_original(load_originals(directory), entry) for entry in tree.walk())
+    draft.apply(draft.compare(entries), partial(read_closed_file, tree), give_up)
+    commit(draft, Commit(labels={"job_id": 12, "node": "gpu1", "run": 0, "is_final": True}))
 
 
 def describe_version(digest: str) -> VersionInfo:
@@ -56,6 +59,6 @@ def describe_version(digest: str) -> VersionInfo:
 
 def _record_data_set(tree: Path, spool: Path) -> VersionInfo:
     call = Holder(spool / "copies", holding.PREFIX + VERSION_ID).call
-    version = describe_version(digest_of(send_tree(str(tree), call).head.pages))
-    Cache(spool, list).fetch(version, call, listing.read_head(call), lambda size: None)
+    version = describe_version(digest_of(send(tree, call).pages))
+    Cache(spool, list).fetch(version, StoredTree(call, call(GetHead()).pages), lambda size: None)
     return version

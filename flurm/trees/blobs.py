@@ -4,22 +4,27 @@
     5b5c2f2fb88716d45dbba439.00004711    the same for a pack, with its size in eight digits
     5b5c2f2fb88716d45dbba439.17          not a checksum: a blob of release 0.4.0, or a chunk of a huge file
 
-The holder records a checksum for each blob of the last kind (`flurm.util.tree_copy.blob_files`).
+The holder records a checksum for each blob of the last kind (`flurm.trees.blob_files`).
 """
 
 import errno
 import hashlib
 import re
+from collections.abc import Iterable
+from itertools import batched
 
-from flurm.util.file_copy.operations import Fields
-from flurm.util.tree_copy.calls import Call, CopyError
+from flurm.trees.calls import Call, CopyError
+from flurm.trees.messages import Blob, Get, Missing
 
 NAME = re.compile(r"[0-9a-f]{24}(\.[0-9]{1,8})?")
+MAX_NAMES = 2000
 DAMAGED = errno.EBADMSG
 """The number of the CopyError for a blob whose content is wrong, or that has vanished."""
 _CONTENT_NAME = re.compile(r"[0-9a-f]{24}(\.0[0-9]{7})?")
-INTACT: Fields = {}
-"""The reply of a `Call` that has checked the blob already. No holder can send this very object."""
+
+
+class CheckedBlob(Blob):
+    """The reply of a `Call` that has checked the blob already. No message is decoded to this class."""
 
 
 def digest_of(data: bytes | memoryview) -> str:
@@ -37,17 +42,16 @@ def digest_in(name: str) -> str | None:
     return name[:24] if _CONTENT_NAME.fullmatch(name) else None
 
 
-def get_request(name: str) -> Fields:
-    """Return the request with which `fetch` begins. The holder need not check what the reader checks."""
-    return {"do": "get", "blob": name, "is_checked": True}
-
-
 def fetch(call: Call, name: str) -> bytes:
     """Return a blob's content. Raises CopyError, with DAMAGED if it is wrong."""
     digest = digest_in(name)
-    # The second request makes the holder find the damage too, and repair it.
-    for request in (get_request(name), {"do": "get", "blob": name}):
-        fields, data = call(request, b"")
-        if digest is None or fields is INTACT or digest_of(data) == digest:
-            return data
+    for is_checked in (True, False):  # The second request makes the holder find the damage too, and repair it.
+        blob = call(Get(name, is_checked))
+        if digest is None or isinstance(blob, CheckedBlob) or digest_of(blob.data) == digest:
+            return blob.data
     raise CopyError(DAMAGED, "a stored part does not match its checksum")
+
+
+def find_missing(call: Call, names: Iterable[str], owner: str = "") -> list[str]:
+    """Return the blobs that a holder lacks. Raises CopyError."""
+    return [name for batch in batched(names, MAX_NAMES, strict=False) for name in call(Missing([*batch], owner)).blobs]

@@ -1,12 +1,15 @@
-"""Reading a tree that several holders have, such as a data set. Each blob comes from the first that has it intact."""
+"""A tree that several holders have. Each blob comes from the first that has it intact."""
 
 import errno
 import hashlib
+import time
 from collections.abc import Iterable, Mapping
+from typing import Any
 
-from flurm.util.file_copy.operations import Fields, Message
-from flurm.util.tree_copy import blobs, listing
-from flurm.util.tree_copy.calls import Call, CopyError
+from flurm.trees import blobs, listing
+from flurm.trees.calls import Call, CopyError
+from flurm.trees.listing import Head
+from flurm.trees.messages import Commit, GetHead, Put
 
 
 def digest_of(pages: Iterable[str]) -> str:
@@ -14,7 +17,7 @@ def digest_of(pages: Iterable[str]) -> str:
     return hashlib.sha256(" ".join(pages).encode()).hexdigest()[:24]
 
 
-def connect(calls: Mapping[str, Call], digest: str) -> tuple[Call, listing.Head]:
+def connect(calls: Mapping[str, Call], digest: str) -> tuple[Call, Head]:
     """Return a thread-safe `Call` for the blobs of a tree, and its head. `calls` has the holders by name.
 
     Both raise CopyError, with DAMAGED if every holder has answered that, and otherwise with EHOSTUNREACH.
@@ -22,7 +25,7 @@ def connect(calls: Mapping[str, Call], digest: str) -> tuple[Call, listing.Head]
     errors: dict[str, CopyError] = {}
     for holder, call in calls.items():
         try:
-            if digest_of((head := listing.read_head(call)).pages) == digest:
+            if digest_of((head := call(GetHead())).pages) == digest:
                 return _from_any({holder: call, **calls}), head
             errors[holder] = CopyError(errno.ENODATA, "its copy is incomplete")
         except CopyError as error:
@@ -30,14 +33,30 @@ def connect(calls: Mapping[str, Call], digest: str) -> tuple[Call, listing.Head]
     raise _combine(errors)
 
 
+def mirror(source: Call, head: Head, target: Call) -> Head:
+    """Give an opened copy the generations of another, which has this head. Raises CopyError."""
+    for pages, made_s in ((head.pages, head.made_s), (head.remains, head.updated_s)):
+        if pages is not None:
+            supply(source, pages, target)
+            result = target(Commit(pages, head.epoch, head.labels, time.time() - made_s, pages is head.pages))
+    return result
+
+
+def supply(source: Call, pages: Iterable[str], target: Call) -> None:
+    """Give a copy the blobs that it lacks of some pages. Raises CopyError."""
+    for page in pages:
+        for name in blobs.find_missing(target, [*listing.blobs_of_page(blobs.fetch(source, page)), page]):
+            target(Put(name, blobs.fetch(source, name)))
+
+
 def _from_any(calls: Mapping[str, Call]) -> Call:
     unreachable: set[str] = set()
 
-    def get(request: Fields, data: bytes) -> Message:
+    def get(request: Any, /) -> Any:
         errors: dict[str, CopyError] = {}
         for holder in sorted(calls, key=unreachable.__contains__):
             try:
-                return blobs.INTACT, blobs.fetch(calls[holder], request["blob"])
+                return blobs.CheckedBlob(blobs.fetch(calls[holder], request.blob))
             except CopyError as error:
                 errors[holder] = error
                 if error.number != blobs.DAMAGED:

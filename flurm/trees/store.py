@@ -3,21 +3,12 @@
     NAME/head      the `listing.Head` in JSON, which is replaced to commit a generation
     NAME/blobs/    the blobs of its generations, and of the one that is being sent (`blob_files`)
 
-| Operation | Arguments | Effect or reply |
-|---|---|---|
-| open | owner, epoch, labels | Creates the copy if needed, shuts out senders with a lower epoch, and returns the head |
-| head | | Returns the head |
-| missing | blobs | Returns the `blobs` that neither it nor another copy of its owner has |
-| put | blob | Checks and stores the data of a blob |
-| get | blob, is_checked | Returns a blob, which it checks unless the caller does |
-| reserve | size | Fails unless there is room for so many bytes |
-| commit | pages, epoch, labels, age_s, is_whole | Makes a generation current, or stores it as `remains` |
-| discard | blobs | Deletes these blobs, or all, if no generation has them |
-| remove | | Deletes the copy |
+`flurm.trees.messages` describes its requests.
 """
 
 import contextlib
 import errno
+import io
 import json
 import os
 import re
@@ -25,17 +16,21 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Container, Iterable
+from functools import partial
 from pathlib import Path
+from typing import Any
 
+import msgspec
+from msgspec.structs import replace
+
+from flurm.trees import blob_files, blobs
+from flurm.trees import messages as m
+from flurm.trees.blob_files import BlobFiles
+from flurm.trees.calls import Call, CopyError
+from flurm.trees.listing import BLOB_BYTES, Head, Previous, blobs_of_page
 from flurm.util.disk_sync import sync_directory
-from flurm.util.file_copy.operations import Fields, Message, encode
-from flurm.util.tree_copy import blob_files, blobs
-from flurm.util.tree_copy.blob_files import BlobFiles
-from flurm.util.tree_copy.calls import BLOB_BYTES, CopyError
-from flurm.util.tree_copy.listing import Head, blobs_of_page
 
 NAME_PATTERN = "[a-z][A-Za-z0-9_.-]{0,199}"
-READ_OPERATIONS = ("head", "get")
 MIN_RESERVE_BYTES, MAX_RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 50 << 30, 0.1
 _LOCKS = [threading.Lock() for _ in range(64)]
 
@@ -76,8 +71,8 @@ class Store:
     def head(self, name: str) -> Head | None:
         """Return the head of a copy, or None if there is none. Raises OSError."""
         try:
-            return Head(**json.loads((self._directory(name) / "head").read_bytes()))
-        except FileNotFoundError, ValueError, TypeError:
+            return msgspec.convert(json.loads((self._directory(name) / "head").read_bytes()), Head)
+        except FileNotFoundError, ValueError:
             return None
 
     def changed_s(self, name: str, head: Head) -> float:
@@ -124,92 +119,123 @@ class Store:
         for path in (self.root / blob_files.EQUAL_DIR).glob("*/*"):
             blob_files.delete_if_unshared(path)
 
-    def execute(self, name: str, request: Fields, data: bytes) -> bytes:
-        """Perform an operation on a copy, and return the encoded reply."""
-        try:
-            return encode(*_OPERATIONS[request["do"]](self, name, request, data))
-        except CopyError as error:
-            return error.encode()
-        except OSError as error:
-            return CopyError(error.errno or errno.EIO, f"{self.root}: {error.strerror}").encode()
-        except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
-            return CopyError(errno.EINVAL, f"the request is invalid: {error}").encode()
+    def copy(self, name: str) -> Call:
+        """Return the way to one copy. It also raises ValueError, for an invalid request."""
+        return partial(self._try, name)
 
-    def _open(self, name: str, request: Fields, data: bytes) -> Message:
+    def _try(self, name: str, request: Any, /) -> Any:
+        try:
+            return self._perform(name, request)
+        except OSError as error:
+            raise CopyError(error.errno or errno.EIO, f"{self.root}: {error.strerror}") from None
+
+    def _perform(self, name: str, request: m.StoreRequest) -> object:
+        match request:
+            case m.Open():
+                return self._open(name, request)
+            case m.GetHead():
+                return self._require_head(name)
+            case m.Missing(names, owner):
+                head = self.head(name)
+                files = self._files(name, head or Head(owner))
+                has_blob = files.provide if head else files.is_shared
+                return m.Names([blob for blob in names if not has_blob(blob)])
+            case m.Get():
+                return m.Blob(self._get(name, request))
+            case m.Commit():
+                return self._commit(name, request)
+            case m.Create(copies, data):
+                contents = io.BytesIO(data)
+                return m.Generations([self._create(copy, contents) for copy in copies])
+            case m.Reserve(size):
+                require_room(self.root, size)
+            case m.Put():
+                self._put(name, request)
+            case m.Discard():
+                self._discard(name, request)
+        return m.Done()
+
+    def _open(self, name: str, request: m.Open) -> Head:
         with self._lock(name):
             if (head := self.head(name)) is None:
                 make_private(self.root)
                 require_room(self.root, 0)
-            elif head.owner != request["owner"]:
+            elif head.owner != request.owner:
                 raise CopyError(errno.EEXIST, "another user has a copy of this name")
             (self._directory(name) / "blobs").mkdir(0o700, parents=True, exist_ok=True)
-            opened = _with_epoch(head or Head(str(request["owner"]), dict(request.get("labels", {}))), request)
+            opened = _with_epoch(head or Head(request.owner, request.labels), request.epoch)
             if opened != head:
                 self._save(name, opened)
                 sync_directory(self.root)
-            return opened._asdict(), b""
+            return opened
 
-    def _head(self, name: str, request: Fields, data: bytes) -> Message:
-        return self._require_head(name)._asdict(), b""
-
-    def _missing(self, name: str, request: Fields, data: bytes) -> Message:
-        files = self._files(name, self.head(name) or Head())
-        return {"blobs": [blob for blob in request["blobs"] if not files.provide(blob)]}, b""
-
-    def _reserve(self, name: str, request: Fields, data: bytes) -> Message:
-        require_room(self.root, int(request["size"]))
-        return {}, b""
-
-    def _put(self, name: str, request: Fields, data: bytes) -> Message:
-        if len(data) > BLOB_BYTES:
+    def _put(self, name: str, request: m.Put) -> None:
+        if len(request.data) > BLOB_BYTES:
             raise ValueError("the blob is too large")
-        require_room(self.root, len(data))
-        self._files(name, self._require_head(name)).write(request["blob"], data)
-        return {}, b""
+        require_room(self.root, len(request.data))
+        self._files(name, self._require_head(name)).write(request.blob, request.data)
 
-    def _get(self, name: str, request: Fields, data: bytes) -> Message:
-        files, blob = self._files(name, self.head(name) or Head()), request["blob"]
-        if (content := files.read(blob, checks=not request.get("is_checked"))) is not None:
-            return {}, content
-        if blob in self._find_missing(name):
+    def _get(self, name: str, request: m.Get) -> bytes:
+        files = self._files(name, self.head(name) or Head())
+        if (content := files.read(request.blob, checks=not request.is_checked)) is not None:
+            return content
+        if request.blob in self._find_missing(name):
             raise CopyError(blobs.DAMAGED, "a stored part is damaged")
-        if (content := files.read(blob)) is not None:  # Another copy has supplied it.
-            return {}, content
+        if (content := files.read(request.blob)) is not None:  # Another copy has supplied it.
+            return content
         raise CopyError(errno.ENOENT, "the copy has been replaced or deleted")
 
-    def _commit(self, name: str, request: Fields, data: bytes) -> Message:
+    def _commit(self, name: str, request: m.Commit) -> Head:
         with self._lock(name):
-            head, pages = _with_epoch(self._require_head(name), request), list(request["pages"])
-            made_s = time.time() - float(request.get("age_s", 0))
-            head = head._replace(labels=head.labels | request.get("labels", {}), updated_s=made_s, remains=pages)
-            if request.get("is_whole", True):
-                head = head._replace(generation=head.generation + 1, made_s=made_s, pages=pages, remains=None)
+            head, pages = _with_epoch(self._require_head(name), request.epoch), request.pages
+            made_s = time.time() - request.age_s
             files = self._files(name, head)
-            new, sizes = _needed_blobs(files, pages), files.sizes()
-            if not new <= sizes.keys():
+            labels = head.labels | request.labels | {"previous": _choose_previous(files, head, request)}
+            head = replace(
+                head, labels={k: v for k, v in labels.items() if v is not None}, updated_s=made_s, remains=pages
+            )
+            if request.is_whole:
+                head = replace(head, generation=head.generation + 1, made_s=made_s, pages=pages, remains=None)
+            sizes = files.sizes()
+            shared = [files.provide(page) for page in pages if page not in sizes]
+            new = _needed_blobs(files, pages)
+            shared += [files.provide(blob) for blob in new - sizes.keys()]
+            if not all(shared):
                 raise CopyError(errno.ENODATA, "the generation is incomplete")
-            needed = new if head.remains is None else new | _needed_blobs(files, head.pages)
+            sizes = files.sizes() if shared else sizes
+            needed = new | _needed_blobs(files, set(head.all_pages) - set(pages))
             sync_directory(files.directory)
-            self._save(name, head := head._replace(size=sum(sizes.get(blob, 0) for blob in needed)))
+            self._save(name, head := replace(head, size=sum(sizes.get(blob, 0) for blob in needed)))
             _delete_unused(files, head, needed, sizes)
-            return head._asdict(), b""
+            return head
 
-    def _discard(self, name: str, request: Fields, data: bytes) -> Message:
+    def _create(self, copy: m.NewCopy, contents: io.BytesIO) -> int:
+        puts = [m.Put(name, contents.read(size)) for name, size in copy.blobs]
+        try:
+            self._open(copy.name, m.Open(copy.owner, 0, copy.labels))
+            for put in puts:
+                self._put(copy.name, put)
+            return self._commit(copy.name, m.Commit(copy.pages, 0, copy.labels, copy.age_s)).generation
+        except CopyError as error:
+            if error.number == errno.ENOSPC:
+                raise
+            return 0
+
+    def _discard(self, name: str, request: m.Discard) -> None:
         with self._lock(name):
             files = self._files(name, head := self._require_head(name))
-            chosen = (blob for blob in files.sizes() if blob.startswith(request.get("prefix", "")))  # As 0.4.0 asks.
-            candidates = set(chosen).intersection(request["blobs"]) if "blobs" in request else set(chosen)
+            if request == m.Discard() and head.previous:
+                self._save(name, head := replace(head, labels=head.labels | {"previous": None}))
+            chosen = {blob for blob in files.sizes() if blob.startswith(request.prefix)}
+            candidates = chosen if request.blobs is None else chosen.intersection(request.blobs)
             _delete_unused(files, head, _needed_blobs(files, head.all_pages), candidates)
-        return {}, b""
-
-    def _remove(self, name: str, request: Fields, data: bytes) -> Message:
-        self.remove(name)
-        return {}, b""
 
     def _find_missing(self, name: str) -> set[str]:
         """Return the blobs that a copy needs and lacks, and bring the record of its damage up to date."""
         with self._lock(name):
             files = self._files(name, head := self.head(name) or Head())
+            if head.previous and not _is_complete(files, head.previous.pages):  # Nobody can supply it again.
+                self._save(name, head := replace(head, labels=head.labels | {"previous": None}))
             needed = _needed_blobs(files, head.all_pages)
             if missing := {blob for blob in needed - files.sizes().keys() if not files.provide(blob)}:
                 files.note_missing(missing)
@@ -226,7 +252,7 @@ class Store:
         return head
 
     def _save(self, name: str, head: Head) -> None:
-        blob_files.write_whole(self._directory(name) / "head", json.dumps(head._asdict()).encode())
+        blob_files.write_whole(self._directory(name) / "head", json.dumps(msgspec.to_builtins(head)).encode())
         sync_directory(self._directory(name))
 
     def _directory(self, name: str) -> Path:
@@ -238,23 +264,22 @@ class Store:
         return _LOCKS[hash(name) % len(_LOCKS)]
 
 
-_OPERATIONS: dict[str, Callable[[Store, str, Fields, bytes], Message]] = {
-    "open": Store._open,
-    "head": Store._head,
-    "missing": Store._missing,
-    "reserve": Store._reserve,
-    "put": Store._put,
-    "get": Store._get,
-    "commit": Store._commit,
-    "discard": Store._discard,
-    "remove": Store._remove,
-}
+def _choose_previous(files: BlobFiles, head: Head, request: m.Commit) -> object:
+    """Return the label for the earlier generation that a commit leaves, if that is complete."""
+    previous = None if request.previous == "drop" else head.previous
+    if request.previous == "replace" and request.is_whole and head.pages not in ([], request.pages):
+        previous = Previous(head.pages, head.made_s)
+    return msgspec.to_builtins(previous) if previous and _is_complete(files, previous.pages) else None
 
 
-def _with_epoch(head: Head, request: Fields) -> Head:
-    if (epoch := int(request.get("epoch", 0))) < head.epoch:
+def _is_complete(files: BlobFiles, pages: Iterable[str]) -> bool:
+    return _needed_blobs(files, pages) <= files.sizes().keys()
+
+
+def _with_epoch(head: Head, epoch: int) -> Head:
+    if epoch < head.epoch:
         raise CopyError(errno.ESTALE, "a later sender has taken over the copy")
-    return head._replace(epoch=epoch)
+    return replace(head, epoch=epoch)
 
 
 def _needed_blobs(files: BlobFiles, pages: Iterable[str]) -> set[str]:
@@ -262,7 +287,7 @@ def _needed_blobs(files: BlobFiles, pages: Iterable[str]) -> set[str]:
     needed = set(pages)
     for page in list(needed):
         if (content := files.read(page)) is not None:
-            needed.update(blobs_of_page(content.partition(b"\n")[0]))
+            needed.update(blobs_of_page(content))
     return needed
 
 

@@ -1,4 +1,4 @@
-"""The files of the blobs in a holder's store (`flurm.util.tree_copy.store`).
+"""The files of the blobs in a holder's store (`flurm.trees.store`).
 
     NAME/blobs/BLOB         a blob of the copy NAME
     NAME/checksums/BLOB     a symbolic link whose target is the digest, for a blob whose name has none
@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from flurm.util.direct_io import write_uncached
-from flurm.util.tree_copy import blobs
+from flurm.trees import blobs
 
 EQUAL_DIR, DAMAGED_DIR = "_equal", "_damaged"
 _LAST_DAMAGE = "_last"
@@ -52,6 +52,10 @@ class BlobFiles:
         except OSError as error:  # It is new, or has as many links as the file system allows.
             return isinstance(error, FileExistsError)
         return True
+
+    def is_shared(self, name: str) -> bool:
+        """Return whether `provide` could take a blob from another copy."""
+        return (self._equal / self.path(name).name).exists()
 
     def write(self, name: str, data: bytes) -> None:
         """Store a blob and sync its content."""
