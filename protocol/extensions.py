@@ -16,6 +16,7 @@ import msgspec
 
 from protocol import data_sets, directory_cleanup, job_copies, notifications, pauses, personal_credentials
 from protocol.constants import MessageType
+from protocol.curves import ReadCurves, ReadEvents
 from protocol.errors import DecodeError
 from protocol.gateway import GatewayLocation
 from protocol.gpu_samples import GpuInfo, GpuReport
@@ -287,8 +288,12 @@ TO_NODE = _by_address(
         (_JOB_ID, Argument("has_script", "batch", bool))),
     Extension(CopyFiles, "files", Callers.OWNER, "Copy files to or from a job's directory",
         (_JOB_ID, Argument("directory_name", "job-[0-9a-f_-]{1,40}|", str)), is_relayed=True, is_slow=True),
-    # Its handler checks the owner of each directory.
+    # Their handlers check the owner of each directory.
     Extension(ReadJobFiles, "gather", Callers.ANY_USER, "Read a small file from many of the caller's job directories",
+        is_relayed=True, is_slow=True),
+    Extension(ReadCurves, "curves", Callers.ANY_USER, "Read the curves in many of the caller's job directories",
+        is_relayed=True, is_slow=True),
+    Extension(ReadEvents, "events", Callers.ANY_USER, "Read the event files in one of the caller's job directories",
         is_relayed=True, is_slow=True),
     # Each item needs the permission of a request of its own.
     Extension(ReadBatch, "batch", Callers.ANY_USER, "Read the output, files or copies of many jobs",

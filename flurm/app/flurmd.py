@@ -34,6 +34,7 @@ from flurm.net.server.tls_connections import ServerIdentity
 from flurm.node import file_limit, slurmd_leftovers
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.curve_progress import ProgressStore
 from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon.health_and_reboot import NodeMaintenance
 from flurm.node.daemon.job_user import translate_sender
@@ -389,6 +390,7 @@ class NodeDaemon:
             job_request_slots=threading.Semaphore(HANDLERS - 1),
             controllers=controllers,
             completion_tree=StepCompletionTree(controllers, authority.signer),
+            curve_progress=ProgressStore(),
             displays=X11Displays(authority.signer_for),
             started_s=int(time.time()),
             shutdown=self.request_stop,

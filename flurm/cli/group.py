@@ -37,6 +37,7 @@ COMMAND_GROUPS = {
         "ssh-config": "Set up SSH for VS Code, scp and rsync.",
         "forward": "Forward a local port to a port or Jupyter in a job.",
         "ui": "Open the web UI in your browser, also from a laptop.",
+        "tensorboard": "Run your TensorBoard on the event files of jobs.",
         "plan": "Show when and where jobs are expected to run.",
         "gpus": "List the GPUs with their jobs and measured use.",
         "quota": "Show and change the GPU quotas of users and accounts.",

@@ -23,10 +23,11 @@ from flurm.util.terminal_text import align_columns, sanitize_text
 @click.option("--reverse", is_flag=True, help="Put the highest value first.")
 @click.argument("name", metavar="JOB")
 def command(config_path: Path | None, as_json: bool, as_csv: bool, sort: str, reverse: bool, name: str) -> None:
-    """Show each task's parameters, its state and the values in its metrics.json, also while tasks run.
+    """Show each task's parameters, its state and its metrics, also while tasks run.
 
-    A task writes a JSON object to metrics.json in its working directory. It needs a snapshot (--sync), which `flurm
-    sweep` gives it. A missing or broken file is noted in its row.
+    A task writes a JSON object to metrics.json in its working directory, or appends one to metrics.jsonl for each step,
+    of which the last values are shown. It needs a snapshot (--sync), which `flurm sweep` gives it. A missing or broken
+    file is noted in its row.
 
     \b
     Examples:

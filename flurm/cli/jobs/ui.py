@@ -19,13 +19,12 @@ from flurm.util.threads import background_thread
 from protocol.gateway import UI_PATH
 
 DEFAULT_PORT = 9091
-no_browser_option = click.option("--no-browser", is_flag=True, help="Only print the link.")
 
 
 @click.command("ui")
 @config_option
 @click.option("--port", type=LOCAL_PORT, metavar="N", help=f"The local port (default: {DEFAULT_PORT}, if it is free).")
-@no_browser_option
+@click.option("--no-browser", is_flag=True, help="Only print the link.")
 @click.argument("job", required=False)
 def command(config_path: Path | None, port: int | None, no_browser: bool, job: str | None) -> None:
     """Open the web UI in your browser, logged in, and serve it until you press Ctrl-C.
@@ -49,7 +48,7 @@ def command(config_path: Path | None, port: int | None, no_browser: bool, job: s
         click.echo(link := guard.link(path))
         job_commands.print_notice("serving the web UI; press Ctrl-C to stop")
         if not no_browser:
-            open_browser(link)
+            _open_browser(link)
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(web_ui.serve(listener, guard, gateway, job_commands.print_notice))
 
@@ -63,7 +62,7 @@ def _page_of(name: str, controller: ControllerClient) -> str:
     return f"/jobs/{name if first.array_job_id else jobs.format_job_id(first)}"
 
 
-def open_browser(url: str) -> None:
+def _open_browser(url: str) -> None:
     """Open a URL in the background, unless only a browser that would take over the terminal could show it."""
     if sys.platform != "linux" or any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
         background_thread("opens the browser", lambda: webbrowser.open(url)).start()

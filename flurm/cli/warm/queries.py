@@ -7,6 +7,7 @@ from protocol import admin_requests as admin
 from protocol import code_snapshots, data_sets, extensions, job_copies, notifications
 from protocol.codec import decode_body
 from protocol.constants import DbdMessageType, MessageType
+from protocol.curves import ReadCurves
 from protocol.errors import ProtocolError
 from protocol.frame import decode_frame
 from protocol.job_files import ReadJobFiles
@@ -28,7 +29,7 @@ EXTENSIONS = (
     extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, data_sets.ListFullDisks,
     data_sets.ListDamagedDisks,
     job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
-    JobOutputRequest, ReadJobFiles, ReadBatch,
+    JobOutputRequest, ReadJobFiles, ReadBatch, ReadCurves,
 )  # fmt: skip
 ADMIN_REQUESTS = (admin.GetClusterStatus, admin.GetConfig, admin.GetForecast, admin.ListNodes, admin.ListUsers)
 _ADMIN_PATHS = frozenset(admin.PATH + request.call_name() for request in ADMIN_REQUESTS)

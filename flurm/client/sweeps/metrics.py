@@ -47,6 +47,13 @@ class Metrics(NamedTuple):
     values: dict[str, Value]
     note: str = ""
 
+    def with_last_values(self, values: dict[str, Value], note: str) -> Metrics:
+        """Add the last values of `metrics.jsonl`, and the note on that file. Those of `metrics.json` prevail."""
+        own_note = "" if self.note == _MISSING else self.note
+        return Metrics(
+            values | self.values, own_note if note in own_note else "; ".join(filter(None, (own_note, note)))
+        )
+
 
 def parse_metrics(data: bytes) -> Metrics:
     """Return the single values in a JSON object. Those of a nested object have dotted names, and lists are left out."""

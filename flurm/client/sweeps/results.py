@@ -12,6 +12,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.history.later_jobs import with_latest_retries
 from flurm.client.job_targets import array_task_ids
 from flurm.client.rerun.stored import find_submission
+from flurm.client.sweeps.curves import CurveReader, JobCurves, list_curve_files
 from flurm.client.sweeps.metrics import MAX_VALUES, Metrics, Value, read_metrics
 from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.script import parse_sweep
@@ -114,13 +115,24 @@ def fetch_results(name: str, controller: ControllerClient) -> ResultTable:
     return fetch_table(with_latest_retries(records, controller), controller)
 
 
-def fetch_table(records: Sequence[wire.JobInfo], controller: ControllerClient) -> ResultTable:
-    """Return the table for some of the records of one of the caller's jobs. Raises CommandError or RpcError."""
-    sweep = _fetch_sweep(records, controller) if records[0].array_job_id else Sweep()
-    return build_table(records, sweep, read_metrics(records, controller))
+def fetch_table(
+    records: Sequence[wire.JobInfo], controller: ControllerClient, curves: Mapping[int, JobCurves] | None = None
+) -> ResultTable:
+    """Return the table for some of the records of one of the caller's jobs. Raises CommandError or RpcError.
+
+    Without `curves`, this waits until the nodes have read each `metrics.jsonl` to its end.
+    """
+    sweep = fetch_sweep(records, controller) if records[0].array_job_id else Sweep()
+    metrics = read_metrics(records, controller)
+    if curves is None:
+        curves = CurveReader(controller).read_last_values(list_curve_files(records))
+    for job_id, (content, note) in curves.items():
+        metrics[job_id] = metrics.get(job_id, Metrics({})).with_last_values(content.values, note)
+    return build_table(records, sweep, metrics)
 
 
-def _fetch_sweep(records: Sequence[wire.JobInfo], controller: ControllerClient) -> Sweep | None:
+def fetch_sweep(records: Sequence[wire.JobInfo], controller: ControllerClient) -> Sweep | None:
+    """Return the parameters of an array, or None if its script is gone. Raises CommandError or RpcError."""
     for flags in (0, int(ShowFlag.SUBMISSION)):  # Only the submission is kept after the job has been purged.
         request = wire.JobIdRequest(job_id=records[0].array_job_id, show_flags=flags)
         try:

@@ -5,6 +5,7 @@ from collections.abc import Callable
 
 from flurm.net.server.listener import Listener
 from flurm.node.daemon.controllers import ControllerClient
+from flurm.node.daemon.curve_progress import ProgressStore
 from flurm.node.daemon.health_and_reboot import NodeMaintenance
 from flurm.node.daemon.settings import FlurmdSettings
 from flurm.node.daemon.slow_requests import SlowRequestPool
@@ -35,6 +36,7 @@ class NodeEnvironment(Environment):
     controllers: ControllerClient
     completion_tree: StepCompletionTree
     displays: X11Displays
+    curve_progress: ProgressStore
     maintenance: NodeMaintenance
     """Runs HealthCheckProgram and RebootProgram."""
     started_s: int

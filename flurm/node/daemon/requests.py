@@ -43,6 +43,7 @@ from flurm.node.daemon import (
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.authorization import RpcAccess, authorization_error
 from flurm.node.daemon.controllers import NO_STEPMGR_MESSAGE, return_code
+from flurm.node.daemon.curves import serve_curves, serve_events
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.health_and_reboot import starts_at_boot
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
@@ -54,6 +55,7 @@ from flurm.util.log_levels import LEVELS
 from flurm.util.threads import background_thread
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
+from protocol.curves import ReadCurves, ReadEvents
 from protocol.data_sets import CacheData, UseDataCopy
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -358,6 +360,8 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     UseDataCopy: data_service.serve_copy,
     CacheData: data_service.serve_cache,
     LookAtDirectory: work_directory.serve,
+    ReadCurves: serve_curves,
+    ReadEvents: serve_events,
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,

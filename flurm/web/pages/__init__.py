@@ -17,6 +17,7 @@ document, and then as a stream of changed blocks to the script in `static/`.
     job_ids                 job IDs in URLs
     rows, purged_jobs       display values of a job; jobs from accounting
     probes, usage_sampler   output and usage from nodes; `charts` plots the usage
+    results, curve_charts   parameters, metrics and curves from nodes
     array_folding           one row for many tasks of a job array
     array_tasks             the tasks of an array for its page
     array_failures          the last lines of an array's failed tasks

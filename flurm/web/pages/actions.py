@@ -1,4 +1,4 @@
-"""The cancel, hold, release and requeue actions, sent as the user with the RPCs of scancel and scontrol."""
+"""The actions on jobs, sent as the user with the requests of `flurm pause`, `flurm continue`, scontrol and scancel."""
 
 import re
 import signal
@@ -15,12 +15,16 @@ from flurm.web.pages.request import PageError, PageRequest, safe_redirect_path
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.errors import EncodeError
+from protocol.extensions import encode_request
 from protocol.job_ids import JOB_ID_PATTERN
 from protocol.messages import JobArrayErrors, KillStep, RequeueJob, StepId
+from protocol.pauses import Continue, Pause
 from protocol.schema import Record
 
 _NO_STEP = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
 ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
+    "pause": (MessageType.REQUEST_FORWARD_DATA, lambda job: encode_request(Pause(job))),
+    "continue": (MessageType.REQUEST_FORWARD_DATA, lambda job: encode_request(Continue(job))),
     "hold": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, 0)),
     "release": (MessageType.REQUEST_UPDATE_JOB, lambda job: _priority_update(job, INFINITE)),
     "requeue": (MessageType.REQUEST_JOB_REQUEUE, lambda job: RequeueJob(job_id=NO_VAL, job_id_str=job, flags=0)),
@@ -32,7 +36,7 @@ ACTIONS: dict[str, tuple[MessageType, Callable[[str], Record]]] = {
 
 
 async def apply_action(page: PageRequest, form: Form) -> Response:
-    """Cancel, hold, release or requeue each `job` in a web form, as its `action` field says.
+    """Apply a web form's `action` to each of its `job` fields.
 
     Redirect to the form's `back` path. Raises PageError for failures.
     """
@@ -61,7 +65,7 @@ def _omit_implied_components(cluster: Cluster, names: list[str]) -> list[str]:
 
 
 def _send_action(user: HttpUser, action: str, job: str) -> Iterator[str]:
-    """Send the RPC to cancel, hold, release or requeue a job, and yield a message for each error."""
+    """Send the request for an action on a job, and yield a message for each error."""
     msg_type, request = ACTIONS[action]
     try:
         response = user.ask(msg_type, request(job))

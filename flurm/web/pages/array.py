@@ -10,14 +10,13 @@ from starlette.responses import RedirectResponse, Response
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sweeps.parameters import Sweep
-from flurm.client.sweeps.results import ResultTable, build_table, fetch_table, format_value
+from flurm.client.sweeps.results import ResultTable, build_table, format_value
 from flurm.client.sweeps.summary import STATES
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.core.records.bits import bit_indexes
 from flurm.core.records.jobs import Job
 from flurm.slurm.provenance import RETRIES, Link, Provenance, with_link
-from flurm.web.auth import PersistentRpcError
-from flurm.web.pages import rows
+from flurm.web.pages import results, rows
 from flurm.web.pages.array_failures import fetch_last_lines
 from flurm.web.pages.array_retries import find_retries
 from flurm.web.pages.array_tasks import ArrayTasks, load_array, task_ids
@@ -33,7 +32,6 @@ PAGE_SIZE = 100
 MAX_SORTED = 2000
 """Sorting needs the metrics of all selected tasks. Of more than these, only the visible ones are read."""
 MAX_CAUSES = 20
-RESULTS_TTL_S, MAX_WAIT_S = 5.0, 3.0
 _CSS_CLASSES = dict(zip(STATES, ("runs", "waits", "waits", "good", "bad", "calm"), strict=True))
 
 
@@ -43,6 +41,7 @@ class _Selection(NamedTuple):
     total: int
     offset: int
     records: list[JobInfo]
+    jobs: list[Job]
 
     @property
     def is_sortable(self) -> bool:
@@ -52,25 +51,28 @@ class _Selection(NamedTuple):
 async def gather(page: PageRequest) -> None:
     """Load the array in the URL, and for its owner the results of the selected tasks. Raises PageError."""
     array, retries = await load_array(page), {}
-    if (is_owner := _is_owner(page, array)) and array.summary.select("failed"):
+    if (is_owner := results.may_see_results(page, array.records[0])) and array.summary.select("failed"):
         retries, lines = await find_retries(page, array), await fetch_last_lines(page, array)
         array = array._replace(summary=await page.compute(partial(array.summary.split_failures, lines)))
     page.gathered |= {"array": array, "retries": retries}
     selection = page.gathered["selection"] = await page.compute(lambda: _select_tasks(page, array))
-    page.gathered["results"] = await _fetch_results(page, array, selection) if is_owner else None
+    page.gathered["results"] = page.gathered["curves"] = None
+    if is_owner:
+        await _fetch_results(page, array, selection)
 
 
 def view(page: PageRequest) -> dict[str, Any]:
     """Return the template values of the array page."""
-    array, selection, results = (page.gathered[name] for name in ("array", "selection", "results"))
+    array, selection, cached = (page.gathered[name] for name in ("array", "selection", "results"))
     summary, job = array.summary, array.records[0]
-    table = _with_results(build_table(selection.records, Sweep(), {}), results)
+    table = _with_results(build_table(selection.records, Sweep(), {}), cached)
     if selection.is_sortable:
         table = _sort(table, page.query.get("sort", "task"))
         table = table._replace(tasks=table.tasks[selection.offset : selection.offset + PAGE_SIZE])
     has_notes = any(row.note for row in table.tasks)
     task_rows = [[*map(format_value, table.cells(row)[:-1]), row.note] for row in table.tasks]
-    is_owner = _is_owner(page, array)
+    is_owner = results.may_see_results(page, array.records[0])
+    paused = filter(rows.is_paused, array.records)
     loading_notes = ["Loading the results …"] if is_owner else []
     return {
         "array": array,
@@ -86,11 +88,15 @@ def view(page: PageRequest) -> dict[str, Any]:
         "retries": {job_id: tasks.bit_count() for job_id, tasks in page.gathered["retries"].items()},
         "retryable": _select_retryable(array, page.gathered["retries"]).bit_count() if is_owner else 0,
         "link": Provenance.parse(job.script.submit_line).link if is_owner else None,
+        "can_pause": any(rows.can_pause(record, page.context.cluster) for record in array.records),
+        "can_continue": any("continue" in rows.JobRow(task, page.context).actions for task in islice(paused, 1)),
         "may_cancel": page.user is not None and page.context.may_modify(job),
         "is_owner": is_owner,
-        "notes": results.notes if results else loading_notes,
+        "notes": cached.notes if cached else loading_notes,
         "columns": table.columns if has_notes else table.columns[:-1],
         "rows": task_rows if has_notes else [cells[:-1] for cells in task_rows],
+        "curves": page.gathered["curves"],
+        "max_overlaid": results.MAX_OVERLAID_TASKS,
         "selection": selection,
         "per_page": PAGE_SIZE,
     }
@@ -99,7 +105,7 @@ def view(page: PageRequest) -> dict[str, Any]:
 async def retry_failed(page: PageRequest, form: Form) -> Response:
     """Submit an array's failed tasks as a new array, as `flurm retry` does, and go to its page. Raises PageError."""
     user, array = page.require_user(), await load_array(page)
-    if not _is_owner(page, array):
+    if not results.may_see_results(page, array.records[0]):
         raise PageError(403, "Only the array's owner and root can retry its tasks", "Nothing was submitted.")
     if not array.summary.select("failed"):
         raise PageError(409, "No task of this array has failed", "Nothing was submitted.")
@@ -128,10 +134,6 @@ def _select_retryable(array: ArrayTasks, retries: dict[int, int]) -> int:
     return array.summary.select("failed") & ~reduce(or_, retries.values(), 0)
 
 
-def _is_owner(page: PageRequest, array: ArrayTasks) -> bool:
-    return page.user is not None and (page.user.uid == 0 or page.context.owns(array.records[0]))
-
-
 def _explain(error: CommandError | RpcError) -> str:
     return (isinstance(error, RpcError) and error.message) or str(error)
 
@@ -144,41 +146,25 @@ def _select_tasks(page: PageRequest, array: ArrayTasks) -> _Selection:
     wanted = set(ids if total <= MAX_SORTED else islice(ids, offset, offset + PAGE_SIZE))
     # The controller's records come first, and replace those of accounting.
     by_task = {task: job for job in reversed(array.records) for task in task_ids(job) if task in wanted}
-    return _Selection(total, offset, [_to_job_info(array.id, task, job) for task, job in sorted(by_task.items())])
+    records = [results.to_job_info(by_task[task], task) for task in sorted(by_task)]
+    return _Selection(total, offset, records, [by_task[task] for task in sorted(by_task)])
 
 
-def _to_job_info(array_id: int, task: int, job: Job) -> JobInfo:
-    """Return as much of a task's record as the table of results needs."""
-    return JobInfo(
-        job_id=job.id, array_job_id=array_id, array_task_id=task, user_id=job.spec.user_id, job_state=job.state,
-        batch_flag=1, batch_host=job.batch_host, work_dir=job.script.work_dir,
-    )  # fmt: skip
-
-
-async def _fetch_results(page: PageRequest, array: ArrayTasks, selection: _Selection) -> ResultTable | None:
-    """Return the cached table of `flurm results` for the selected tasks, or None until there is one."""
-    user, records = page.require_user(), selection.records
-    if not records:
-        return ResultTable([], [], [], [])
-
-    async def fetch(previous: ResultTable | None) -> ResultTable:
-        try:
-            return await user.run_in_thread(lambda: fetch_table(records, UserClient(user)))
-        except (CommandError, RpcError, PersistentRpcError) as error:
-            return (previous or ResultTable([], [], [], []))._replace(notes=[f"cannot read the results: {error}"])
-
+async def _fetch_results(page: PageRequest, array: ArrayTasks, selection: _Selection) -> None:
+    """Store the table of `flurm results` and the charts for the selected tasks, as far as they have arrived."""
     filters = page.query.get("state"), page.query.get("cause"), 0 if selection.is_sortable else selection.offset
-    key = user.uid, array.id, filters, not array.summary.unfinished
-    table: ResultTable | None = await page.site.results.get(key, fetch, RESULTS_TTL_S, MAX_WAIT_S)
-    return table
+    key, empty = (array.id, filters, not array.summary.unfinished), ResultTable([], [], [], [])
+    page.gathered["results"] = await results.fetch_results(page, key, selection.records) if selection.records else empty
+    overlaid = selection.jobs[: results.MAX_OVERLAID_TASKS]
+    page.gathered["curves"] = await results.fetch_charts(page, key, overlaid, is_overlay=True)
 
 
-def _with_results(table: ResultTable, results: ResultTable | None) -> ResultTable:
+def _with_results(table: ResultTable, cached: ResultTable | None) -> ResultTable:
     """Add the cached parameters and metrics to the current tasks and states, which the counts must match."""
-    if results is None:
+    if cached is None:
         return table
-    by_task = {row.task: row for row in results.tasks}
-    return results._replace(tasks=[by_task.get(row.task, row)._replace(state=row.state) for row in table.tasks])
+    by_task = {row.task: row for row in cached.tasks}
+    return cached._replace(tasks=[by_task.get(row.task, row)._replace(state=row.state) for row in table.tasks])
 
 
 def _sort(table: ResultTable, sort: str) -> ResultTable:

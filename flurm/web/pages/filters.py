@@ -3,6 +3,7 @@
 import time
 
 from flurm.client.formatting import format_duration
+from flurm.client.sweeps.results import format_value
 from flurm.core.records.gres import round_gpus
 from flurm.core.records.record import UNLIMITED
 from flurm.util.terminal_text import inflect
@@ -17,6 +18,7 @@ __all__ = [
     "format_memory",
     "format_number",
     "format_time",
+    "format_value",
     "percent",
     "shorten",
     "time_zone_name",

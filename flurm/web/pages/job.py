@@ -23,7 +23,7 @@ from flurm.rest.tables.common import format_step_id
 from flurm.slurm.provenance import Provenance
 from flurm.slurm.step_ids import to_wire
 from flurm.web.auth import HttpUser, PersistentRpcError
-from flurm.web.pages import job_files, purged_jobs, rows, runs
+from flurm.web.pages import job_files, purged_jobs, results, rows, runs
 from flurm.web.pages.charts import build_charts
 from flurm.web.pages.job_dependencies import describe_dependencies
 from flurm.web.pages.job_ids import parse_job_id
@@ -66,6 +66,8 @@ async def gather(page: PageRequest) -> None:
     job = await _find_job(page)
     page.gathered["tail"] = page.gathered["history"] = None
     page.gathered["gpu_samples"] = []
+    page.gathered["result"] = await results.fetch_job_result(page, job)
+    page.gathered["curves"] = await results.fetch_charts(page, (job.id, job.submit_s), [job], is_overlay=False)
     if (await _check_access(page, job)).may_read:
         page.site.usage_sampler.watch(job)
         await page.site.usage_sampler.wait_for_history(job)
@@ -108,6 +110,8 @@ def view(page: PageRequest) -> dict[str, Any]:
         "finished": page.gathered.get("finished"),
         "history": page.gathered["history"],
         "runs": runs.run_rows(page.gathered["history"]),
+        "result": page.gathered["result"],
+        "curves": page.gathered["curves"],
         "access": access,
         "origin": Provenance.parse(job.script.submit_line),
         "script": (access.script or "")[:MAX_SCRIPT_LENGTH],

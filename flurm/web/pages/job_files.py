@@ -50,9 +50,9 @@ class _JobFiles:
 
     def __init__(self, page: PageRequest, job: Job, timeout_s: float) -> None:
         self._env, self._probes, self._job, self._timeout_s = page.site.system.env, page.site.probes, job, timeout_s
-        self.directory = _directory_of(job)
+        self.directory = directory_of(job)
         self._name = posixpath.basename(self.directory or "")
-        self.nodes = _nodes_by_rank(job)
+        self.nodes = nodes_by_rank(job)
 
     def place(self, rank: int) -> Place:
         """Return the directory on one of the job's nodes."""
@@ -81,11 +81,12 @@ class _JobFiles:
         return bytes(getattr(reply, "data", b""))
 
 
-def _directory_of(job: Job) -> str | None:
+def directory_of(job: Job) -> str | None:
+    """Return the job's own directory, if it has one and has started."""
     return find_job_directory(job.script.work_dir or "", format_job_id(job))
 
 
-def _nodes_by_rank(job: Job) -> dict[int, str]:
+def nodes_by_rank(job: Job) -> dict[int, str]:
     """Return the nodes with the newest files. A job that waits for its next run has only recorded directories."""
     recorded = {directory.rank: directory.node for directory in job.directories}
     return recorded if job.is_pending else dict(enumerate(job.node_names))
@@ -96,14 +97,14 @@ def view(page: PageRequest, job: Job) -> dict[str, Any]:
     return {
         "copies": page.gathered.get("copies", []),
         "may_download": _may_download(page, job),
-        "has_directory": bool(_directory_of(job)),
+        "has_directory": bool(directory_of(job)),
     }
 
 
 def _may_download(page: PageRequest, job: Job) -> bool:
     """Return whether the user is the owner, or root, and the job is a batch job that has files on a node."""
     is_allowed = page.user is not None and (page.context.owns(job) or page.context.uid == 0)
-    return is_allowed and (job.is_batch or bool(job.script.std_out)) and 0 in _nodes_by_rank(job)
+    return is_allowed and (job.is_batch or bool(job.script.std_out)) and 0 in nodes_by_rank(job)
 
 
 async def fetch_copies(page: PageRequest, job: Job) -> list[CopyRow]:
@@ -163,7 +164,7 @@ async def send_archive(page: PageRequest, job: Job) -> Response:
 
 def _select_source(job: Job, text: str) -> Selection:
     """Resolve a path from the working directory. An empty one means all of the job's own directory."""
-    work_dir, own = job.script.work_dir or "/", _directory_of(job)
+    work_dir, own = job.script.work_dir or "/", directory_of(job)
     if not (text or own):  # The working directory may be the user's whole home.
         raise PageError(400, "Name a file or directory to download")
     root = posixpath.normpath(own or work_dir)

@@ -34,7 +34,7 @@ __all__ = [
 
 STATUS_BLOCKS = ("health", "outage")
 """The blocks that every page shares, and that need none of its data."""
-LIVE_BLOCKS = (*STATUS_BLOCKS, "title", "main", "output", "more")
+LIVE_BLOCKS = (*STATUS_BLOCKS, "title", "main", "curves", "output", "more")
 """The template blocks that are updated live, each in the element with the same ID."""
 MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 

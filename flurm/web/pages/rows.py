@@ -6,9 +6,12 @@ from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_run_time_s, time_limit_min, wire_job_state
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.client.history.report import describe_end
+from flurm.core.compat.capabilities import supports_pauses
+from flurm.core.jobs import pauses
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
 from flurm.core.jobs.updates import may_replace_hold
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import Grant, count_gpus
 from flurm.core.records.jobs import Job
@@ -22,9 +25,11 @@ from flurm.slurm.state_names import format_job_state
 
 __all__ = [
     "JobRow",
+    "can_pause",
     "cpu_count",
     "gpu_count",
     "is_owned_by",
+    "is_paused",
     "job_run_time_s",
     "job_url",
     "matches_target",
@@ -51,6 +56,8 @@ class JobRow:
         self.url = job_url(job)
         self.state = format_job_state(wire_job_state(job)).lower().replace("_", " ")
         self.css_class = _CSS_CLASSES.get(job.state, "bad")
+        if is_paused(job):
+            self.state, self.css_class = "paused" if job.is_pending else "pausing", "waits"
         self.is_running = job.state is JobState.RUNNING
         self.partitions = job.possible_partitions
         self.used_s = job_run_time_s(job, context.now_s)
@@ -156,10 +163,26 @@ def matches_target(job: Job, target: Target) -> bool:
 
 
 def _available_actions(job: Job, context: Context) -> list[str]:
-    """Return which of "hold", "release", "requeue" and "cancel" apply to the job's state."""
+    """Return the actions of `flurm.web.pages.actions` that apply to the job's state."""
+    may_release = may_replace_hold(context.cluster, job, context.uid)
+    if is_paused(job):
+        return ["continue", "cancel"] if may_release else ["cancel"]
     if job.state is JobState.PENDING:
-        if job.priority:
-            return ["hold", "cancel"]
-        return ["release", "cancel"] if may_replace_hold(context.cluster, job, context.uid) else ["cancel"]
+        return ["hold", "cancel"] if job.priority else ["release", "cancel"] if may_release else ["cancel"]
     requeue = ["requeue"] if job.is_batch and job.can_requeue and not job.is_completing else []
-    return requeue if job.state.is_finished else [*requeue, "cancel"]
+    if job.state.is_finished:
+        return requeue
+    return [*(["pause"] if can_pause(job, context.cluster) else []), *requeue, "cancel"]
+
+
+def is_paused(job: Job) -> bool:
+    """Return whether a job waits for `flurm continue`, or is still saving before that."""
+    return not job.state.is_finished and pauses.is_held_by_pause(job)
+
+
+def can_pause(job: Job, cluster: Cluster) -> bool:
+    """Return whether the controller would pause a job."""
+    is_restartable = bool(job.spec.requeue) and not (job.is_interactive or job.is_recurring or pauses.is_ending(job))
+    is_whole = job.het_components[:1] in ((), (job.id,))
+    is_supported = supports_pauses(cluster) and cluster.federation is None
+    return is_restartable and is_whole and is_supported and not (job.state.is_finished or is_paused(job))

@@ -93,6 +93,9 @@ ON_THE_WIRE = [
     (table.CopiedOutput("n1", b"x"), "copiedoutput/n1", b"x"),
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
+    (table.ReadCurves(["job-7-ab"], "m"), "curves",
+        b'{"directory_names":["job-7-ab"],"path":"m","max_buckets":0,"work_s":1,"max_curves":50,"only":""}'),
+    (table.ReadEvents("job-7-ab", {"e": 1}), "events", b'{"directory_name":"job-7-ab","sizes":{"e":1}}'),
     (table.ReadJobFiles(["job-7-ab"], "m"), "gather", b'{"directory_names":["job-7-ab"],"path":"m"}'),
     (table.ReadBatch([Item("a", b"x")], 9), "batch", b'{"items":[["a","eA=="]],"max_bytes":9}'),
     (table.CleanDirectories(5, Request()), "clean/5",
@@ -144,7 +147,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache batch fulldisks damageddisks pause continue"
+    names += " data cache batch fulldisks damageddisks pause continue curves events"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -232,7 +235,7 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-CHECKED_BY_HANDLER = ("look", "tunnel", "gather", "copy", "copiedoutput", "data", "cache", "batch")
+CHECKED_BY_HANDLER = ("look", "tunnel", "gather", "curves", "events", "copy", "copiedoutput", "data", "cache", "batch")
 
 
 @pytest.mark.parametrize(

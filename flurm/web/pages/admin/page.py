@@ -26,7 +26,7 @@ ADMIN_FORMS = scontrol.FORMS | sacctmgr.FORMS
 MAX_VALUE_LENGTH = 64 << 10
 _DENIED = (Errno.ESLURM_ACCESS_DENIED, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_COORD_NO_INCREASE_JOB_LIMIT)
 _ALLOWED = {
-    "administrators": ("drain-nodes", "resume-nodes", "create-qos", "change-qos", "delete-qos"),
+    "administrators": ("drain-nodes", "move-jobs", "resume-nodes", "create-qos", "change-qos", "delete-qos"),
     "operators": ("create-reservation", "change-reservation", "delete-reservation"),
     "operators and the coordinators of the parent account": ("create-account", "change-account", "delete-account"),
     "operators and the account's coordinators": (

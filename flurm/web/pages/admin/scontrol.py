@@ -4,6 +4,7 @@ import time
 from functools import partial
 
 from flurm.client.accounting.connection import split_commas
+from flurm.client.extensions import ask
 from flurm.client.node_resumption import explain_unresumed
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import format_reservation_flags, parse_reservation
@@ -15,6 +16,7 @@ from flurm.web.pages.request import PageError
 from protocol import messages as wire
 from protocol.constants import MessageType, ReservationFlag, ShowFlag
 from protocol.errno import Errno
+from protocol.pauses import Drain
 
 _DERIVED_FLAGS = int(ReservationFlag.SPEC_NODES | ReservationFlag.ALL_NODES)
 _LIST_FIELDS = {
@@ -27,6 +29,11 @@ def _set_node_state(state: str, user: HttpUser, submission: Submission) -> None:
     values = submission.changes | {"State": state}
     names = Pair("NodeName", ",".join(split_commas(values.pop("Nodes"))))
     user.ask(MessageType.REQUEST_UPDATE_NODE, parse_node_update(names, [Pair(*item) for item in values.items()]))
+
+
+def _drain_and_move(user: HttpUser, submission: Submission) -> None:
+    names = ",".join(split_commas(submission.changes["Nodes"]))
+    ask(user.ask, Drain(names, submission.changes["Reason"], moves=True))
 
 
 def _resume_nodes(user: HttpUser, submission: Submission) -> None:
@@ -120,6 +127,13 @@ FORMS = {
         "/nodes",
         fields=(_NODES, Field("Reason", "replacing a disk", is_required=True)),
         hint="Running jobs continue, and no new jobs start on these nodes.",
+    ),
+    "move-jobs": AdminForm(
+        "Drain and move jobs",
+        _drain_and_move,
+        "/nodes",
+        fields=(_NODES, Field("Reason", "replacing a disk", is_required=True)),
+        hint="Jobs with --retries or --preemptible save, and continue on other nodes. The rest run to their end.",
     ),
     "resume-nodes": AdminForm(
         "Resume nodes",
