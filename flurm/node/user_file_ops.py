@@ -39,6 +39,8 @@ AGENT_OPS = {
     "read": ("flurm.node.output_records", "read_output_chunk"),
     "read_changes": ("flurm.node.copies.output_changes", "read_changes"),
     "read_small": ("flurm.node.small_files", "read_small_files"),
+    "read_curves": ("flurm.node.curve_files", "read_curves"),
+    "read_events": ("flurm.node.curve_files", "read_events"),
     "copy": ("flurm.node.served_files", "serve"),
     READ_TREES_OP: ("flurm.node.copies.small_trees", "read_small_trees"),
 }

@@ -45,11 +45,11 @@ def serve(request: CopyFiles, exchange: RpcExchange, system: NodeSystem) -> Resp
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
     if request.directory_name:
-        directory |= _describe_durability(Path(system.env.settings.spool_dir), request.directory_name, directory)
+        directory |= describe_durability(Path(system.env.settings.spool_dir), request.directory_name, directory)
     return defer_file_op(directory | {"do": "copy"}, system, request.data)
 
 
-def _describe_durability(spool_dir: Path, name: str, record: dict[str, Any]) -> dict[str, Any]:
+def describe_durability(spool_dir: Path, name: str, record: dict[str, Any]) -> dict[str, Any]:
     """Return whether a directory `is_doubted`, or `needs_sync` because its job has ended and nothing has it safe."""
     if (known := durability.find(spool_dir, name)) is not Durability.UNSYNCED:
         return {"is_doubted": known is Durability.DOUBTED and _stage_of(spool_dir, name) is not Stage.SHARED}
@@ -96,7 +96,7 @@ def read_many(
         if record := job_directory.load_record(spool_dir, name):
             uid = record["uid"] if uid is None else uid
             if uid == (recorded_owner(record, caller) if caller else record["uid"]):
-                owned[name] = record | _describe_durability(spool_dir, name, record)
+                owned[name] = record | describe_durability(spool_dir, name, record)
     read: dict[str, JobFile] = {}
     if owned:
         operation = {"do": "read_small", "path": request.path, "max_bytes": MAX_FILE_BYTES}
