@@ -8,6 +8,7 @@ PROGRAMS := $(VENV)/programs/.ready
 GENERATOR := $(VENV)/generator/.ready
 PROVIDER := $(VENV)/oidc/.ready
 TORCH := $(VENV)/torch/.ready
+TENSORBOARD := $(VENV)/tensorboard/.ready
 WHEELS := $(VENV)/wheels/.ready
 DOCS := $(VENV)/docs/.ready
 NATIVE := $(VENV)/.native
@@ -90,6 +91,11 @@ $(TORCH): tests/support/faults/torch.txt | $(READY)  # several gigabytes, with P
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
+$(TENSORBOARD): | $(READY)
+	$(PY) -m venv $(@D)
+	$(@D)/bin/pip install -q 'tensorboard>=2.22'
+	@touch $@
+
 $(WHEELS): tests/support/faults/wheels.txt | $(READY)
 	$(VENV)/bin/pip download -q -d $(@D) -r $<
 	@touch $@
@@ -100,7 +106,7 @@ compose: | $(READY)  # Podman and Docker Compose
 images:  # rootless Podman and a registry
 	@.ci/setup-debian podman crun conmon catatonit uidmap docker-registry
 
-thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out gateway training,$(PART)),,$(WHEELS)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
+thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out hosts,$(PART)),,$(TENSORBOARD)) $(if $(filter-out gateway training,$(PART)),,$(WHEELS)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 gpu: compiled ## test FLURM on this machine's idle NVIDIA GPUs, with the PyTorch and JAX of GPU_PYTHON=python3

@@ -7,6 +7,7 @@ added in blocks and metric by metric, which leaves the work on each point to bui
 
 import json
 import math
+import re
 from collections.abc import Iterator, Sequence
 from itertools import batched, chain, compress
 from typing import Any
@@ -21,6 +22,7 @@ MAX_TEXT_CHARS = 200
 MAX_NUMBER = 1e150
 """Anything larger counts as infinite, so that no sum or chart overflows."""
 _NUMBERS = {int, float}
+_NUMBER_AS_TEXT = re.compile(r"[-+]?(?:[0-9]{1,30}(?:\.[0-9]{0,30})?(?:[eE][-+]?[0-9]{1,3})?|nan|inf)")
 _decoder = msgspec.json.Decoder(dict[str, Any])
 
 Row = dict[str, Any]
@@ -28,8 +30,9 @@ Row = dict[str, Any]
 
 def split_whole_lines(data: bytes) -> bytes:
     """Return `data` without a last line that is still being written. A complete object needs no newline."""
-    whole, newline, rest = data.rpartition(b"\n")
-    return data if rest.rstrip().endswith(b"}") and _parse_line(rest) is not None else whole + newline
+    end = max(data.rfind(b"\n"), data.rfind(b"\r")) + 1
+    rest = data[end:]
+    return data if rest.rstrip().endswith(b"}") and _parse_line(rest) is not None else data[:end]
 
 
 def add_lines(summary: Curves, data: bytes) -> None:
@@ -71,7 +74,7 @@ def _parse_lines(data: bytes) -> tuple[list[Row], int]:
     try:
         rows, invalid = _decoder.decode_lines(data), 0
     except ValueError, RecursionError:  # This decoder also refuses the NaN that Python writes.
-        parsed = [_parse_line(line) for line in data.split(b"\n") if line.strip()]
+        parsed = [_parse_line(line) for line in data.splitlines() if line.strip()]
         rows = [row for row in parsed if row is not None]
         invalid = len(parsed) - len(rows)
     if invalid or data.count(b"{") > len(rows):
@@ -108,21 +111,32 @@ def _to_value(value: Value) -> Value:
 
 
 def _add_metric(summary: Curves, key: str, rows: list[Row], line_numbers: list[int]) -> None:
-    """Extend a metric's curve with the rows that have it. Text and other values that are no numbers are passed over."""
+    """Extend a metric's curve with the rows that have it. Values that are no numbers are passed over."""
     if (curve := summary.curves.get(name := _to_text(key))) is None:
-        if (first := next((row for row in rows if type(row[key]) in _NUMBERS), None)) is None:
+        if (first := next((row for row in rows if _to_number(row[key]) is not None), None)) is None:
             return
         if len(summary.curves) >= MAX_CURVES:
             summary.has_more_names = True
             return
-        curve = summary.curves[name] = Curve(next((axis for axis in AXES if _is_finite(first.get(axis))), ""))
+        curve = summary.curves[name] = Curve(
+            next((axis for axis in AXES if _is_finite(_to_number(first.get(axis)))), "")
+        )
+    xs: list[Any]
     xs, ys = [row.get(curve.axis) for row in rows] if curve.axis else line_numbers, [row[key] for row in rows]
     if not (_are_finite(xs) and _are_finite(ys)):
-        curve.not_finite += sum(type(y) in _NUMBERS and not _is_finite(y) for y in ys)
+        xs, ys = list(map(_to_number, xs)), list(map(_to_number, ys))
+        curve.not_finite += sum(y is not None and not _is_finite(y) for y in ys)
         is_point = [_is_finite(x) and _is_finite(y) for x, y in zip(xs, ys, strict=True)]
         xs, ys = list(compress(xs, is_point)), list(compress(ys, is_point))
     if ys:
         _add_points(curve, xs, ys)
+
+
+def _to_number(value: Any) -> float | None:
+    """Return a number, also if a program has formatted it as text, or else None."""
+    if isinstance(value, str):
+        return float(value) if _NUMBER_AS_TEXT.fullmatch(value) else None
+    return value if type(value) in _NUMBERS else None
 
 
 def _is_finite(value: Any) -> bool:
@@ -136,6 +150,8 @@ def _are_finite(values: list[Any]) -> bool:
 
 
 def _add_points(curve: Curve, xs: Sequence[Any], ys: Sequence[Any]) -> None:
+    if not curve.buckets:
+        curve.first = float(xs[0]), float(ys[0])
     start = 0
     while start < len(ys):
         is_last_open = bool(curve.buckets) and curve.buckets[-1].count < curve.stride

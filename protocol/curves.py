@@ -33,6 +33,7 @@ class Curve(msgspec.Struct, omit_defaults=True):
     """The key that gives each point's position, or "" for the number of its line."""
     buckets: list[Bucket] = []
     stride: int = 1
+    first: tuple[float, float] = (0, 0)
     last: tuple[float, float] = (0, 0)
     not_finite: int = 0
     """The number of values that are NaN or infinite."""

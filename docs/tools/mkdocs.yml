@@ -58,6 +58,7 @@ nav:
       - user-guide/pending-jobs.md
       - user-guide/results.md
       - user-guide/web-ui.md
+      - user-guide/curves.md
       - user-guide/fault-tolerance.md
       - user-guide/copies.md
       - user-guide/training.md

@@ -14,6 +14,7 @@ from flurm.cli.group import config_option
 from flurm.client import caller
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.event_files import EventMirror
+from flurm.client.named_jobs import find_job
 
 UPDATE_INTERVAL_S = 5.0
 
@@ -44,7 +45,9 @@ def command(config_path: Path | None, port: int | None, logdir: Path | None, nam
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with job_commands.connect(config_path) as controller, contextlib.ExitStack() as stack:
         root = logdir or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="flurm-tensorboard-")))
-        mirror = EventMirror(names, root, controller, job_commands.print_notice)
+        mirror = EventMirror(
+            [find_job(name, controller) for name in names], root, controller, job_commands.print_notice
+        )
         # A job that has moved has several files in one directory, of which an older one can still grow.
         options = [f"--logdir={root}", "--reload_multifile=true", *([] if port is None else [f"--port={port}"])]
         try:

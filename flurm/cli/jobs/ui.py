@@ -14,6 +14,7 @@ from flurm.cli.group import config_option
 from flurm.cli.jobs.forward import LOCAL_PORT
 from flurm.client import caller, job_monitor, jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.named_jobs import find_job
 from flurm.client.tunnels import forwarding, web_ui, websocket
 from flurm.util.threads import background_thread
 from protocol.gateway import UI_PATH
@@ -42,7 +43,7 @@ def command(config_path: Path | None, port: int | None, no_browser: bool, job: s
         job_commands.connect(config_path) as controller,
         forwarding.listen(DEFAULT_PORT if port is None else port, may_differ=port is None) as listener,
     ):
-        path, gateway = _page_of(job, controller) if job else "/", controller.gateway()
+        path, gateway = _page_of(find_job(job, controller), controller) if job else "/", controller.gateway()
         websocket.probe_path(gateway, UI_PATH, "the web UI")
         guard = web_ui.RequestGuard(listener.getsockname()[1])
         click.echo(link := guard.link(path))

@@ -20,7 +20,7 @@ async def find_retries(page: PageRequest, array: ArrayTasks) -> dict[int, int]:
     purged: list[Job]
     purged, due_s = page.gathered.get("purged retries", ([], 0.0))
     if time.monotonic() >= due_s:
-        purged = await user.run_in_thread(lambda: purged_jobs.fetch_namesakes(user, first))
+        purged = await user.run_in_thread(lambda: purged_jobs.fetch_later_jobs(user, first, array.id))
         page.gathered["purged retries"] = purged, time.monotonic() + PURGED_TTL_S
 
     def collect() -> dict[int, int]:

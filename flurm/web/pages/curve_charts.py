@@ -78,8 +78,8 @@ def _build_chart(
 
 
 def _list_points(curve: Curve) -> list[tuple[float, float]]:
-    """Return the mean of each bucket and then the last point, which also makes a dot of a curve with one point."""
-    return [*((bucket.x, bucket.mean) for bucket in curve.buckets), curve.last] if curve.buckets else []
+    """Return the mean of each bucket between the first and last points, which also make a dot of a single point."""
+    return [curve.first, *((bucket.x, bucket.mean) for bucket in curve.buckets), curve.last] if curve.buckets else []
 
 
 def _list_band(curve: Curve) -> list[tuple[float, float]]:

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from flurm.client.history.accounting import find_first_submissions
-from flurm.client.history.recent import recent_jobs_filter, select_last
+from flurm.client.history.recent import recent_jobs_filter
 from flurm.config.accounting import accounting_addresses, accounting_backend
 from flurm.core.jobs.targets import MAX_ARRAY_TASKS, Target, parse_tasks
 from flurm.core.records.bits import as_mask
@@ -27,7 +27,7 @@ from flurm.web.pages.request import PageError
 from protocol.constants import JOB_STATE_BASE, NO_VAL, DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import HostlistError, expand
-from protocol.job_history import Selection, Task, find_totals
+from protocol.job_history import Fold, Selection, Task, find_totals
 from protocol.messages import DbJob, DbJobCond, SelectedStep, StepId
 from protocol.schema import Record
 
@@ -60,10 +60,10 @@ def fetch_jobs_ended_since(user: HttpUser, since_s: int, selection: Selection) -
     return _unfold(user, _query_finished_jobs(user, **recent_jobs_filter(user.uid, since_s, selection)))
 
 
-def fetch_namesakes(user: HttpUser, job: Job) -> list[Job]:
-    """Fetch the owner's jobs with the same name that have ended since a job's submission. Raises PageError."""
-    conditions = recent_jobs_filter(job.spec.user_id, job.submit_s, select_last(0))
-    return _unfold(user, _query_finished_jobs(user, jobname_list=[job.script.name], **conditions))
+def fetch_later_jobs(user: HttpUser, job: Job, job_id: int) -> list[Job]:
+    """Fetch the finished jobs that retry or continue `job_id`, of which `job` is a record. Raises PageError."""
+    selection = Selection(fold=Fold.TASKS, follows=job_id)
+    return _unfold(user, _query_finished_jobs(user, **recent_jobs_filter(job.spec.user_id, job.submit_s, selection)))
 
 
 def _unfold(user: HttpUser, records: list[DbJob]) -> list[Job]:

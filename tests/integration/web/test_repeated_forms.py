@@ -76,3 +76,17 @@ def test_unknown_user_is_not_added_to_an_account(site):
 )
 def test_administration_form_has_a_button_only_for_those_who_may_use_it(site, name, path, has_button):
     assert ('<button class="first">' in site.log_in(name).get(f"/admin/{path}").html) == has_button
+
+
+def test_only_those_who_may_can_pause_continue_and_move(site):
+    owner, other = site.log_in(COORDINATOR), site.log_in(MEMBER)
+    job = owner.post("/submit", {"script": SCRIPT}).headers["Location"].removeprefix("/jobs/")
+    for action, is_paused in (("pause", True), ("continue", False)):
+        assert other.post("/jobs", {"job": job, "action": action}).status == 409
+        assert owner.post("/jobs", {"job": job, "action": action}).status == 303
+        assert site.cluster.jobs[int(job)].is_paused == is_paused
+        assert 'value="continue"' not in other.get(f"/jobs/{job}").html
+    form = {"Nodes": "n2", "Reason": "disk"}
+    assert other.post("/admin/move-jobs", form).status == 403 and not site.cluster.nodes["n2"].reason
+    assert site.log_in(ADMINISTRATOR).post("/admin/move-jobs", form).status == 303
+    assert site.cluster.nodes["n2"].reason == "disk"

@@ -5,6 +5,7 @@ import os
 import random
 import tempfile
 from itertools import pairwise
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -15,7 +16,16 @@ from flurm.node.daemon.curve_progress import ProgressStore
 from flurm.node.daemon.curves import find_own_records, read_many
 from protocol import curve_summary
 from protocol.auth import Identity
-from protocol.curves import MAX_BUCKETS, MAX_CURVES, NO_DIRECTORY, Curves, EventPieces, ReadCurves, ReadEvents
+from protocol.curves import (
+    FILE_NAME,
+    MAX_BUCKETS,
+    MAX_CURVES,
+    NO_DIRECTORY,
+    Curves,
+    EventPieces,
+    ReadCurves,
+    ReadEvents,
+)
 
 ALICE = Identity(1001, 1001, name="alice")
 
@@ -175,3 +185,16 @@ def test_event_files_are_read_from_the_known_sizes_in_bounded_pieces(node, monke
         ([b"456"], False),
         ([], False),
     ]
+
+
+def test_example_in_the_manual_gives_a_curve(node, monkeypatch):
+    page = Path(curve_files.__file__).parents[2] / "docs/user-guide/curves.md"
+    monkeypatch.chdir(node.file.parent)
+    exec(page.read_text().split("```python")[1].partition("```")[0])
+    Path(FILE_NAME).rename(node.file)
+    assert node.read().curves["loss"].last == (99, 0.01)
+
+
+def test_numbers_as_text_and_carriage_returns_give_the_same_curve(node):
+    node.append('{"step": "1", "loss": "2.5e0"}\r{"step": 2, "loss": "-1.25"}\r')
+    assert points(node.read().curves["loss"]) == [(1, 2.5), (2, -1.25)]

@@ -1,0 +1,149 @@
+"""Curves, TensorBoard and pauses from a laptop, on three joined machines. Screenshots stay in pytest's directory."""
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.hosts.laptop import USER, needs_firewall
+from tests.support.hosts.network import TIMEOUT_S, needs_hosts
+from tests.support.hosts.three_nodes import STORE
+from tests.support.waiting import wait_until
+from tests.support.web.browser import check_layouts
+from tests.support.web.laptop_lab import LaptopLab
+from tests.thorough import thorough_only
+
+pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(900)]
+TENSORBOARD = Path(sys.prefix, "tensorboard")
+TRAIN = """
+import json, math, random, sys, time
+rate, is_endless = float(sys.argv[1]), len(sys.argv) > 2
+with open("metrics.jsonl", "a", buffering=1) as file:
+    for step in range(10**6 if is_endless else 5000):
+        row = {"step": step, "loss": 0.2 + 2 * math.exp(-rate * step / 100) + random.random() / 9, "phase": "<b>x</b>"}
+        if step % 500 == 0:
+            row["<img src=x>"] = {"acc": math.nan if step == 1000 else 1 - 1 / (2 + rate * step)}
+        print(json.dumps(row), file=file)
+        time.sleep(0.05 * (step > 5000))
+    file.write('{"step": 5000, "lo')
+"""
+WRITE_EVENTS = """
+import os, time
+from tensorboard.summary import Writer
+writer, run = Writer("logs"), int(os.environ.get("SLURM_RESTART_COUNT", 0))
+for step in range(1000 * run, 1000 * run + 900):
+    writer.add_scalar("loss", 1 / (step + 1), step)
+    writer.flush()
+    time.sleep(1)
+"""
+ASK_NODE = """
+import sys
+from flurm.client.connection import client_from_config
+from flurm.client.cp.node_files import NodeFiles, NoDirectoryError
+from protocol.curves import ReadCurves, ReadEvents
+node = NodeFiles(client_from_config(), "two")
+print(bool(node.ask(ReadCurves(sys.argv[1:], "metrics.jsonl"))[0].values))
+try:
+    print(node.ask(ReadEvents(sys.argv[1], {})) is not None)
+except NoDirectoryError:
+    print(False)
+"""
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with LaptopLab.create() as lab:
+        lab.project.write("train.py", TRAIN)
+        yield lab
+
+
+def results(lab, job):
+    return json.loads(lab.project.check(f"flurm results {job} --json"))
+
+
+def test_job_page_has_live_charts_and_can_pause_and_continue(lab, tmp_path):
+    job = lab.project.submit(f"-J watched {sys.executable} train.py 0.1 endless")
+    with lab.open(f"/jobs/{job}") as page:
+        expect(page.locator("#charts h2")).to_have_text(["loss", "<img src=x>.acc"])
+        expect(page.locator("#result")).to_contain_text("phase <b>x</b>")
+        expect(page.locator("#charts")).to_contain_text("Left out: 1 NaN or infinite value")
+        assert page.locator("#curves img, #result b").count() == 0
+        last_step = page.locator("#charts .plot > p:last-child > :last-child").first
+        expect(last_step).not_to_have_text(last_step.inner_text())
+        check_layouts(page, tmp_path, "curves")
+        page.get_by_role("button", name="Pause").click()
+        expect(page.locator("#state")).to_have_text("paused")
+        expect(page.locator("#charts h2")).to_have_count(2)
+        page.get_by_role("button", name="Continue").click()
+        expect(page.locator("#state")).to_have_text("running")
+    lab.project.check(f"flurm cancel {job}")
+
+
+def test_sweep_page_overlays_its_tasks_and_a_task_has_its_parameters(lab, tmp_path):
+    job = lab.project.check(
+        f"flurm sweep --parsable --grid lr=0.03,0.1,0.3,1 {sys.executable} train.py '{{lr}}'"
+    ).strip()
+    lab.project.check(f"flurm wait {job}")
+    assert [(row["metrics"]["step"], row["note"]) for row in results(lab, job)] == [(4999, "")] * 4
+    with lab.open(f"/arrays/{job}") as page:
+        expect(page.get_by_role("img", name="loss by step").locator("polyline")).to_have_count(4)
+        expect(page.locator("#results tbody tr").first).to_contain_text("4999")
+        check_layouts(page, tmp_path, "overlay")
+        page.locator(f"#task-{job}_3 a").click()
+        expect(page.locator("#result")).to_contain_text("lr 0.3")
+
+
+def test_file_of_a_local_run_is_no_result(lab):
+    lab.project.write("metrics.jsonl", '{"loss": 1}')
+    job = lab.project.submit("true")
+    lab.project.check(f"rm metrics.jsonl; flurm wait {job}")
+    assert results(lab, job)[0]["metrics"] == {}
+
+
+def test_node_gives_curves_and_events_only_to_the_owner(lab):
+    job = lab.project.submit(f"-w two {sys.executable} train.py 1")
+    lab.project.check(f"flurm wait {job}")
+    name = lab.machines["two"].check(f"ls flurm-jobs | grep -m1 '^job-{job}-'", "alice").strip()
+    answers = [lab.machines["one"].check(f"python - {name} <<'END'{ASK_NODE}END", user) for user in ("alice", "bob")]
+    assert answers == ["True\nTrue\n", "False\nFalse\n"]
+
+
+@pytest.mark.skipif(not (TENSORBOARD / ".ready").exists(), reason="`make thorough` installs TensorBoard")
+def test_tensorboard_shows_two_jobs_from_two_nodes_also_after_one_has_moved(lab):
+    def last_steps():
+        url = "127.0.0.1:6006/data/plugin/scalars/scalars?tag=loss&run={}/logs"
+        replies = (lab.project.run(f"curl -sf --noproxy '*' '{url.format(run)}'").stdout for run in runs)
+        return [max((point[1] for point in json.loads(reply or "[]")), default=0) for reply in replies]
+
+    lab.project.write("events.py", WRITE_EVENTS)
+    command = f"--retries 1 {TENSORBOARD}/bin/python events.py"
+    moving = lab.project.submit(f"-J a -x one {command}")
+    first = wait_until(lambda: lab.project.check(f"flurm squeue -hj {moving} -o %N").strip(), TIMEOUT_S)
+    staying = lab.project.submit(f"-J b -w one {command}")
+    runs = f"{moving}-a", f"{staying}-b"
+    lab.laptop.spawn(f"echo $$ > pid; PATH=$PATH:{TENSORBOARD}/bin exec flurm tensorboard a {staying}", "tb.log", USER)
+    before = wait_until(lambda: all(steps := last_steps()) and steps, TIMEOUT_S)
+    lab.machines["one"].check(f"flurm drain {first} --move")
+    wait_until(lambda: (steps := last_steps())[0] > 1000 and steps[1] > before[1], TIMEOUT_S)
+    assert lab.project.check(f"flurm squeue -hj {moving} -o %N").strip() != first
+    lab.laptop.check("kill $(cat pid)", USER)
+    wait_until(lambda: lab.laptop.run("pgrep -u dana tensorboard || ls -d /tmp/flurm-tensorboard-*").exit, TIMEOUT_S)
+    lab.machines["one"].check(f"flurm resume {first}; flurm scancel -u alice")
+
+
+def test_curves_come_from_the_copy_when_the_node_is_off(lab):
+    """This comes last, because a machine stays off."""
+    job = lab.project.submit(f"-w three {sys.executable} train.py 1")
+    lab.project.check(f"flurm wait {job}")
+    wait_until(lambda: has_final_copy(lab, job), TIMEOUT_S)
+    lab.machines["three"].power_off()
+    wait_until(lambda: results(lab, job)[0]["metrics"].get("step") == 4999, TIMEOUT_S)
+    with lab.open(f"/jobs/{job}") as page:
+        expect(page.locator("#charts h2")).to_have_count(2)
+
+
+def has_final_copy(lab, job):
+    heads = (head for name in ("one", "two") for head in lab.machines[name].path(STORE).glob(f"job-{job}-*/head"))
+    return any(json.loads(head.read_text())["labels"].get("is_final") for head in heads)
