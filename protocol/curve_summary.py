@@ -111,7 +111,7 @@ def _to_value(value: Value) -> Value:
 
 
 def _add_metric(summary: Curves, key: str, rows: list[Row], line_numbers: list[int]) -> None:
-    """Extend a metric's curve with the rows that have it. Values that are no numbers are passed over."""
+    """Extend a metric's curve with the rows that have it. Values that are no numbers are skipped."""
     if (curve := summary.curves.get(name := _to_text(key))) is None:
         if (first := next((row for row in rows if _to_number(row[key]) is not None), None)) is None:
             return

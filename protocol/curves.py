@@ -76,7 +76,7 @@ class EventPiece(msgspec.Struct):
 
 
 class EventPieces(msgspec.Struct, omit_defaults=True):
-    """What is new in a job's event files."""
+    """The new parts of a job's event files."""
 
     pieces: list[EventPiece] = []
     has_more: bool = False

@@ -26,7 +26,7 @@ _SKIPPED_DIRECTORIES = {".git", ".venv", "site-packages", "node_modules", "__pyc
 
 
 class Progress(msgspec.Struct):
-    """The summary of a file up to `offset`, and the bytes before that, which change if the file is written anew."""
+    """The summary of a file up to `offset`, and the bytes before that, which change if the file is rewritten."""
 
     summary: Curves = msgspec.field(default_factory=Curves)
     offset: int = 0
@@ -88,7 +88,7 @@ def _read_on(file: BinaryIO, progress: Progress, size: int, deadline_s: float) -
             return False
         block = os.pread(file.fileno(), min(left, BLOCK_BYTES), progress.offset)
         is_last = len(block) < BLOCK_BYTES
-        # A line that fills a whole block is passed over in pieces, which count as invalid.
+        # A line that fills a whole block is skipped in pieces, which count as invalid.
         lines = curve_summary.split_whole_lines(block) or (b"" if is_last else block)
         curve_summary.add_lines(progress.summary, lines)
         progress.offset += len(lines)

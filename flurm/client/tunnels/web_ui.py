@@ -1,6 +1,6 @@
 """The local port of `flurm ui`, which passes a browser's requests to the web UI of any controller that works.
 
-The gateway knows the user from the laptop's login, so whoever may use this port acts as that user. Each request must
+The gateway knows the user from the laptop's login, so any client of this port acts as that user. Each request must
 therefore come from the user's own process, name this port as its host, be started by no other website, and carry the
 cookie that the printed link sets. A connection serves one request, so that each is checked and finds a live gateway.
 """

@@ -91,7 +91,7 @@ class JobRow:
 
     @property
     def end_phrase(self) -> str:
-        """What ended the job in plain words, if its state and exit status do not tell."""
+        """The cause of the job's end in plain words, if its state and exit status do not tell."""
         job = self.job
         return describe_reason(job.reason_text) if job.reason_text and job.reason is not Reason.RAISED_SIGNAL else ""
 

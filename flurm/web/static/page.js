@@ -213,7 +213,7 @@ function consumeLoginToken() {
 queryOne("#with-keys").checked = !localStorage.withoutKeys;
 queryOne("header [aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 document.addEventListener("visibilitychange", resumeStream);
-// Whoever goes back to a form and sends it again means another action.
+// A user who goes back to a form and sends it again means another action.
 addEventListener("pageshow", ({ persisted }) => persisted && (document.body.dataset.formId += Date.now()));
 queryOne("textarea#script")?.setSelectionRange(1e9, 1e9);
 addEventListener("hashchange", consumeLoginToken);

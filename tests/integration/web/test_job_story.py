@@ -1,4 +1,4 @@
-"""What the pages say about why a job waits or has ended, and which buttons they offer."""
+"""The reasons that the pages give for a wait or an end, and the buttons that they offer."""
 
 import re
 

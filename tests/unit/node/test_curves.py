@@ -102,7 +102,7 @@ def test_each_line_is_parsed_once(node, monkeypatch):
     assert b"".join(parsed) == node.file.read_bytes()
 
 
-def test_file_that_is_written_anew_starts_over(node):
+def test_file_that_is_rewritten_starts_over(node):
     node.append(lines({"loss": 1}, {"loss": 2}))
     node.read()
     node.file.write_text(lines({"loss": 7}, {"loss": 8}, {"loss": 9}))
@@ -131,7 +131,7 @@ def test_odd_values_and_lines_leave_the_other_points(node):
     assert (found.curves["loss"].not_finite, found.invalid_lines) == (3, 2)
 
 
-def test_line_longer_than_a_block_is_passed_over(node, monkeypatch):
+def test_line_longer_than_a_block_is_skipped(node, monkeypatch):
     monkeypatch.setattr(curve_files, "BLOCK_BYTES", 100)
     node.append(lines({"loss": 1}, {"text": "x" * 500}, {"loss": 2}))
     assert node.read().values == {"loss": 2} and node.read().invalid_lines
