@@ -4,15 +4,14 @@ from typing import Annotated
 
 import msgspec
 
+from protocol.job_files import DIRECTORY_NAME
 from protocol.request import Request
 
 FILE_NAME = "metrics.jsonl"
 MAX_DIRECTORIES, MAX_VALUES, MAX_CURVES, MAX_BUCKETS, MAX_EVENT_FILES = 250, 200, 50, 256, 1000
-NO_DIRECTORY = -1
-"""The error if the node has no such directory of the caller."""
 
 Value = str | int | float | bool | None
-_DirectoryName = Annotated[str, msgspec.Meta(pattern=r"^job-[0-9a-f_-]{1,40}\Z")]
+_DirectoryName = Annotated[str, msgspec.Meta(pattern=rf"^{DIRECTORY_NAME}\Z")]
 _Path = Annotated[str, msgspec.Meta(max_length=4096)]
 
 
@@ -40,7 +39,7 @@ class Curve(msgspec.Struct, omit_defaults=True):
 
 
 class Curves(msgspec.Struct, omit_defaults=True):
-    """The last value of each metric in a file and the curves of the numeric ones, or the errno of reading it."""
+    """The last value of each metric in a file and the curves of the numeric ones, or the error, as in `JobFile`."""
 
     values: dict[str, Value] = {}
     curves: dict[str, Curve] = {}

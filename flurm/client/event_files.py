@@ -83,7 +83,7 @@ class EventMirror:
         mirrored = self._jobs.setdefault(job.job_id, _MirroredJob(job, self._root / _name_directory(job, sweep)))
         mirrored.job = job
         if mirrored.run != job.restart_cnt:
-            mirrored.nodes = [end.node for end in JobDirectory(job, self._controller, None).ends]
+            mirrored.nodes = [place.node for place in JobDirectory(job, self._controller, None).places]
             mirrored.run = -1 if jobs.is_pending(job) else job.restart_cnt
 
     def _update_jobs(self, off: set[str], mirrored_jobs: list[_MirroredJob]) -> None:

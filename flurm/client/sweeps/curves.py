@@ -6,29 +6,32 @@ import os
 import posixpath
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.copies import find_directory_copies
-from flurm.client.cp.copy_end import CopyEnd
-from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES, NodeEnd
-from flurm.client.cp.node_files import NodeFiles, NodeOffError
+from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
+from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
-from flurm.client.cp.transfer import read_file
+from flurm.client.cp.places import ClientNodes, Place, locate
+from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.expiry import directory_of
+from flurm.trees.live import LiveTree
+from flurm.trees.source import Selection, Source, read_file
 from flurm.util.terminal_text import pluralize
 from flurm.util.threads import create_thread_pool
 from protocol import curve_summary
-from protocol.curves import FILE_NAME, MAX_DIRECTORIES, NO_DIRECTORY, Curves, ReadCurves
+from protocol.curves import FILE_NAME, MAX_DIRECTORIES, Curves, ReadCurves
+from protocol.job_files import DOUBTED, NO_DIRECTORY
 from protocol.messages import JobInfo
 
-MAX_COPY_BYTES, MAX_WAIT_S = 64 << 20, 120.0
+MAX_COPY_BYTES, MAX_WAIT_S, COPY_TTL_S = 64 << 20, 120.0, 30.0
 _MISSING = Curves(error=errno.ENOENT)
+_STILL_READING = f"{FILE_NAME} is still being read"
 
 
 class CurveFile(NamedTuple):
@@ -52,6 +55,14 @@ class JobCurves(NamedTuple):
     note: str = ""
 
 
+class _KnownCopy(NamedTuple):
+    """The result of reading a file from its copy, the file's size and time then, and when to look again."""
+
+    found: JobCurves
+    version: tuple[int, int] | None = None
+    expires_s: float = 0
+
+
 def list_curve_files(records: Iterable[JobInfo]) -> list[CurveFile]:
     """Return the files of the jobs that have started in a directory of their own."""
     return [
@@ -68,7 +79,7 @@ class CurveReader:
         """Prepare to ask as the user of `controller`."""
         self._controller = controller
         self._snapshot_mtimes_ns: dict[str, int | None] = {}
-        self._copies: dict[CurveFile, tuple[float, Curves]] = {}
+        self._copies: dict[CurveFile, _KnownCopy] = {}
 
     def read(self, files: Sequence[CurveFile], wanted: ReadCurves) -> dict[int, JobCurves]:
         """Return what each node has read so far by job ID, without missing files. `wanted` has the options."""
@@ -89,59 +100,76 @@ class CurveReader:
         return found
 
     def _read_group(self, files: list[CurveFile], wanted: ReadCurves) -> dict[int, JobCurves]:
-        node, found = NodeFiles(self._controller, files[0].node), dict[int, JobCurves]()
+        """Read the files that one node has, or should have."""
+        found = dict[int, JobCurves]()
         try:
-            while remaining := files[len(found) : len(found) + MAX_DIRECTORIES]:
-                names = [posixpath.basename(file.directory) for file in remaining]
-                if not (page := node.ask(replace(wanted, directory_names=names, path=files[0].path))):
-                    raise CommandError(f"node {node.node} sent no files")
-                found |= {file.job_id: self._check(file, item) for file, item in zip(remaining, page, strict=False)}
+            for file, content in self._ask_node(files, wanted):
+                if content.error not in (NO_DIRECTORY, DOUBTED):
+                    found[file.job_id] = self._check(file, content, LiveTree(self._place_of(file).call))
         except NodeOffError:
-            deadline_s = time.monotonic() + wanted.work_s
-            found |= {file.job_id: self._read_copy(file, wanted, deadline_s) for file in files[len(found) :]}
+            pass
         except CommandError as error:
             failure = JobCurves(Curves(error=errno.EIO), f"cannot read {FILE_NAME}: {error}")
-            found |= {file.job_id: failure for file in files[len(found) :]}
+            return {file.job_id: failure for file in files} | found
+        deadline_s = time.monotonic() + wanted.work_s
+        for file in (file for file in files if file.job_id not in found):
+            known = self._copies.get(file, _KnownCopy(JobCurves(Curves(is_complete=False), _STILL_READING)))
+            if known.expires_s < time.monotonic() <= deadline_s:
+                known = self._copies[file] = self._read_copy(file, known)._replace(
+                    expires_s=time.monotonic() + COPY_TTL_S
+                )
+            found[file.job_id] = known.found._replace(content=curve_summary.select_curves(known.found.content, wanted))
         return found
 
-    def _check(self, file: CurveFile, content: Curves) -> JobCurves:
+    def _ask_node(self, files: list[CurveFile], wanted: ReadCurves) -> Iterator[tuple[CurveFile, Curves]]:
+        node = NodeFiles(self._controller, files[0].node)
+        while files:
+            names = [posixpath.basename(file.directory) for file in files[:MAX_DIRECTORIES]]
+            if not (page := node.ask(replace(wanted, directory_names=names, path=files[0].path))):
+                raise CommandError(f"node {node.node} sent no files")
+            yield from zip(files, page, strict=False)
+            files = files[len(page) :]
+
+    def _place_of(self, file: CurveFile) -> Place:
+        name = posixpath.basename(file.directory)
+        return Place(ClientNodes(self._controller), file.job_id, file.node, name, file.directory)
+
+    def _check(self, file: CurveFile, content: Curves, source: Source) -> JobCurves:
         """Leave out a file that the snapshot has from a local run. Raises CommandError."""
-        if content.error in (errno.ENOENT, NO_DIRECTORY):
+        if content.error == errno.ENOENT:
             return JobCurves(_MISSING)
         if content.error:
             return JobCurves(content, f"cannot read {FILE_NAME}: {os.strerror(content.error)}")
         if file.path not in self._snapshot_mtimes_ns:
-            end = NodeEnd(self._controller, file.node, file.job_id, posixpath.basename(file.directory))
-            original = (OriginalsReader().read(end) or {}).get(file.path)
+            original = (OriginalsReader().read(source) or {}).get(file.path)
             self._snapshot_mtimes_ns[file.path] = (original.target or original).mtime_ns if original else None
         is_original = content.mtime_ns == self._snapshot_mtimes_ns[file.path]
         return JobCurves(_MISSING) if is_original else JobCurves(content, _describe_problems(content))
 
-    def _read_copy(self, file: CurveFile, wanted: ReadCurves, deadline_s: float) -> JobCurves:
+    def _read_copy(self, file: CurveFile, known: _KnownCopy) -> _KnownCopy:
         """Summarize the file in the second copy of a directory, whose holder cannot do that."""
-        off = f"node {file.node} is off or unreachable"
-        if time.monotonic() > deadline_s and file not in self._copies:
-            return JobCurves(Curves(is_complete=False), off)
         try:
-            if not (
-                copies := find_directory_copies(self._controller, file.node, posixpath.basename(file.directory), 0)
-            ):
-                return JobCurves(Curves(error=errno.EIO), off)
-            end, head = CopyEnd(file.node, copies[0], file.directory, lambda _: None), copies[0].head
-            if file not in self._copies or self._copies[file][0] != head.updated_s:
-                self._copies[file] = head.updated_s, _summarize(read_file(end, file.path, MAX_COPY_BYTES))
+            with explaining_errors():
+                located = locate(self._place_of(file), Selection.of_file(file.path))
+                entry, _ = read_file(located.source, file.path, 0)
+                if entry is None or entry.size > MAX_COPY_BYTES:
+                    too_large = Curves(error=errno.EFBIG), f"{located.notice}, whose {FILE_NAME} is too large to read"
+                    return _KnownCopy(JobCurves(*too_large) if entry else JobCurves(_MISSING))
+                if (version := (entry.size, entry.mtime_ns)) == known.version:
+                    return known
+                content = _summarize(read_file(located.source, file.path, MAX_COPY_BYTES)[1])
+            found = self._check(file, replace(content, mtime_ns=entry.mtime_ns), located.source)
+        except NoDirectoryError:
+            return _KnownCopy(JobCurves(_MISSING))
+        except NodeOffError:
+            return _KnownCopy(JobCurves(Curves(error=errno.EIO), f"node {file.node} is off or unreachable"))
         except (CommandError, RpcError) as error:
-            return JobCurves(Curves(error=errno.EIO), f"{off}; {error}")
-        if (content := self._copies[file][1]).error == errno.EFBIG:
-            return JobCurves(content, f"{off}, and its {FILE_NAME} is larger than {MAX_COPY_BYTES >> 20} MiB")
-        is_current = content.error or head.labels.get("is_final")
-        note = _describe_problems(content) if is_current else f"{off}, so this is {end.describe()}"
-        return JobCurves(curve_summary.select_curves(content, wanted), note)
+            return _KnownCopy(JobCurves(Curves(error=errno.EIO), f"cannot read {FILE_NAME}: {error}"))
+        is_current = found.content.error or (located.copy and located.copy.head.labels.get("is_final"))
+        return _KnownCopy(found if is_current else found._replace(note=located.notice or found.note), version)
 
 
 def _summarize(data: bytes) -> Curves:
-    if not 0 < len(data) <= MAX_COPY_BYTES:
-        return Curves(error=errno.EFBIG) if data else _MISSING
     summary, file = Curves(), io.BytesIO(curve_summary.split_whole_lines(data))
     while lines := file.readlines(1 << 20):
         curve_summary.add_lines(summary, b"".join(lines))
@@ -151,5 +179,5 @@ def _summarize(data: bytes) -> Curves:
 def _describe_problems(content: Curves) -> str:
     notes = [f"{FILE_NAME} has {pluralize(content.invalid_lines, 'invalid line')}"] if content.invalid_lines else []
     notes += [f"{FILE_NAME} has too many metrics to show all"] if content.has_more_names else []
-    notes += [f"{FILE_NAME} is still being read"] if not content.is_complete else []
+    notes += [_STILL_READING] if not content.is_complete else []
     return "; ".join(notes)

@@ -16,12 +16,14 @@ from flurm.node.curve_files import MAX_REPLY_BYTES, Result, Work
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.curve_progress import ProgressStore
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import DeferredResponse, FileOp, Response, RpcExchange, rc_response
+from flurm.node.daemon.job_files import describe_durability
+from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.user_file_ops import defer_file_op, request_file_op
 from protocol.auth.identity import Identity
 from protocol.constants import MessageType
-from protocol.curves import NO_DIRECTORY, Curves, ReadCurves, ReadEvents
+from protocol.curves import Curves, ReadCurves, ReadEvents
 from protocol.errno import Errno
+from protocol.job_files import DOUBTED, NO_DIRECTORY
 from protocol.messages.launch import ForwardData
 
 RunAsUser = Callable[[dict[str, object], bytes], tuple[int, bytes]]
@@ -31,9 +33,10 @@ def serve_curves(request: ReadCurves, exchange: RpcExchange, system: NodeSystem)
     """Read the curves of many job directories in the background, as their owner."""
 
     def respond() -> Response:
-        records = find_own_records(
-            request.directory_names, Path(system.env.settings.spool_dir), _caller(exchange, system)
-        )
+        spool_dir = Path(system.env.settings.spool_dir)
+        records = find_own_records(request.directory_names, spool_dir, _caller(exchange, system))
+        for name, record in records.items():
+            record["is_doubted"] = describe_durability(spool_dir, name, record).get("is_doubted")
         try:
             found = read_many(
                 request,
@@ -54,7 +57,7 @@ def serve_events(request: ReadEvents, exchange: RpcExchange, system: NodeSystem)
     name = request.directory_name
     if not (records := find_own_records([name], Path(system.env.settings.spool_dir), _caller(exchange, system))):
         return rc_response(Errno.ESLURM_INVALID_JOB_ID)
-    return defer_file_op(FileOp(records[name] | {"do": "read_events"}, msgspec.json.encode(request)), system)
+    return defer_file_op(records[name] | {"do": "read_events"}, system, msgspec.json.encode(request))
 
 
 def _caller(exchange: RpcExchange, system: NodeSystem) -> Identity | None:
@@ -75,6 +78,7 @@ def read_many(
 ) -> list[Curves]:
     """Return the curves of the first directories. Those without a record count as missing. Raises OSError."""
     found = _read_as_owner(request, records, store, run_as_user) if records else {}
+    found |= {name: Curves(error=DOUBTED) for name in found if records[name].get("is_doubted")}
     covered = takewhile(lambda name: name in found or name not in records, request.directory_names)
     return [found.get(name) or Curves(error=NO_DIRECTORY) for name in covered]
 

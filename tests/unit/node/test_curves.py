@@ -20,12 +20,12 @@ from protocol.curves import (
     FILE_NAME,
     MAX_BUCKETS,
     MAX_CURVES,
-    NO_DIRECTORY,
     Curves,
     EventPieces,
     ReadCurves,
     ReadEvents,
 )
+from protocol.job_files import NO_DIRECTORY
 
 ALICE = Identity(1001, 1001, name="alice")
 
