@@ -12,6 +12,8 @@ import socket
 import threading
 import time
 from collections.abc import Iterable
+from concurrent.futures import Future, InvalidStateError
+from email.utils import formatdate
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -19,6 +21,7 @@ import anyio
 import uvicorn
 from starlette.responses import JSONResponse
 from uvicorn.protocols.http.h11_impl import H11Protocol
+from uvicorn.server import ServerState
 
 from flurm.net.server.http_callers import ACCOUNT, Account, heaviest
 from flurm.net.server.https import CertificateSource, TlsAcceptor
@@ -136,10 +139,43 @@ class GatewayConnection(ControlSocketConnection):
             super().data_received(data)
 
 
+class _DatedState(ServerState):
+    """A server's shared state, whose Date header is computed for each request instead of by a timer."""
+
+    @property
+    def default_headers(self) -> list[tuple[bytes, bytes]]:
+        """The headers of every response."""
+        return [(b"date", formatdate(usegmt=True).encode())]
+
+    @default_headers.setter
+    def default_headers(self, headers: list[tuple[bytes, bytes]]) -> None:
+        """Ignore the initial value."""
+
+
+class QuietServer(uvicorn.Server):
+    """A uvicorn server that sleeps until `request_exit`, instead of checking ten times a second."""
+
+    def __init__(self, config: uvicorn.Config) -> None:
+        """Create an unstarted server."""
+        super().__init__(config)
+        self.server_state = _DatedState()
+        self._exit_requested: Future[None] = Future()
+
+    def request_exit(self) -> None:
+        """Begin an orderly shutdown. Any thread may call this, at any time."""
+        self.should_exit = True
+        with contextlib.suppress(InvalidStateError):  # The server is stopping already.
+            self._exit_requested.set_result(None)
+
+    async def main_loop(self) -> None:
+        """Wait for `request_exit`."""
+        await asyncio.wrap_future(self._exit_requested)
+
+
 class HttpServer(NamedTuple):
     """A running uvicorn server with its thread and listening sockets."""
 
-    server: uvicorn.Server
+    server: QuietServer
     thread: threading.Thread
     sockets: list[socket.socket]
 
@@ -173,7 +209,7 @@ def start_http_server(
         server_header=False,
         backlog=BACKLOG,
     )
-    server = uvicorn.Server(config)
+    server = QuietServer(config)
     thread = LinkedThread("serves HTTP", lambda: _run_server(server, listening))
     link_library_threads("AnyIO worker thread", "answers HTTP requests")
     thread.start()
@@ -231,7 +267,7 @@ class HttpServerGroup:
                 loop = http_server.server.servers[0].get_loop()
                 asyncio.run_coroutine_threadsafe(_drain_server(http_server.server), loop)
             else:
-                http_server.server.should_exit = True
+                http_server.server.request_exit()
 
     def wait(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` for the servers to exit after `drain`."""
@@ -243,14 +279,14 @@ class HttpServerGroup:
         """Stop the servers and close their listening sockets."""
         for http_server in self._servers:
             http_server.server.config.timeout_graceful_shutdown = GRACE_S
-            http_server.server.should_exit = True
+            http_server.server.request_exit()
         for http_server in self._servers:
             http_server.thread.join(STOP_TIMEOUT_S)
             for sock in http_server.sockets:
                 sock.close()
 
 
-async def _drain_server(server: uvicorn.Server) -> None:
+async def _drain_server(server: QuietServer) -> None:
     """Stop a server while still serving clients that have just connected.
 
     asyncio loses a connection that it accepts at the moment the listener closes, so closing comes last.
@@ -260,7 +296,7 @@ async def _drain_server(server: uvicorn.Server) -> None:
         for sock in listener.sockets:
             loop.remove_reader(sock)
     await asyncio.sleep(GRACE_S)
-    server.should_exit = True
+    server.request_exit()
 
 
 def _forbidden_app(owner: int) -> Any:
