@@ -149,9 +149,9 @@ class Dispatcher[E](System[E]):
         `env` holds the dependencies that the application shares with its actors.
         """
         super().__init__(env)
-        self.turns = RunQueue()
+        self.turns = RunQueue(self._deliver)
         self._dispatches = dispatches
-        self._timers = Timers(self._deliver)
+        self._timers = self.turns.timers
 
     def _deliver(self, target: Any, message: Any) -> None:
         """Deliver an expired timer's message, or wake an actor on the shared thread to check its timeout."""

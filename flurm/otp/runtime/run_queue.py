@@ -1,12 +1,16 @@
 """The dispatcher's event loop, which moves to another thread when a callback blocks.
 
 The interpreter runs one thread at a time, so passing a message between threads gains nothing and costs two wake-ups.
-Instead, one thread, the *runner*, executes queued callbacks and polls file descriptors when the queue is empty.
+Instead, one thread, the *runner*, executes queued callbacks and polls file descriptors when the queue is empty. It
+delivers the messages of timers between any two callbacks.
 
 A slow callback does not delay the others. One that expects to block calls `hand_off_dispatcher`, and a watchdog detects
 the rest. In both cases a spare thread becomes the runner, while the old runner finishes that callback and then becomes
 a spare. Two threads may briefly take work from the queue, so callers must ensure that the same callback is not queued
 twice.
+
+An idle program must not pay for the watchdog. While there is little work, the watchdog therefore sleeps until an alarm
+rings, which the runner sets when it begins to work and cancels when it has finished.
 """
 
 import sys
@@ -15,11 +19,13 @@ import time
 import weakref
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
 from flurm.otp.runtime.switch_interval import next_interval_s
+from flurm.otp.runtime.timers import Timers
+from flurm.portable.alarm import create_alarm
 from flurm.portable.polling import POLL_EXCLUSIVE, POLL_ONESHOT, WakeupFd, create_poller
 from flurm.util.supervised_threads import ServiceThread
 from flurm.util.threads import ProcessThread
@@ -30,9 +36,14 @@ WATCHDOG_INTERVAL_S: Final = 0.01
 """A slow callback delays the others by at most twice this interval."""
 CALLBACKS_PER_POLL: Final = 64
 """The maximum number of callbacks between two polls of the file descriptors."""
+MAX_ALARMS_PER_WINDOW: Final = 20
+ALARM_WINDOW_S: Final = 0.1
+"""With more frequent work, it is cheaper to keep the watchdog awake than to set an alarm each time."""
 SPARE_IDLE_TIMEOUT_S: Final = 10.0
 RUNNER_PURPOSE: Final = "dispatches messages to processes"
 _NO_TIMEOUT: Final = -1
+_MAX_POLL_S: Final = 86400.0
+"""A timer may be later than the longest timeout that the kernel accepts."""
 
 Work = Callable[[], object]
 
@@ -67,8 +78,9 @@ class _Runner(ServiceThread, ProcessThread):
 class RunQueue:
     """A thread-safe queue of callbacks and watched file descriptors. Its threads start on first use."""
 
-    def __init__(self) -> None:
-        """Create an empty callback queue with its poller and wake-up descriptor; threads start on first use."""
+    def __init__(self, deliver: Callable[[Any, Any], None] = lambda target, message: None) -> None:
+        """Create an empty callback queue, whose `timers` call `deliver(target, message)` when they expire."""
+        self.timers = Timers(deliver, self._wake)
         self.overruns = 0
         """How many times the watchdog has replaced a blocked runner."""
         self._ready: deque[Work] = deque()
@@ -78,7 +90,9 @@ class RunQueue:
         self._runner: _Runner | None = None
         self._spares: list[_Runner] = []
         self._lock = threading.Lock()
-        self._is_busy = threading.Event()
+        self._alarm = create_alarm()
+        self._is_watchdog_asleep = self._is_alarm_set = False
+        self._alarm_count, self._alarm_window_end_s = 0, 0.0
         self._closed = False
         self._watched[self._waker.fileno()] = self._waker.consume
         self._poller.register(self._waker.fileno(), POLL_EXCLUSIVE)
@@ -118,7 +132,7 @@ class RunQueue:
             self._closed = True
             while self._spares:
                 self._spares.pop().activation.release()
-        self._is_busy.set()
+            self._alarm.set(WATCHDOG_INTERVAL_S)
         self._waker.notify()
 
     def _wake(self) -> None:
@@ -164,10 +178,10 @@ class RunQueue:
 
     def _run_batch(self, thread: _Runner) -> bool:
         """Run a batch of callbacks, then poll. Return False once the queue is closed and empty."""
-        ready = self._ready
+        ready, timers = self._ready, self.timers
         for _ in range(CALLBACKS_PER_POLL):
             try:
-                work = ready.popleft()
+                work = timers.deliver_due if timers.next_due_s <= time.monotonic() else ready.popleft()
             except IndexError:
                 break
             thread.callbacks_run += 1
@@ -186,13 +200,33 @@ class RunQueue:
         """Queue the callbacks of readable file descriptors, blocking only if the queue is empty."""
         # Set before checking the queue, so that a later `add` wakes the poll.
         thread.is_polling = thread.needs_wakeup = True
-        events = self._poller.poll(0 if self._ready else _NO_TIMEOUT)
+        timeout_s = 0 if self._ready else self.timers.seconds_to_next()
+        if self._is_watchdog_asleep and timeout_s != 0:
+            self._cancel_alarm(thread)
+        events = self._poller.poll(_NO_TIMEOUT if timeout_s is None else min(timeout_s, _MAX_POLL_S))
         thread.is_polling = thread.needs_wakeup = False
-        if not self._is_busy.is_set():
-            self._is_busy.set()
+        if self._is_watchdog_asleep:
+            self._set_alarm()
         for fd, _ in events:
             if (work := self._watched.get(fd)) is not None:
                 self._ready.append(work)
+
+    def _set_alarm(self) -> None:
+        """Have the watchdog woken if the work that begins now takes long."""
+        if (now_s := time.monotonic()) >= self._alarm_window_end_s:
+            self._alarm_count, self._alarm_window_end_s = 0, now_s + ALARM_WINDOW_S
+        self._alarm_count += 1
+        with self._lock:
+            if self._is_watchdog_asleep and not self._is_alarm_set:  # Constant work must not postpone it.
+                self._is_alarm_set = True
+                self._alarm.set(WATCHDOG_INTERVAL_S)
+
+    def _cancel_alarm(self, thread: _Runner) -> None:
+        """Let the watchdog sleep on, because the work has ended."""
+        with self._lock:
+            if self._runner is thread and self._alarm_count <= MAX_ALARMS_PER_WINDOW and not self._closed:
+                self._is_alarm_set = False
+                self._alarm.cancel()
 
     def _wait_as_spare(self, thread: _Runner) -> bool:
         """Park an idle thread until it is needed to run the queue's callbacks.
@@ -246,9 +280,13 @@ class RunQueue:
             sys.setswitchinterval(next_interval_s(sys.getswitchinterval(), time.monotonic() - due_s))
             if runner is not self._runner or runner.callbacks_run != callbacks_run:
                 continue
-            self._is_busy.clear()  # Clear before checking the runner, which sets it if it wakes later.
-            if not runner.is_polling:
-                self.overruns += 1
-                self._replace_runner(runner)
-            elif not self._closed:
-                self._is_busy.wait()
+            self._is_watchdog_asleep = True  # Before checking the runner, which sets the alarm if it wakes later.
+            try:
+                if not runner.is_polling:
+                    self.overruns += 1
+                    self._replace_runner(runner)
+                elif not self._closed:
+                    self._alarm.wait()
+            finally:
+                with self._lock:
+                    self._is_watchdog_asleep = self._is_alarm_set = False

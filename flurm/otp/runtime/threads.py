@@ -12,7 +12,7 @@ from flurm.otp.messages import Pid
 from flurm.otp.runtime.process import CAST, Process
 from flurm.otp.runtime.sender import Outcome, Sender
 from flurm.otp.runtime.system import DEFAULT_PURPOSE, SystemCore
-from flurm.otp.runtime.timers import Timers
+from flurm.otp.runtime.timers import ThreadTimers
 from flurm.otp.specs import Child, Supervisor
 from flurm.util.supervised_threads import count_service_restarts, link_service_threads, release_actor
 from flurm.util.threads import ProcessThread, ThreadCounts, background_thread, count_threads_by_owner
@@ -83,7 +83,7 @@ class System[E](SystemCore[E]):
         """
         sys.setswitchinterval(0.002)
         super().__init__(env, threading.RLock())
-        self._timers = Timers(self.info)
+        self._timers = ThreadTimers(self.info)
 
     current = staticmethod(current)
     new_outcome = staticmethod(Outcome)

@@ -191,7 +191,7 @@ def test_controller_recovers_from_each_thread_failure(tmp_path, collector):
             fail_and_recover(pid, name, threads, workload, lambda name: name == NODE_MONITOR and cluster.kill_node())
         collector.requests = 0
         work_until(pid, workload, lambda: not collector.requests and "no trace spans are exported")
-        assert "delivers timer messages  restarts 1" in cluster.run("tree").stdout
+        assert "serves the MUNGE socket  restarts 1" in cluster.run("tree").stdout
 
 
 @contextlib.contextmanager
