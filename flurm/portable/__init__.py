@@ -4,6 +4,8 @@
     sockets         peer credentials and message-oriented socket pairs
     socket_owners   the user who runs a TCP server on this host
     polling         waiting for many descriptors, a wakeup or a process exit
+    alarm           a timer that can be cancelled without waking its thread
+    clock_steps     timed waits after the system clock is set back
     machine         CPUs, memory and boot ID
     directory_views whether two machines see the same directory
     kernel          per-process kernel settings

@@ -33,6 +33,7 @@ from flurm.net.persistent import PersistentRpcError
 from flurm.net.server.listener import DRAIN_POLL_S, Listener
 from flurm.net.server.replay_cache import SharedReplayCache
 from flurm.otp import System
+from flurm.portable.clock_steps import guard_timed_waits
 from flurm.slurm.name_service import uid_and_gid
 from flurm.storage.errors import StorageError
 from flurm.storage.lock import StateDirLock
@@ -188,6 +189,7 @@ def _handle_signals(service: DbdBackend, log_file: logs.LogFile | None) -> None:
             service.reconfigure()
 
     stop_handlers = dict.fromkeys((signal.SIGTERM, signal.SIGINT), service.shut_down)
+    guard_timed_waits()
     daemon.install_signal_handlers(
         {**stop_handlers, signal.SIGHUP: reconfigure, signal.SIGUSR2: lambda: logs.reopen(log_file)}
     )

@@ -11,6 +11,7 @@ import structlog
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import install_signal_handlers
 from flurm.config.records import bracket_ipv6
+from flurm.portable.clock_steps import guard_timed_waits
 from flurm.portable.kernel import required_address_space_limit, tune_malloc
 
 if TYPE_CHECKING:  # Neither daemon imports the other's code.
@@ -34,6 +35,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
     from flurm.trees.calls import MAX_MESSAGE_BYTES
 
     tune_malloc(MAX_MESSAGE_BYTES, chunks=12)
+    guard_timed_waits()
     started = threading.Event()
 
     def reconfigure() -> None:
@@ -74,6 +76,7 @@ def serve_login_host(daemon: LoginDaemon, log_file: logs.LogFile | None, notify_
             signal.SIGUSR2: lambda: logs.reopen(log_file),
         }
     )
+    guard_timed_waits()
     daemon.run(notify_ready)
 
 
@@ -90,6 +93,7 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
             f"the virtual memory limit is too low for this daemon: raise `ulimit -v` to {needed >> 10} or more"
         )
     tune_malloc()
+    guard_timed_waits()
     started = threading.Event()
 
     def reconfigure() -> None:

@@ -34,6 +34,7 @@ from flurm.otp.isolation.channel import (
 )
 from flurm.otp.messages import NoReply, Ok, Reply, Stop
 from flurm.otp.specs import resolve_start
+from flurm.portable.clock_steps import guard_timed_waits
 from flurm.util.threads import background_thread, create_thread_pool
 
 MAX_THREADS: Final = 256
@@ -266,4 +267,5 @@ def main() -> None:
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     parent = Parent(callbacks, background)
     structlog.configure(processors=[structlog.processors.format_exc_info, parent.log])
+    guard_timed_waits()
     _run_or_exit(partial(_serve, parent))
