@@ -68,6 +68,7 @@ LISTENER_DRAIN_TIMEOUT_S = 1.0
 POLL_S = 0.05
 REPORT_TIMEOUT_S = 2.0
 """How long shutdown waits for a controller to acknowledge the last prolog or epilog."""
+HEAP_TRIM_INTERVAL_S = 10.0
 QUIET_PERIOD_S = 0.5
 """How long shutdown waits for a launch that immediately follows an epilog, whose prolog would be interrupted."""
 SHORTAGE_RETRY_DELAY_S = 5.0
@@ -229,7 +230,11 @@ class NodeDaemon:
         adopt_current_thread("waits for a shutdown request")
         assert self.system is not None
         watchdog = Watchdog(self.system, stall_rules.FLURMD)
+        trim_due_s = 0.0
         while not watchdog.wait(self._stop, 0.5):
+            if time.monotonic() >= trim_due_s:  # The heap would otherwise keep the size of the largest transfer.
+                trim_due_s = time.monotonic() + HEAP_TRIM_INTERVAL_S
+                kernel.trim_heap()
             if self.system.whereis(ROOT) is None and not self._restart_after_shortage(self.system):
                 log.error("the root supervisor exited after too many process crashes")
                 return False
