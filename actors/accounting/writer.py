@@ -19,6 +19,8 @@ from flurm.util.os_errors import describe_error
 
 POLL = "poll"
 POLL_INTERVAL_S = 0.5
+MAX_SKIPPED_POLLS = 3
+"""How many polls in a row start no round if the backend is idle."""
 BUSY_INTERVAL_S = 0.01
 RETRY_DELAY_S = 2.0
 
@@ -30,6 +32,8 @@ class MaintenanceResult(msgspec.Struct, frozen=True):
 
     has_more: bool = False
     failure: str | None = None
+    skipped_polls: int = 0
+    """The number of polls since then."""
 
 
 class AccountingWriter(GenServer[AccountingEnvironment]):
@@ -43,7 +47,7 @@ class AccountingWriter(GenServer[AccountingEnvironment]):
     def init(self, args: dict[str, Any]) -> Ok:
         """Trigger the first round of writing queued accounting records."""
         self.info(self.pid, POLL)
-        return Ok(MaintenanceResult())
+        return Ok(MaintenanceResult(has_more=True))
 
     def handle_info(self, message: Any, state: MaintenanceResult) -> NoReply:
         """Start a round of accounting writes on a thread, or take its result and schedule the next round."""
@@ -55,6 +59,9 @@ class AccountingWriter(GenServer[AccountingEnvironment]):
             )
             return NoReply(message)
         if message == POLL and backend is not None:
+            if backend.is_idle and not (state.has_more or state.failure) and state.skipped_polls < MAX_SKIPPED_POLLS:
+                self.send_after(POLL_INTERVAL_S, POLL)
+                return NoReply(MaintenanceResult(skipped_polls=state.skipped_polls + 1))
             failures = self.system.env.failures
             self.system.beside(
                 lambda: self.system.info(self.pid, _run_round(backend, state, failures)), "writes accounting records"

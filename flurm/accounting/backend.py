@@ -85,6 +85,11 @@ class AccountingBackend(ABC):
         """Raise `AccountingUnavailableError` if committing sacctmgr changes is already known to fail."""
 
     @property
+    def is_idle(self) -> bool:
+        """Whether `run_maintenance` is known to have only periodic work, which can wait for some seconds."""
+        return False
+
+    @property
     def is_leader(self) -> bool:
         """Whether this instance runs the tasks that only one instance should run."""
         return True

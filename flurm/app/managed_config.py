@@ -44,6 +44,8 @@ from flurm.util.supervised_threads import ServiceThread
 from protocol.hostlist import expand, fold, sort_hostnames
 
 WATCH_INTERVAL_S, RETRY_DELAY_S = 0.2, 5.0
+RECHECK_INTERVAL_S = 2.0
+"""How often the host's files are checked, and failed steps retried, while the replicated state does not change."""
 
 log = structlog.get_logger(__name__)
 
@@ -64,10 +66,15 @@ class ManagedConfig:
 
         def watch() -> None:
             """Adopt each new revision and membership until the controller stops."""
+            published, seen, recheck_s = self._env.published, None, 0.0
             while not self._stop.wait(WATCH_INTERVAL_S):
                 if not is_caught_up():
                     self._keys.follow_outage(self._env.config)
                     continue
+                state = published.cluster_index, published.members
+                if state == seen and time.monotonic() < recheck_s:
+                    continue
+                seen, recheck_s = state, time.monotonic() + RECHECK_INTERVAL_S
                 if self._env.config.host_role:
                     self._keys.follow_state(self._system)
                     self._sync_names()

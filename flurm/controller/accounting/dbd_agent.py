@@ -82,6 +82,8 @@ class DbdAgent(EmbeddedBackend):
     """
 
     connection_type = PersistTarget.CONTROLLER
+    is_idle = False
+    """The connection to the daemon needs attention even without events."""
     _tres_changed_at: tuple[int, int] | None = None
     """The log index and time at which the daemon saw the cluster's TRES change, until the down nodes are resent."""
     _last_old_batch: int | None = None

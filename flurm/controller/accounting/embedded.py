@@ -92,6 +92,11 @@ class EmbeddedBackend(AccountingBackend):
         return self._env.config
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no events wait to be written."""
+        return not self.store.outbox.pending_batches
+
+    @property
     def is_leader(self) -> bool:
         """Whether this controller is the active Raft leader."""
         return self._env.published.is_active_leader

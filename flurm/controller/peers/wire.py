@@ -43,7 +43,7 @@ class LaneLimits(msgspec.Struct, frozen=True):
 
 LIMITS = {
     Lane.RAFT: LaneLimits(4096, 32 << 20, KeepaliveSettings(0.4, 5.0), is_urgent=True, ack_timeout_s=1.5),
-    Lane.BULK: LaneLimits(64, 32 << 20, KeepaliveSettings(1.0, 5.0), is_urgent=False),
+    Lane.BULK: LaneLimits(64, 32 << 20, KeepaliveSettings(2.0, 5.0), is_urgent=False),
     Lane.CALL: LaneLimits(8192, 64 << 20, KeepaliveSettings(1.0, 5.0), is_urgent=True),
 }
 
