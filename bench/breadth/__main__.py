@@ -22,6 +22,7 @@ from pathlib import Path
 
 from bench import load
 from bench.breadth import commands, programs, report, targets
+from bench.breadth.idle import measure_idle
 from bench.breadth.lab import Lab
 from bench.breadth.meter import Cost, CpuCounter, Variables
 from bench.breadth.operation import LARGE, Case, Interface, Size, Sizes, draw_sizes
@@ -101,9 +102,13 @@ def run(arguments: argparse.Namespace, cases: list[Case], groups: list[str], dir
     start_lab = functools.partial(Lab.start, counter, directory, load_program, arguments.checkout.resolve())
     print(f"seed {seed}, scale {scale:g}, {os.cpu_count()} CPUs, load average {os.getloadavg()[0]:.1f}", flush=True)
     has_passed = not cases or run_breadth(start_lab, cases, seed, scale)
-    if groups:
+    rows = []
+    if "idle" in groups:
+        print_progress("targets: idle")
+        rows += targets.list_idle_rows(measure_idle(directory, arguments.checkout.resolve(), scale))
+    if groups := [group for group in groups if group != "idle"]:
         print_progress("targets: Slurm")
-        slurm_ms, rows = targets.measure_slurm(groups, counter, directory / "slurm", load_program, scale), []
+        slurm_ms = targets.measure_slurm(groups, counter, directory / "slurm", load_program, scale)
         with start_lab() as lab:
             measurements = targets.Targets(lab, slurm_ms, seed, scale)
             for group in groups:
@@ -115,6 +120,7 @@ def run(arguments: argparse.Namespace, cases: list[Case], groups: list[str], dir
                 except BenchError as error:
                     print(f"FAILED targets: {group}\n  {error}", flush=True)
                     has_passed = False
+    if rows:
         print(targets.format_rows(rows))
     print_progress("finished")
     return has_passed

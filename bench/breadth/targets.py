@@ -10,19 +10,23 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from bench.breadth.idle import IdleCost
 from bench.breadth.lab import Lab
 from bench.breadth.meter import AGENT, CpuCounter, Meter, Session, Variables
 from bench.breadth.operation import Case, Interface
 from bench.breadth.operation import Operation as Op
+from bench.breadth.slow_link import Traffic, delay_link
 from bench.clusters import SLURM_CONF_PATH, SlurmCluster
 from bench.report import align_columns
+from protocol.gateway import DEFAULT_PORT
 from tests.support.venvs import UV_BUILD, pyproject, write_wheel
 
-GROUPS = ("history", "everyday", "srun", "array", "snapshot", "environment", "listing")
+GROUPS = ("idle", "history", "everyday", "distance", "srun", "array", "snapshot", "environment", "listing")
 """The groups of rows, in the order in which they must run."""
 RUNS, LISTING_RUNS, SNAPSHOT_RUNS = 5, 3, 2
 HISTORY_JOBS, LISTED_JOBS, ARRAY_TASKS, SNAPSHOT_FILES, SNAPSHOT_BYTES = 10_000, 66_000, 200, 5_000, 50 << 20
@@ -39,6 +43,9 @@ EVERYDAY = {
     "gpus": Op("flurm gpus", "has node2"),
     "status": Op("flurm status", "has '2 up'"),
 }
+ROUND_TRIPS = {"submit --hold true": 3, "status": 3, "why $DONE": 3, "show $DONE": 3, "run echo hello": 6}
+"""The target of each command."""
+SSH_ROUND_TRIPS, WAITED_TASKS = 2, 1000
 _SUBMIT = "flurm submit --parsable --hold true"
 _ARRAY = "--array 1-$TASKS --mem 200 --output /dev/null"
 _SLURM_ARRAY = f"sbatch {_ARRAY} --wrap true; while squeue -h | grep -q .; do sleep 0.5; done"
@@ -56,12 +63,22 @@ class Row(NamedTuple):
 
 def format_rows(rows: list[Row]) -> str:
     """Return the table of the rows."""
-    lines = [("measurement, in CPU ms", "FLURM", "reference", "", "ratio", "target", "met")]
+    lines = [("measurement, in CPU ms unless stated", "FLURM", "reference", "", "ratio", "target", "met")]
     for name, own_ms, reference, reference_ms, target in rows:
         ratio = own_ms / reference_ms
         figures = (f"{reference_ms:,.1f}", f"{ratio:.2f}", f"{target:g}", "yes" if ratio <= target else "no")
         lines.append((name, f"{own_ms:,.1f}", reference, *figures))
     return "\n".join(align_columns(lines, (0, 2)))
+
+
+def list_idle_rows(cost: IdleCost) -> list[Row]:
+    """Compare three idle machines with their budgets."""
+    return [
+        Row("three idle machines, CPU ms per s", cost.cpu_ms_per_s, "budget", 50, 1),
+        Row("three idle machines, wake-ups per s", cost.wakeups_per_s, "budget", 333, 1),
+        Row("three idle machines, MiB", cost.memory_mib, "budget", 400, 1),
+        Row("three idle machines, kB written per s", cost.written_kb_per_s, "1 kB per s", 1, 0),
+    ]
 
 
 def _scaled(count: int, scale: float) -> int:
@@ -97,7 +114,7 @@ def measure_slurm(
 
 
 class Targets:
-    """Measures FLURM's side on a new lab. Each of `GROUPS` is a method that yields rows."""
+    """Measures FLURM's side on a new lab. Each of `GROUPS` except "idle" is a method that yields rows."""
 
     def __init__(self, lab: Lab, slurm_ms: dict[str, float], seed: int, scale: float) -> None:
         self._lab, self._slurm_ms, self._rng, self._scale = lab, slurm_ms, random.Random(seed), scale
@@ -124,6 +141,25 @@ class Targets:
             for name, operation in (EVERYDAY if interface is Interface.HOST else {"queue": queue} | EVERYDAY).items():
                 own_ms = self._best_ms(operation, interface)
                 yield Row(f"flurm {name}, on a {interface}", own_ms, "flurm queue, on a host", queue_ms, 2)
+
+    def distance(self) -> Iterator[Row]:
+        """Count the round trips of commands from a laptop that is 20 ms away, and the bytes that `flurm wait` gets."""
+        lab, tasks = self._lab, _scaled(WAITED_TASKS, self._scale)
+        with delay_link(lab.laptop, lab.controller, DEFAULT_PORT) as total:
+
+            def measure(code: str) -> Traffic:
+                before = replace(total)
+                lab.script(code, self._variables, Interface.LAPTOP)
+                return total.since(before)
+
+            for command, target in ROUND_TRIPS.items():
+                count = min(measure(f"flurm {command}").round_trips for _ in range(RUNS))
+                name = f"round trips of flurm {command.split()[0]}"
+                yield Row(name, count, "a kept ssh", SSH_ROUND_TRIPS, target / SSH_ROUND_TRIPS)
+            lab.script("flurm scancel -u alice -t pending", None, Interface.LAPTOP)
+            job = lab.script(f"flurm submit --parsable --no-sync {_ARRAY} true", {"TASKS": tasks}, Interface.LAPTOP)
+            received_kb = measure(f"flurm wait {job}").received_bytes / 1000
+            yield Row(f"kB received by flurm wait, {tasks:,} tasks", received_kb, "1 kB per task", tasks, 1)
 
     def srun(self) -> Iterator[Row]:
         """Time `srun true`."""
