@@ -9,6 +9,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from flurm.client.job_stream import stream_jobs
 from flurm.client.job_targets import array_task_ids
 from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
+from flurm.client.parallel_queries import start_query
 from flurm.config.records import bracket_ipv6
 from flurm.console import unavailable_nodes
 from flurm.console.views import PlanRow, Use, describe_node, describe_plan, list_unknown
@@ -71,6 +73,11 @@ def print_view(
 
 def fetch_status(controller: ControllerClient) -> dict[str, Any]:
     """Return the counts of visible nodes and jobs, and the unavailable nodes. Private nodes are left out."""
+    get_nodes = start_query(controller, partial(_visible_nodes, controller))
+    get_single = start_query(controller, partial(ask, controller.request, CountSingleCopies()))
+    get_full = start_query(controller, partial(ask, controller.request, ListFullDisks()))
+    get_damaged = start_query(controller, partial(ask, controller.request, ListDamagedDisks()))
+    get_tolerance = start_query(controller, partial(tolerance.fetch, controller))
     counts: Counter[int] = Counter()
     for job in _visible_jobs(controller):
         counts[jobs.base_state(job)] += len(array_task_ids(job)) or 1
@@ -80,19 +87,21 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         "controllers": _list_controllers(controller),
         "jobs": {"running": counts[JobState.RUNNING], "pending": counts[JobState.PENDING]},
     }
-    if (nodes := _visible_nodes(controller)) is not None:
+    if (nodes := get_nodes()) is not None:
         down = sum(map(_is_down, nodes))
         result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
         with suppress(CommandError, RpcError):  # The controller is Slurm's, or of an earlier release.
-            if (single := ask(controller.request, CountSingleCopies())).jobs:
+            if (single := get_single()).jobs:
                 result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons, "job_ids": single.job_ids}
-            if full := ask(controller.request, ListFullDisks()):
+            if full := get_full():
                 result["full_disks"] = full
-            if damaged := ask(controller.request, ListDamagedDisks()):
+            if damaged := get_damaged():
                 result["damaged_disks"] = damaged
     if controller.config.host_role or len(result["controllers"]) > 1:
-        result["tolerance"] = tolerance.fetch(controller)
+        result["tolerance"] = get_tolerance()
+    elif controller.is_remote_login:
+        get_tolerance()  # A warm process is not reused while a thread runs.
     return result
 
 

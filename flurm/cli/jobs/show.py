@@ -3,6 +3,7 @@
 import json
 import re
 import time
+from functools import partial
 from pathlib import Path
 
 import click
@@ -17,6 +18,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.job_targets import array_task_ids, filter_by_target, parse_job_target
 from flurm.client.named_jobs import find_job, is_name
+from flurm.client.parallel_queries import start_query
 from flurm.client.purged_jobs import fetch_finished_history, fetch_retained_records
 from flurm.client.scontrol.show import choose_job_version
 from flurm.client.scontrol.show_job import format_job
@@ -63,9 +65,10 @@ def command(config_path: Path | None, as_json: bool, job: str) -> int:
             if (found := _fetch_or_summarize(job, controller, is_range=is_range)) is None:
                 return 0
             records = found
-            directories = describe_directories(records, controller)
-            origin = _describe_origin(records[0], controller) if records else ""
+            get_directories = start_query(controller, partial(describe_directories, records, controller))
+            get_origin = start_query(controller, lambda: _describe_origin(records[0], controller) if records else "")
             copies = {record.job_id: _describe_copies(record, controller) for record in records[:MAX_WITH_COPIES]}
+            directories, origin = get_directories(), get_origin()
     if not records:
         return job_commands.run_slurm_command(config_path, "scontrol", "show", "job", job)
     if not (records := [record for record in records if record.job_id != PLACEHOLDER_JOB_ID]):

@@ -3,6 +3,7 @@
 import json
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import click
@@ -17,6 +18,7 @@ from flurm.client.errors import RpcError
 from flurm.client.hints import for_laptop
 from flurm.client.job_targets import array_task_ids
 from flurm.client.named_jobs import find_job
+from flurm.client.parallel_queries import start_query
 from flurm.client.steps.node_client import NodeClient
 from flurm.client.tunnels.targets import idle_reason
 from flurm.config.discovery import has_lab_defaults
@@ -71,13 +73,15 @@ def command(config_path: Path | None, as_json: bool, names: tuple[str, ...]) -> 
 
 def _print_explanation(name: str, records: list[JobInfo], controller: ControllerClient) -> None:
     """Print the job's current state, followed by the history of its runs."""
-    for line in _describe_state(name, records, controller):
-        click.echo(line)
+    get_history = None
     if _has_runs(records):
         from flurm.client.history.query import history_of_records  # Slow to import.
 
-        if report := str(history_of_records(records, controller)):
-            click.echo(f"\n{report}".encode(errors="replace"))
+        get_history = start_query(controller, partial(history_of_records, records, controller))
+    for line in _describe_state(name, records, controller):
+        click.echo(line)
+    if get_history and (report := str(get_history())):
+        click.echo(f"\n{report}".encode(errors="replace"))
 
 
 def _to_json(name: str, records: list[JobInfo], controller: ControllerClient) -> dict[str, object]:

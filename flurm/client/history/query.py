@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Collection, Container, Sequence
 from datetime import UTC, datetime
+from functools import partial
 from itertools import islice
 
 from flurm.client import jobs
@@ -13,6 +14,7 @@ from flurm.client.history.last_lines import group_by_line, read_last_lines
 from flurm.client.history.report import JobHistory, RunInfo, describe_cause, describe_full_disk, exit_code
 from flurm.client.history.source import ClientSource, HistorySource
 from flurm.client.output.tail import RunOutput, read_run_output
+from flurm.client.parallel_queries import start_query
 from flurm.core.records.fault_tolerance import JobRun
 from flurm.slurm.array_tasks import format_id_ranges
 from flurm.slurm.run_records import JobRuns, decode_reply
@@ -105,11 +107,13 @@ def fetch_runs(
     source: HistorySource, job_id: int, task_id: int | None = None, *, whole_array: bool = False
 ) -> dict[int, JobRuns]:
     """Return the runs by job ID, preferring the controller's account of a run to that of accounting."""
-    reply = source.ask_controller(encode_request(GetJobRuns(job_id, whole_array)))
-    live = {job.job_id: job for job in decode_reply(reply or "[]")}
     selector = wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL if task_id is None else task_id, NO_VAL)
     flags = JobCondFlag.DUP | JobCondFlag.NO_TRUNC | (JobCondFlag.NO_STEP if whole_array else 0)
-    records = source.ask_accounting(selector, flags)
+    ask_accounting = partial(source.ask_accounting, selector, flags)
+    get_records = start_query(source.controller, ask_accounting) if isinstance(source, ClientSource) else ask_accounting
+    reply = source.ask_controller(encode_request(GetJobRuns(job_id, whole_array)))
+    live = {job.job_id: job for job in decode_reply(reply or "[]")}
+    records = get_records()
     stored = accounting.runs_by_job(
         [record for record in records if record.jobid not in live or record.submit >= live[record.jobid].submit_s],
         source.tres_ids,

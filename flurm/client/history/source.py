@@ -37,14 +37,14 @@ class ClientSource:
 
     def __init__(self, controller: ControllerClient) -> None:
         """Use the addresses and credentials of `controller`."""
-        self.uid, self._controller = controller.uid if controller.is_remote_login else os.geteuid(), controller
+        self.uid, self.controller = controller.uid if controller.is_remote_login else os.geteuid(), controller
         self.tres_ids: dict[str, int] = {}
         self.output = client_sources(controller, ENDED_RUN_TIMEOUT_S)
 
     def ask_controller(self, request: wire.ForwardData) -> str | None:
         """Return the controller's JSON reply, or None if it does not support the request. Raises RpcError."""
         try:
-            return self._controller.fetch(wire.BatchScript, MessageType.REQUEST_FORWARD_DATA, request).data
+            return self.controller.fetch(wire.BatchScript, MessageType.REQUEST_FORWARD_DATA, request).data
         except RpcError as error:
             if error.is_transient or error.number == Errno.ESLURM_ACCESS_DENIED:
                 raise
@@ -52,7 +52,7 @@ class ClientSource:
 
     def ask_accounting(self, selector: wire.SelectedStep, flags: JobCondFlag) -> list[wire.DbJob]:
         """Return the matching job records, or none if accounting is unavailable."""
-        with contextlib.suppress(CommandError), open_accounting("sacct", self._controller) as session:
+        with contextlib.suppress(CommandError), open_accounting("sacct", self.controller) as session:
             cond = wire.DbJobCond(cluster_list=[session.cluster], flags=flags, step_list=[selector])
             records: list[wire.DbJob] = session.fetch_items(DbdMessageType.DBD_GET_JOBS_COND, cond)
             if any(number > PAGES for job in records for number in parse_amounts(job.tres_alloc_str)):
