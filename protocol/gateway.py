@@ -16,6 +16,8 @@ from protocol.personal_credentials import Label
 DEFAULT_PORT = 6814
 SOCKET_NAME = "gateway.sock"
 """The gateway's socket in the state directory of a controller that has no `gateway_port`."""
+COMPRESSION = "deflate"
+"""The content encoding in which a client can ask for long replies of the controller and of accounting."""
 KEEP_ALIVE_S = 120
 """How long a gateway keeps an idle connection open."""
 SERVER_NAME = "gateway.flurm.invalid"

@@ -19,13 +19,13 @@ import msgspec
 
 from flurm.config.records import Config, bracket_ipv6
 from flurm.net import gateway_connections
-from flurm.net.gateway_connections import NETWORK_ERRORS, Connection, ConnectionPool
+from flurm.net.gateway_connections import NETWORK_ERRORS, Connection, ConnectionPool, UnconfirmedError
 from flurm.net.transport import AUTHORITIES_FILE
 from flurm.util.terminal_text import sanitize_text
 from protocol.auth.identity import FrameSigner
 from protocol.constants import MessageType
 from protocol.frame import Frame, encode_frame
-from protocol.gateway import CLUSTER_SCHEME, REPEATED_HEADER, SOCKET_NAME, Failure, signed_text
+from protocol.gateway import CLUSTER_SCHEME, COMPRESSION, REPEATED_HEADER, SOCKET_NAME, Failure, signed_text
 from protocol.versions import NEWEST
 
 TIMEOUT_S = 30.0
@@ -136,7 +136,7 @@ class GatewayClient:
         attempts = sorted(self.endpoints, key=lambda endpoint: endpoint != self.last_endpoint)
         while attempts:
             endpoint = attempts.pop(0)
-            connection = reused = self._pool.take(endpoint, self._context)
+            connection = reused = self._pool.take(endpoint, self._context, method, path, body)
             try:
                 connection = connection or Connection(endpoint, self._context)
                 connection.sock.settimeout(timeout_s)
@@ -144,10 +144,13 @@ class GatewayClient:
                 connection.request(
                     method, path, body, {**(headers or {}), **proof, **({REPEATED_HEADER: "1"} if was_sent else {})}
                 )
+                connection.await_confirmation()
                 response = connection.getresponse()
                 if response.status >= 400:
                     raise parse_failure(response.status, response.read(MAX_FAILURE_BYTES))
                 data = _read_body(response, self._max_response_bytes) if reads else b""
+                if reads and response.getheader("Content-Encoding") == COMPRESSION:
+                    data = _decompress(data, self._max_response_bytes)
             except GatewayError as error:
                 assert connection is not None
                 connection.close()
@@ -155,6 +158,10 @@ class GatewayClient:
                 if error.status not in (503, 504):
                     raise
                 problems.append(f"{endpoint}: {error}")
+            except UnconfirmedError:  # Only a query is sent that early, so nothing is in doubt.
+                assert connection is not None
+                self._pool.discard(connection)
+                attempts.insert(0, endpoint)
             except NETWORK_ERRORS as error:
                 if connection is not None:
                     connection.close()
@@ -180,6 +187,19 @@ def _read_body(response: http.client.HTTPResponse, max_bytes: int) -> bytes:
             raise GatewayError(500, "the gateway's response is too large")
         data += chunk
     return bytes(data)
+
+
+def _decompress(packed: bytes, max_bytes: int) -> bytes:
+    import zlib
+
+    stream = zlib.decompressobj()
+    try:
+        data = stream.decompress(packed, max_bytes + 1)
+    except zlib.error as error:
+        raise GatewayError(500, f"the gateway's response cannot be decompressed: {error}") from None
+    if len(data) > max_bytes or not stream.eof:
+        raise GatewayError(500, "the gateway's response is too large or incomplete")
+    return data
 
 
 def parse_failure(status: int, body: bytes) -> GatewayError:

@@ -16,7 +16,7 @@ from importlib import import_module
 
 from flurm.cli.main import dispatch
 from flurm.cli.slurm_programs import CLIENT_COMMANDS
-from flurm.cli.warm import effects, peer, srun
+from flurm.cli.warm import effects, peer, queries, srun
 from flurm.cli.warm.channel import Channel, Declined
 from flurm.cli.warm.installation import Installation
 from flurm.client import caller, users
@@ -61,7 +61,7 @@ class Worker:
         self._context = peer.describe_process(os.getpid())
         self._fd_count = _count_fds()
         self._max_rss_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss + MAX_GROWTH_KIB
-        self._gateways = gateway_connections.shared_pool = gateway_connections.ConnectionPool()
+        self._gateways = gateway_connections.shared_pool = gateway_connections.ConnectionPool(queries.is_query_http)
         self._environment: tuple[list[bytes], dict[bytes, bytes]] = ([], {})
 
     def run(self) -> None:

@@ -21,7 +21,7 @@ from flurm.net.persistent import PersistentRpcError
 from protocol.codec import encode_body
 from protocol.errno import Errno
 from protocol.errors import EncodeError, ProtocolError
-from protocol.gateway import CONTROLLERS_HEADER, PERSONAL_SCHEME, REQUEST_ID_HEADER, unsigned_frame
+from protocol.gateway import COMPRESSION, CONTROLLERS_HEADER, PERSONAL_SCHEME, REQUEST_ID_HEADER, unsigned_frame
 from protocol.messages.replies import PersistReply
 from protocol.schema import Record
 from protocol.versions import NEWEST
@@ -100,6 +100,7 @@ class Session:
         headers: dict[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
     ) -> rpc.RpcResponse:
+        headers = {**(headers or {}), "Accept-Encoding": COMPRESSION}
         try:
             request = unsigned_frame(msg_type, version, encode_body(msg_type, record, version))
             return rpc.decode_response(self.gateway.request("POST", path, request, headers, timeout_s), ("", 0))

@@ -5,6 +5,7 @@ forwarding list are dropped, and no credential of the cluster reaches the client
 """
 
 import re
+import zlib
 from functools import partial
 
 from starlette.requests import HTTPConnection, Request
@@ -19,12 +20,13 @@ from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 from protocol.extensions import SLOW_TIMEOUT_S, find_extension
 from protocol.frame import Frame, decode_frame, encode_frame
-from protocol.gateway import CONTROLLERS_HEADER, REPEATED_HEADER, REQUEST_ID_HEADER, unsigned_frame
+from protocol.gateway import COMPRESSION, CONTROLLERS_HEADER, REPEATED_HEADER, REQUEST_ID_HEADER, unsigned_frame
 from protocol.schema import Record
 from protocol.versions import is_supported
 
 MAX_REQUEST_BYTES, MAX_QUERY_BYTES, MAX_NODE_RESPONSE_BYTES = 8 << 20, 64 << 10, 16 << 20
 NODE_TIMEOUT_S = 5.0
+MIN_COMPRESSED_BYTES, COMPRESSION_LEVEL = 8 << 10, 2
 _REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{16,64}")
 
 
@@ -43,7 +45,7 @@ async def to_controller(request: Request, caller: Caller) -> Response:
         REPEATED_HEADER in request.headers,
     )
     reply, endpoints = await in_controller(request, on_behalf.ask_controller, caller, relayed)
-    return Response(reply, headers={CONTROLLERS_HEADER: ",".join(endpoints)})
+    return await _respond(request, reply, {CONTROLLERS_HEADER: ",".join(endpoints)})
 
 
 async def to_node(request: Request, caller: Caller) -> Response:
@@ -71,7 +73,15 @@ async def to_accounting(request: Request, caller: Caller) -> Response:
     if frame.msg_type not in allowed.ACCOUNTING_QUERIES:
         raise _not_relayed(frame)
     query = frame.msg_type, _decode(frame), frame.version
-    return Response(await in_controller(request, on_behalf.ask_accounting, caller, *query))
+    return await _respond(request, await in_controller(request, on_behalf.ask_accounting, caller, *query), {})
+
+
+async def _respond(request: Request, reply: bytes, headers: dict[str, str]) -> Response:
+    """Compress a long reply if the client asks for that. The records of a listing are much alike."""
+    if len(reply) < MIN_COMPRESSED_BYTES or request.headers.get("accept-encoding") != COMPRESSION:
+        return Response(reply, headers=headers)
+    packed = await in_thread(zlib.compress, reply, COMPRESSION_LEVEL)
+    return Response(packed, headers=headers | {"Content-Encoding": COMPRESSION})
 
 
 def peer_of(request: HTTPConnection) -> tuple[str, int]:
