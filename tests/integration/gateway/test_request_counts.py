@@ -1,14 +1,17 @@
 """Commands repeat no request, since each one from a laptop costs a round trip and time in the gateway."""
 
+import zlib
+
 import pytest
 from click.testing import CliRunner
 
 from flurm.cli.jobs import cancel, show, submit, usage
-from flurm.client import users
+from flurm.client import job_monitor, users
 from flurm.client.connection import client_from_config
 from flurm.client.history.source import ClientSource
 from flurm.client.remote import store
 from flurm.client.remote.session import Session
+from flurm.net import gateway_client
 from protocol import messages as wire
 from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag
@@ -55,6 +58,25 @@ def test_show_fetches_a_job_once_for_its_details_and_once_for_its_origin(sent):
     sent.clear()
     assert "SubmitLine=" in run(show, job)
     assert sent == [MessageType.REQUEST_JOB_INFO_SINGLE] * 2
+
+
+def test_long_listing_travels_compressed(sent, monkeypatch):
+    submitted, sizes, decompress = {int(submit_held()) for _ in range(20)}, [], gateway_client._decompress
+
+    def record(packed, max_bytes):
+        sizes.append((len(packed), len(data := decompress(packed, max_bytes))))
+        return data
+
+    monkeypatch.setattr(gateway_client, "_decompress", record)
+    assert submitted <= {job.job_id for job in job_monitor.fetch_all_jobs(client_from_config())}
+    ((packed_bytes, plain_bytes),) = sizes
+    assert packed_bytes < plain_bytes / 4
+
+
+@pytest.mark.parametrize("packed", [zlib.compress(bytes(1001)), zlib.compress(bytes(10))[:-1], b"plain"])
+def test_oversized_or_damaged_compressed_reply_is_refused(packed):
+    with pytest.raises(gateway_client.GatewayError):
+        gateway_client._decompress(packed, 1000)
 
 
 def test_history_of_a_job_without_gpus_needs_no_tres_names(sent):

@@ -1,4 +1,4 @@
-"""A laptop's commands share one TLS connection, which outlasts no login and never carries a change in doubt."""
+"""A laptop's commands share their TLS connections, which outlast no login and never carry a change in doubt."""
 
 import contextlib
 import select
@@ -22,6 +22,7 @@ from tests.thorough import thorough_only
 
 pytestmark = needs_launcher
 SUBMIT = "flurm submit --no-sync --hold --parsable"
+MAX_QUERIES_AT_ONCE = 6
 
 
 class Router:
@@ -85,14 +86,22 @@ def owner_of_new_job(laptop):
     return laptop.check(f"squeue -h -o %U -j $({SUBMIT} true)").strip()
 
 
-def test_commands_share_one_connection(application, laptop, router):
+def test_commands_share_their_connections(application, laptop, router):
     log_in(application, router, "alice")
     before, job = laptop.fallbacks, laptop.check(f"{SUBMIT} true").strip()
     lines = f"show {job}", f"why {job}", f"logs {job}", "history", "gpus", "status", "plan", "queue", f"cancel {job}"
     for line in lines:
         assert laptop.run(f"flurm {line}")[2] == 0, line
     assert laptop.run("mkdir -p project; cd project; echo 1 > code; flurm submit --hold true")[2] == 0
-    assert (router.count, laptop.fallbacks) == (1, before)
+    assert router.count <= MAX_QUERIES_AT_ONCE and laptop.fallbacks == before
+
+
+def test_query_on_a_connection_that_has_died_silently_moves_to_a_new_one(application, laptop, router):
+    log_in(application, router, "alice")
+    job = laptop.check(f"{SUBMIT} true")
+    router.forgotten = router.count
+    assert (laptop.check(f"squeue -h -o %i -j {job}"), router.count) == (job, 2)
+    assert router.lost_bytes > 150  # The query did not wait for the empty request.
 
 
 def test_each_command_uses_the_login_that_is_stored_then(application, laptop, router):
