@@ -191,7 +191,7 @@ UNTIMED = {
         "slurmdbd",
     ),
     "does the work of an operation that is timed": ("config unset", "config edit", "config rollback", "backup check"),
-    "runs until it is interrupted, or needs a terminal": ("forward", "ui", "sattach", "scrontab"),
+    "runs until it is interrupted, or needs a terminal": ("forward", "ui", "tensorboard", "sattach", "scrontab"),
     "needs a notification service": ("notify add", "notify remove", "notify test"),
     "diagnoses a fault, mostly by waiting for probes": ("doctor", "nodes check", "nodes detect", "nodes register-test"),
     "a tool for debugging FLURM": (
