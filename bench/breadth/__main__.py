@@ -116,7 +116,7 @@ def run(arguments: argparse.Namespace, cases: list[Case], groups: list[str], dir
                 try:
                     for row in getattr(measurements, group)():
                         rows.append(row)
-                        print_progress(f"{row.own_ms:7.0f} ms  {row.name}; {row.reference}: {row.reference_ms:.0f} ms")
+                        print_progress(f"{row.own_ms:7.0f}     {row.name}; {row.reference}: {row.reference_ms:.0f}")
                 except BenchError as error:
                     print(f"FAILED targets: {group}\n  {error}", flush=True)
                     has_passed = False

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from tests.support.hosts.network import Network
 
-SETTLE_S, DURATION_S = 70, 30
-"""A controller opens its history a minute after it starts."""
+SETTLE_S, DURATION_S = 130, 30
+"""A controller opens its history a minute after it starts, and writes a checkpoint within a minute of any change."""
 _CPU_TIME_FIELDS = slice(11, 15)
 
 
