@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from flurm.node.copies.watcher import open_tree
 from flurm.portable import processes
-from flurm.trees.instants import follower
+from flurm.trees.instants import activity, follower
 from flurm.trees.messages import Commit
 
 
@@ -39,7 +39,8 @@ class Following:
     def __init__(self, root, holder, monkeypatch, job=None, logs=()):
         self.root, self.holder, self.job, self.now_s = root, holder, job or Process(os.getpid()), 1000
         clock = SimpleNamespace(monotonic=lambda: self.now_s, process_time=lambda: 0, time=time.time)
-        monkeypatch.setattr(follower, "time", clock)
+        for module in (activity, follower):
+            monkeypatch.setattr(module, "time", clock)
         self.follower = follower.Follower(open_tree(root), self.job, root.parent, {}, logs)
 
     def tick(self):

@@ -189,7 +189,7 @@ class Watcher:
             is_due = follower.look()
             self._record.update(exempt=follower.list_exempt())
             head = follower.copy(self._call, request) if request and is_due else None
-        since_s = follower.behind_since_s
+        since_s = follower.activity.behind_since_s
         return Outcome(
             generation=None if head is None else head.generation if head.remains is None else 0,
             age_s=follower.age_s,
@@ -201,7 +201,9 @@ class Watcher:
     def _listen(self, follower: Follower) -> None:
         """Read events as they come, so that their times are right, until the run ends."""
         try:
-            while self._endings.fileno() not in wait_readable([self._endings.fileno(), *follower.watches.fds], None):
+            while self._endings.fileno() not in wait_readable(
+                [self._endings.fileno(), *follower.activity.watches.fds], None
+            ):
                 cpu_s = time.thread_time()
                 follower.read_events()
                 wait_readable(

@@ -64,10 +64,7 @@ class Saves:
         if not path.endswith(SQLITE_SUFFIXES) and (writing is None or writing.role is Role.SAVE):
             self._active_s = now_s
         if kind is Kind.CREATED or (kind is Kind.WRITTEN and writing is None):
-            if now_s - self._closed_s >= self._timing.gap_s and not self.list_saves():
-                self._saving_since_s = now_s
-            self.open[path] = Writing(now_s, now_s, is_new=kind is Kind.CREATED)
-            self.finished.pop(path, None)
+            self.begin(path, now_s, is_new=kind is Kind.CREATED)
         elif kind is Kind.WRITTEN and writing:
             writing.written_s = now_s
         elif kind is Kind.CLOSED and writing:
@@ -81,6 +78,14 @@ class Saves:
             for table in (self.open, self.finished):
                 for inner in [inner for inner in table if is_within(inner, path)]:
                     del table[inner]
+
+    def begin(self, path: str, now_s: float, *, is_new: bool = False) -> Writing:
+        """Note that a file has begun to be written."""
+        if now_s - self._closed_s >= self._timing.gap_s and not self.list_saves():
+            self._saving_since_s = now_s
+        self.finished.pop(path, None)
+        self.open[path] = writing = Writing(now_s, now_s, is_new)
+        return writing
 
     def _note_saved(self, writing: Writing, size: int) -> None:
         self._closed_s = writing.closed_s

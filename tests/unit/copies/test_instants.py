@@ -32,7 +32,7 @@ def job(request, tree, holder, monkeypatch):
     with contextlib.ExitStack() as files:
         job = Following(tree, holder, monkeypatch, logs=["output"])
         job.open = lambda name, mode="wb": files.enter_context((tree / name).open(mode, buffering=0))
-        files.callback(job.follower.watches.close)
+        files.callback(job.follower.activity.watches.close)
         yield job
 
 
@@ -120,7 +120,7 @@ def test_last_write_through_a_map_is_copied_by_a_watcher_that_has_not_seen_it(jo
         mapped[:] = b"1"
         assert job.run(30) == {"count": b"1"}
         mapped[:] = b"2"
-    with contextlib.closing((later := Following(tree, holder, monkeypatch)).follower.watches):
+    with contextlib.closing((later := Following(tree, holder, monkeypatch)).follower.activity.watches):
         assert later.run(30) == {"count": b"2"}
 
 

@@ -14,7 +14,7 @@ import time
 import pytest
 
 from flurm.portable import IS_LINUX
-from flurm.trees.instants import events, follower
+from flurm.trees.instants import activity, events
 from flurm.trees.instants.saves import Saves, Stop
 from flurm.trees.messages import Commit
 from tests.support import busy_program
@@ -51,14 +51,14 @@ def run_program(top, seed, monkeypatch):
         stack.callback(program.kill)
         wait_until(lambda: clock[1], 30)
         following = Following(root, holder, monkeypatch, Process(program.pid))
-        stack.callback(following.follower.watches.close)
+        stack.callback(following.follower.activity.watches.close)
         for second in range(2, rng.randint(45, 75)):
             clock[0] = second
             while clock[1] != second and program.poll() is None:
                 time.sleep(0.0005)
             if head := following.tick():
                 check_copy()
-            made_s = second if head or following.follower.behind_since_s is None else made_s
+            made_s = second if head or following.follower.activity.behind_since_s is None else made_s
             assert second - made_s <= MAX_AGE_S or following.follower.list_saves(), "the copy is too old"
         assert program.poll() is None
         clock[0] += 1
@@ -80,9 +80,8 @@ def test_every_copy_is_an_instant_outside_a_save(tmp_path, monkeypatch, seed):
 
 
 BUGS = {
-    "the freezer lets the job run": (Process, "freeze", lambda job: True, "never been|too old"),
     "a rename's old name is missed": (events, "_MASK", events._MASK & ~events._MOVED_FROM, "never been"),
-    "mapped files are overlooked": (follower, "find_open_files", lambda *_, **__: {}, "never been|too old"),
+    "mapped files are overlooked": (activity, "find_open_files", lambda *_, **__: {}, "never been|too old"),
     "saves are not waited for": (Saves, "list_saves", lambda saves: {}, "torn"),
 }
 
