@@ -18,6 +18,7 @@ from flurm.trees.calls import CopyError, answer
 from flurm.trees.instants.open_files import Access, OwnOpenFiles, Role, Timing, read_start, role_of
 from flurm.trees.listing import DIRECTORY, FILE
 from flurm.trees.source import Selection
+from flurm.trees.walking import is_open_for_writing
 from flurm.unpacking import submission_files, watch_records
 from protocol.job_directory import OWN_NAMES
 
@@ -39,7 +40,7 @@ def _perform(directory: dict[str, Any], root: Path, request: m.DirectoryRequest)
         raise OSError(errno.EROFS, "the directory may only be read")
     if isinstance(request, m.Read) and request.is_submission and (path := submission_files.find(root)):
         return _read_submission(path, request)
-    served = live.Directory(root, OWN_NAMES, partial(_is_being_saved, root, OwnOpenFiles()))
+    served = live.Directory(root, OWN_NAMES, partial(_is_being_saved, root, OwnOpenFiles()), is_open_for_writing)
     reply = live.perform(served, request)
     if isinstance(request, m.Find):
         if directory.get("needs_sync"):

@@ -72,6 +72,10 @@ class Destination(NamedTuple):
                     left_out.append(Entry(FAILED, entry.path, target=os.strerror(errno.ENOTDIR)))
         return left_out
 
+    def locate(self, entry: Entry) -> Path:
+        """Return where an entry goes."""
+        return self.directory / self._rename(entry.path)
+
     def finish(self, unfinished: Iterable[str]) -> None:
         """Remove the marker, and what has arrived of the files with these paths."""
         with contextlib.suppress(OSError):

@@ -23,6 +23,8 @@ In a copy of release 0.4.0, it is a file as the job received it, and has no reas
 """
 FAILED, SKIPPED = "u", "v"
 """An entry that cannot be read, and one that has no place in a tree. They are never stored. `target` says why."""
+HELD = "w"
+"""A file that comes without its content, because the receiver has it. It is never stored."""
 LINKED, SPARSE, ORIGINAL = "h", "s", "o"
 """The letters in the `target` of a file that has other hard links, has holes, or is as its job received it."""
 SAME_AS = "="

@@ -8,16 +8,18 @@ import os
 import time
 import zlib
 from collections.abc import Callable, Container, Iterator
-from itertools import chain
+from itertools import chain, islice, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
+
+from msgspec.structs import replace
 
 from flurm.trees import messages as m
 from flurm.trees import rows
 from flurm.trees.calls import Call, CopyError
 from flurm.trees.destination import CONTENTS, Destination
-from flurm.trees.listing import FAILED, FILE, SKIPPED, Entry, Piece
-from flurm.trees.source import TEMP_PREFIX, Selection
+from flurm.trees.listing import FAILED, FILE, HELD, LINKED, SKIPPED, Entry, Piece, sort_key
+from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, holds_nothing
 from flurm.trees.walking import Tree, describe, read_at
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES
 from protocol.job_directory import SUBMISSION_NAME
@@ -25,6 +27,8 @@ from protocol.job_directory import SUBMISSION_NAME
 MEASURE_TIME_S, OVERLAP_BYTES = 10.0, 4096
 MAX_SAVE_WAIT_S, SAVE_WAIT_S, SAVE_POLL_S = 600.0, 2.0, 0.02
 """How long a reader waits for a file that is being saved, how long in one request, and how often it looks."""
+CLOCK_TICK_NS = 20_000_000
+"""Two changes of a file within this time can have the same timestamp."""
 VENV_NAME = ".venv"
 """A symbolic link with this name leads to a Python environment of its host, and is part of no tree."""
 _UNFINISHED = "it is still being saved"
@@ -40,6 +44,8 @@ class Cursor(NamedTuple):
     inode: int = 0
     mtime_ns: int = 0
     overlap_crc: int = 0
+    ctime_ns: int = 0
+    """0 if the content could change without this changing."""
 
 
 class LiveTree(NamedTuple):
@@ -58,25 +64,50 @@ class LiveTree(NamedTuple):
         """Return about how much space a copy of the selection takes."""
         return self.call(m.Measure(selection.directory, selection.pattern)).size
 
-    def read(self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "") -> Iterator[Piece]:
-        """Yield the selected entries and what is in them. `name` is that of the destination."""
-        cursor: list[str | int] | None = []
-        deadlines_s: dict[str, float] = {}
-        while cursor is not None:
-            page = self.call(self.request_page(selection, marker, name, cursor))
-            if path := page.waiting_for:
-                if path not in deadlines_s:
-                    self.on_wait(path)
-                if time.monotonic() < deadlines_s.setdefault(path, time.monotonic() + MAX_SAVE_WAIT_S):
-                    continue
+    def read(
+        self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
+    ) -> Iterator[Piece]:
+        """Yield the selected entries and what is in them. After a page with a held file, the rest is listed first."""
+        request, deadlines_s = self.request_page(selection, marker, name, []), dict[str, float]()
+        while True:
+            page, pieces = self._fetch(request, selection, deadlines_s)
+            held = {entry.path for entry, offset, _ in pieces if not offset and is_held(entry)}
+            wanted, cursor = [], page.cursor
+            for entry, offset, data in pieces:
+                if entry.path in held:
+                    yield Entry(HELD, entry.path), 0, b""
+                elif page.is_listing and entry.kind == FILE:
+                    wanted.append(entry.path)
+                else:
+                    yield entry, offset, data
+            rest: list[str | int] | None = request.cursor if wanted else None
+            while rest is not None:
+                part, content = self._fetch(
+                    replace(request, cursor=rest, lists=False, only=wanted), selection, deadlines_s
+                )
+                yield from content
+                rest = part.cursor
+            if cursor is None:
+                return
+            request = replace(
+                request, cursor=cursor[:1] if cursor[0] in held else cursor, lists=request.lists or bool(held)
+            )
+
+    def _fetch(
+        self, request: m.Read, selection: Selection, deadlines_s: dict[str, float]
+    ) -> tuple[m.Page, list[Piece]]:
+        while path := (page := self.call(request)).waiting_for:
+            if path not in deadlines_s:
+                self.on_wait(path)
+            if time.monotonic() >= deadlines_s.setdefault(path, time.monotonic() + MAX_SAVE_WAIT_S):
                 page = m.Page(rows.PageBuilder([(Entry(FAILED, path, target=_UNFINISHED), 0, b"")]).rows, [path])
-            if page.cursor == cursor:
-                raise CopyError(errno.EBADMSG, "the node sent the same page twice")
-            try:
-                yield from list(rows.parse(page.entries, page.data, selection))
-            except ValueError as error:
-                raise CopyError(errno.EBADMSG, f"the node sent invalid data: {error}") from None
-            cursor = page.cursor
+                break
+        if page.cursor in ([], request.cursor):
+            raise CopyError(errno.EBADMSG, "the node sent the same page twice")
+        try:
+            return page, list(rows.parse(page.entries, page.data, selection))
+        except ValueError as error:
+            raise CopyError(errno.EBADMSG, f"the node sent invalid data: {error}") from None
 
     def request_page(self, selection: Selection, marker: str, name: str, cursor: list[str | int]) -> m.Read:
         """Return the request for the page after a cursor."""
@@ -91,6 +122,7 @@ class Directory(NamedTuple):
     hidden: Container[str] = ()
     """The names that are read only if they are the source itself."""
     is_being_saved: Callable[[int], bool] = lambda fd: False
+    may_have_writer: Callable[[int], bool] = lambda fd: True
 
 
 def perform(served: Directory, request: Any, /) -> Any:
@@ -176,6 +208,12 @@ def _read_page(directory: Path, selection: Selection, served: Directory, request
         raise CopyError(errno.EINVAL, "the source and the destination are the same file")
     cursor, page = Cursor(*request.cursor), rows.PageBuilder()  # type: ignore[arg-type]
     tree, entries = open_sources(directory, selection, served.hidden, request.marker, cursor.path)
+    if request.lists and not cursor.offset:
+        page = rows.PageBuilder((entry, 0, b"") for entry in islice(entries, rows.MAX_ROWS))
+        return m.Page(page.rows, [page.rows[-1][1]] if len(page.rows) == rows.MAX_ROWS else None, is_listing=True)
+    if request.only:
+        only, last = set(request.only), sort_key(request.only[-1])
+        entries = (each for each in takewhile(lambda each: sort_key(each.path) <= last, entries) if each.path in only)
     for entry in chain([Entry(FILE, cursor.path)] if cursor.offset else [], entries):
         if not page.has_room(entry.size):
             return m.Page(page.rows, [*Cursor(page.rows[-1][1])], page.data)
@@ -186,7 +224,7 @@ def _read_page(directory: Path, selection: Selection, served: Directory, request
         try:
             with open(tree.open(entry.path), "rb", buffering=0) as file:
                 is_ready = at.offset or _await_save(served, file.fileno(), 0 if page.rows else SAVE_WAIT_S)
-                piece, unfinished = _read_piece(file.fileno(), at, page.room) if is_ready else (None, None)
+                piece, unfinished = _read_piece(served, file.fileno(), at, page.room) if is_ready else (None, None)
         except OSError as error:
             is_gone = isinstance(error, FileNotFoundError) and "/" in entry.path and not at.offset
             piece, unfinished = (
@@ -212,11 +250,13 @@ def _await_save(served: Directory, fd: int, timeout_s: float) -> bool:
     return True
 
 
-def _read_piece(fd: int, at: Cursor, max_bytes: int) -> tuple[Piece, Cursor | None]:
+def _read_piece(served: Directory, fd: int, at: Cursor, max_bytes: int) -> tuple[Piece, Cursor | None]:
     """Read the next piece of a file. One that only grows, such as a log, is copied up to its size at the start."""
     if not at.offset:
         status = os.fstat(fd)
-        at = Cursor(at.path, 0, status.st_size, status.st_ino, status.st_mtime_ns)
+        tick_ns = CLOCK_TICK_NS if status.st_ctime_ns % 10**9 else 2 * 10**9
+        is_settled = time.time_ns() - status.st_ctime_ns > tick_ns and not served.may_have_writer(fd)
+        at = Cursor(at.path, 0, status.st_size, status.st_ino, status.st_mtime_ns, 0, status.st_ctime_ns * is_settled)
     overlap = read_at(fd, max(0, at.offset - OVERLAP_BYTES), min(at.offset, OVERLAP_BYTES)) if at.offset else b""
     data = read_at(fd, at.offset, length := min(max_bytes, at.size - at.offset))
     status = os.fstat(fd)
@@ -225,4 +265,5 @@ def _read_piece(fd: int, at: Cursor, max_bytes: int) -> tuple[Piece, Cursor | No
         return (Entry(FAILED, at.path, target=_CHANGED), 0, b""), None
     crc = zlib.crc32((overlap + data[-OVERLAP_BYTES:])[-OVERLAP_BYTES:])
     following = at._replace(offset=at.offset + length, overlap_crc=crc) if at.offset + length < at.size else None
-    return (describe(at.path, status)._replace(size=at.size, mtime_ns=at.mtime_ns), at.offset, data), following
+    entry = describe(at.path, status)._replace(size=at.size, mtime_ns=at.mtime_ns)
+    return (entry if entry.is_marked(LINKED) else entry._replace(ctime_ns=at.ctime_ns), at.offset, data), following

@@ -143,6 +143,8 @@ class Page(msgspec.Struct):
     data: bytes = b""
     waiting_for: str = ""
     """The next file, if the page is empty because that is being saved."""
+    is_listing: bool = False
+    """Whether the files come without their data. Release 0.4.0 sends it even to a `Read` that `lists`."""
 
 
 class Prepared(msgspec.Struct):
@@ -175,6 +177,9 @@ class Read(Operation, Request[Page], frozen=True):
     marker: str
     name: str
     is_submission: bool = False
+    lists: bool = False
+    only: list[str] | None = None
+    """The files to return, in order, if not all entries are wanted."""
 
 
 class Prepare(Operation, Request[Prepared], frozen=True):

@@ -3,7 +3,7 @@
     [kind, path, text, mode, mtime_ns, size, offset, length]
 
 The `text` of a link is its target, and that of an entry which is left out is the reason. A file's has the letters of
-`Entry.target`, and if it has other hard links, the numbers that identify its inode.
+`Entry.target`, and its `Entry.inode` and `Entry.ctime_ns` if it has them.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from flurm.trees import listing
-from flurm.trees.listing import BLOB_BYTES, LINKED, MAX_DEPTH, SAME_AS, Entry, Piece
+from flurm.trees.listing import BLOB_BYTES, MAX_DEPTH, SAME_AS, Entry, Piece
 from flurm.trees.source import Selection
 
 PAGE_BYTES, MAX_ROWS = BLOB_BYTES, 1000
@@ -52,7 +52,7 @@ class PageBuilder:
     def add(self, entry: Entry, offset: int, data: bytes | memoryview) -> None:
         """Add a piece."""
         text = entry.target
-        if entry.is_marked(LINKED) and SAME_AS not in text:
+        if entry.has_content and entry.ctime_ns and SAME_AS not in text:
             text += f" {entry.inode} {entry.ctime_ns}"
         row = [_WORDS[entry.kind], entry.path, text, entry.mode, entry.mtime_ns, entry.size, offset, len(data)]
         self.rows.append(row)
@@ -80,8 +80,8 @@ def parse(rows: list[list[Any]], data: bytes, selection: Selection) -> Iterator[
         if not (0 <= length <= len(rest) and 0 <= offset <= size - length):
             raise ValueError(f"wrong size of {path[:200]!r}")
         entry = Entry(_KINDS[word], path, mode, mtime_ns, size, target=text)
-        if entry.is_marked(LINKED) and SAME_AS not in text and " " in text:
-            letters, inode, ctime_ns = text.split()
+        if entry.has_content and SAME_AS not in text and " " in text:
+            letters, inode, ctime_ns = text.split(" ")
             entry = entry._replace(target=letters, inode=int(inode), ctime_ns=int(ctime_ns))
         yield entry, offset, rest[:length]
         rest = rest[length:]

@@ -3,7 +3,7 @@
 import fnmatch
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
 from flurm.trees.listing import Entry, Piece
@@ -11,6 +11,14 @@ from flurm.trees.messages import Found
 
 TEMP_PREFIX = ".flurm-part-"
 """The start of the names of unfinished files, and of the marker in a destination directory."""
+
+IsHeld = Callable[[Entry], bool]
+"""Says whether the receiver already has a file."""
+
+
+def holds_nothing(_: Entry) -> bool:
+    """Return False, as the `IsHeld` of an empty receiver."""
+    return False
 
 
 class Selection(NamedTuple):
@@ -46,7 +54,9 @@ class Source(Protocol):
     def measure(self, selection: Selection) -> int:
         """Return about how much space a copy of the selection takes."""
 
-    def read(self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "") -> Iterator[Piece]:
+    def read(
+        self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
+    ) -> Iterator[Piece]:
         """Yield the selected entries and what is in them. `marker` and `name` are those of a `Destination`."""
 
 

@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from flurm.trees import blobs, listing
 from flurm.trees.calls import MAX_IN_FLIGHT, Call, CopyError
-from flurm.trees.listing import BLOB_BYTES, LINK, Entry, Piece
+from flurm.trees.listing import BLOB_BYTES, HELD, LINK, Entry, Piece
 from flurm.trees.messages import Found
-from flurm.trees.source import TEMP_PREFIX, Selection
+from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, holds_nothing
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES
 from flurm.util.threads import create_thread_pool
 from protocol.job_directory import SUBMISSION_NAME
@@ -69,9 +69,12 @@ class StoredTree(NamedTuple):
         """Return about how much space a copy of the selection takes."""
         return sum(entry.size + FILE_OVERHEAD_BYTES for entry in self.select(selection))
 
-    def read(self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "") -> Iterator[Piece]:
+    def read(
+        self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
+    ) -> Iterator[Piece]:
         """Yield the selected entries and what is in them."""
-        return self.read_entries(self.select(selection))
+        entries = self.select(selection)
+        return self.read_entries(Entry(HELD, each.path) if is_held(each) else each for each in entries)
 
     def read_entries(self, entries: Iterable[Entry]) -> Iterator[Piece]:
         """Yield the pieces of entries, while later blobs are fetched. One without blobs has one empty piece."""

@@ -87,7 +87,8 @@ def command(
 
 
 def _describe(totals: Totals) -> str:
-    return f"copied {totals.files:,} {inflect('file', totals.files)}, {format_size(totals.size)}"
+    unchanged = f"; {totals.unchanged:,} unchanged" if totals.unchanged else ""
+    return f"copied {totals.files:,} {inflect('file', totals.files)}, {format_size(totals.size)}{unchanged}"
 
 
 def _show_progress(totals: Totals) -> None:

@@ -65,7 +65,7 @@ def put(config_path: Path | None, is_shared: bool | None, dereference: bool, nam
     """
     if not re.fullmatch(NAME_PATTERN, name):
         raise click.UsageError(f"invalid name {name[:80]!r}: {NAME_RULE}")
-    signal.signal(signal.SIGIO, signal.SIG_IGN)  # See `sending.is_open_for_writing`.
+    signal.signal(signal.SIGIO, signal.SIG_IGN)  # See `walking.is_open_for_writing`.
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < MIN_OPEN_FILES:
         resource.setrlimit(resource.RLIMIT_NOFILE, (min(MIN_OPEN_FILES, hard) if hard >= 0 else MIN_OPEN_FILES, hard))

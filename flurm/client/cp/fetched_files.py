@@ -3,11 +3,14 @@
 If the record is lost or cannot be used, a fetched file counts as edited, so nothing is overwritten by mistake.
 """
 
+import hashlib
 import os
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from flurm.trees.listing import LINKED, Entry
 
 MAX_FILES, MAX_UNSAVED = 1_000_000, 10_000
 _SCHEMA = "CREATE TABLE IF NOT EXISTS files (path BLOB UNIQUE, stamp TEXT)"
@@ -16,6 +19,14 @@ _SCHEMA = "CREATE TABLE IF NOT EXISTS files (path BLOB UNIQUE, stamp TEXT)"
 def stamp_of(status: os.stat_result) -> str:
     """Return what changes when a file is edited."""
     return f"{status.st_size} {status.st_mtime_ns}"
+
+
+def origin_of(entry: Entry) -> str:
+    """Return what identifies the content of a job's file, or "" if nothing does."""
+    if entry.is_marked(LINKED) or not (entry.blobs or entry.ctime_ns):
+        return ""
+    identity = entry.mode, entry.version, [*entry.blobs], entry.offset
+    return hashlib.blake2b(repr(identity).encode(), digest_size=12).hexdigest()
 
 
 def default_path() -> Path:
@@ -33,17 +44,20 @@ class FetchedFiles:
         self._database: sqlite3.Connection | None = None
         self._unsaved: dict[bytes, str] = {}
 
-    def find(self, path: str) -> str | None:
-        """Return the stamp with which a file was last fetched, or None."""
+    def find(self, path: str) -> tuple[str, str]:
+        """Return the stamp and the origin with which a file was last fetched, or empty strings."""
         key = os.fsencode(path)
-        if key in self._unsaved:
-            return self._unsaved[key]
-        rows = self._use(lambda database: database.execute("SELECT stamp FROM files WHERE path = ?", (key,)).fetchall())
-        return str(rows[0][0]) if rows else None
+        if (text := self._unsaved.get(key)) is None:
+            row = self._use(
+                lambda database: database.execute("SELECT stamp FROM files WHERE path = ?", (key,)).fetchall()
+            )
+            text = str(row[0][0]) if row else ""
+        stamp, _, origin = text.partition("/")
+        return stamp, origin
 
-    def add(self, path: str, status: os.stat_result) -> None:
+    def add(self, path: str, status: os.stat_result, origin: str) -> None:
         """Note that a file has been fetched."""
-        self._unsaved[os.fsencode(path)] = stamp_of(status)
+        self._unsaved[os.fsencode(path)] = f"{stamp_of(status)}/{origin}"
         if len(self._unsaved) >= MAX_UNSAVED:
             self._use(self._save)
             self._unsaved.clear()

@@ -130,7 +130,13 @@ class JobDirectory:
         is_directory, check = is_directory or not first.found.is_literal, partial(guard.check, origin)
         try:
             copier.download(
-                first.source, selection, destination, is_directory=is_directory, marker=self.marker, guard=check
+                first.source,
+                selection,
+                destination,
+                is_directory=is_directory,
+                marker=self.marker,
+                guard=check,
+                is_current=guard.is_current,
             )
         except NodeOffError as error:
             raise CommandError(self._describe(error)) from None

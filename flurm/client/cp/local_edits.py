@@ -13,7 +13,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple
 
-from flurm.client.cp.fetched_files import FetchedFiles, stamp_of
+from flurm.client.cp.fetched_files import FetchedFiles, origin_of, stamp_of
 from flurm.client.cp.originals import Original, Originals, OriginalsReader, Version
 from flurm.trees.listing import FAILED, SKIPPED, Entry
 from protocol.code_snapshots import CHUNK_BYTES
@@ -70,16 +70,28 @@ class EditGuard:
 
     def check(self, origin: Origin, entry: Entry, arrived: Path, local: Path) -> Entry | None:
         """Return why the `local` file stays, or None if `arrived` takes its place. Raises CommandError or OSError."""
-        key = f"{self._resolve(str(local.parent))}/{local.name}"
+        key = self._key_of(local)
         if os.path.lexists(local) and (refusal := self._refuse(origin, entry, _File(arrived), _File(local), key)):
             return refusal
-        self._fetched.add(key, arrived.lstat())
+        self._fetched.add(key, arrived.lstat(), origin_of(entry))
         return None
+
+    def is_current(self, entry: Entry, local: Path) -> bool:
+        """Return whether a file was fetched from this very version of an entry, and has not been edited."""
+        try:
+            stamp = stamp_of(local.lstat())
+        except OSError:
+            return False
+        origin = origin_of(entry)
+        return bool(origin) and not self._is_forced and self._fetched.find(self._key_of(local)) == (stamp, origin)
+
+    def _key_of(self, local: Path) -> str:
+        return f"{self._resolve(str(local.parent))}/{local.name}"
 
     def _refuse(self, origin: Origin, entry: Entry, theirs: _File, ours: _File, key: str) -> Entry | None:
         original, is_as_fetched = (
             _find_original(origin, entry, theirs),
-            self._fetched.find(key) == stamp_of(ours.status),
+            self._fetched.find(key)[0] == stamp_of(ours.status),
         )
         is_original = original is not None and ours.matches(original.version)
         is_recoverable = not ours.status.st_size or is_as_fetched or is_original or ours.equals(theirs)

@@ -18,7 +18,7 @@ from flurm.trees.calls import Call, CopyError, Exchange, direct
 from flurm.trees.listing import FAILED, OMITTED, SKIPPED, Entry, Head, Piece
 from flurm.trees.live import LiveTree
 from flurm.trees.messages import Finish, Found, GetHead, encode
-from flurm.trees.source import TEMP_PREFIX, Selection, Source, read_file
+from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, Source, holds_nothing, read_file
 from flurm.trees.stored import StoredTree
 from flurm.util.threads import create_thread_pool
 from protocol.extensions import CopyFiles, StoredCopy
@@ -198,9 +198,11 @@ class _CopySource:
         self._place, self._stored = place, stored
         self.find, self.measure = stored.find, stored.measure
 
-    def read(self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "") -> Iterator[Piece]:
+    def read(
+        self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
+    ) -> Iterator[Piece]:
         originals: dict[str, Entry] = {}
-        for piece in self._stored.read(selection):
+        for piece in self._stored.read(selection, is_held=is_held):
             if (entry := piece[0]).kind != OMITTED:
                 yield piece
             elif entry.target:

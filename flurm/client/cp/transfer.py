@@ -13,10 +13,10 @@ from flurm.client.errors import CommandError
 from flurm.trees import live, rows
 from flurm.trees.calls import Call, CopyError
 from flurm.trees.destination import CONTENTS, Destination, Guard
-from flurm.trees.listing import DIRECTORY, FAILED, Entry, HardLinks, Piece
+from flurm.trees.listing import DIRECTORY, FAILED, HELD, Entry, HardLinks, Piece
 from flurm.trees.live import LiveTree
 from flurm.trees.messages import Finish, Prepare, Write
-from flurm.trees.source import TEMP_PREFIX, Selection, Source
+from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, Source, holds_nothing
 from flurm.util.terminal_text import sanitize_text
 from protocol.job_directory import OWN_NAMES
 
@@ -65,11 +65,12 @@ class _RemoteDestination(NamedTuple):
 
 @dataclass
 class Totals:
-    """The files and bytes that a command has copied so far, and the number of its failures."""
+    """The files and bytes that a command has copied so far, its failures, and the files that needed no transfer."""
 
     files: int = 0
     size: int = 0
     failures: int = 0
+    unchanged: int = 0
 
 
 class Copier:
@@ -93,12 +94,21 @@ class Copier:
         is_directory: bool,
         marker: str = "",
         guard: Guard | None = None,
+        is_current: Callable[[Entry, Path], bool] | None = None,
     ) -> None:
-        """Copy a selection to a path on this host, or into it if it is, or must be, a directory."""
+        """Copy a selection to a path on this host, or into it if it is, or must be, a directory.
+
+        `is_current` says whether a local file needs no transfer.
+        """
         with explaining_errors():
             is_directory = is_directory or selection.is_contents
             target = Destination.prepare(Path(path), marker or new_marker(), is_directory=is_directory, guard=guard)
-            self._copy(source, selection, target)
+            named = target._replace(name=CONTENTS) if selection.is_contents else target
+
+            def is_held(entry: Entry) -> bool:
+                return bool(is_current and entry.has_content and is_current(entry, named.locate(entry)))
+
+            self._copy(source, selection, target, is_held)
 
     def upload(self, source: Source, selection: Selection, call: Call, path: str, *, is_directory: bool) -> None:
         """Copy a selection to a path in the directory that answers through `call`."""
@@ -108,12 +118,21 @@ class Copier:
                 source, selection, _RemoteDestination(prepared.directory, prepared.name, marker, call, selection)
             )
 
-    def _copy(self, source: Source, selection: Selection, target: Destination | _RemoteDestination) -> None:
+    def _copy(
+        self,
+        source: Source,
+        selection: Selection,
+        target: Destination | _RemoteDestination,
+        is_held: IsHeld = holds_nothing,
+    ) -> None:
         target = target._replace(name=CONTENTS) if selection.is_contents else target
         links, directories, unfinished = HardLinks(), list[Piece](), list[str]()
 
         def read() -> Iterator[Piece]:
-            for entry, offset, data in source.read(selection, target.marker, target.name):
+            for entry, offset, data in source.read(selection, target.marker, target.name, is_held):
+                if entry.kind == HELD:
+                    self.totals.unchanged += 1
+                    continue
                 if entry.kind == DIRECTORY:
                     directories.append((entry, 0, b""))
                 yield links.link_up(entry), offset, data

@@ -169,5 +169,5 @@ def test_record_keeps_only_the_latest_fetches(tmp_path, monkeypatch):
     monkeypatch.setattr(fetched_files, "MAX_UNSAVED", 1)
     with contextlib.closing(FetchedFiles(tmp_path / "db", pytest.fail)) as fetched:
         for name in "abc":
-            fetched.add(name, tmp_path.stat())
-        assert [bool(fetched.find(name)) for name in "abc"] == [False, True, True]
+            fetched.add(name, tmp_path.stat(), "")
+        assert [bool(fetched.find(name)[0]) for name in "abc"] == [False, True, True]

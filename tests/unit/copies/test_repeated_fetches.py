@@ -1,0 +1,86 @@
+"""A repeated `flurm cp` gives what a first one would, and only what has changed is sent."""
+
+import contextlib
+import mmap
+import os
+import random
+import time
+from functools import partial
+
+import pytest
+
+from flurm.client.cp.fetched_files import FetchedFiles
+from flurm.client.cp.local_edits import EditGuard, Origin
+from flurm.client.cp.transfer import Copier
+from flurm.trees import live, rows
+from flurm.trees.calls import answer, direct
+from flurm.trees.messages import DirectoryRequest, decode
+from flurm.trees.source import Selection
+from flurm.trees.walking import is_open_for_writing
+from tests.support.code_snapshots import read_tree, write_tree
+
+
+class Fetcher:
+    def __init__(self, tmp_path):
+        self.top, self.remote, self.local = tmp_path, tmp_path / "job/out", tmp_path / "local/out"
+        self.remote.mkdir(parents=True)
+        self.is_old_node, self.sent = False, 0
+
+    def _exchange(self, request):
+        if self.is_old_node:
+            request = request.replace(b'"lists": true', b'"lists": false')
+        served = live.Directory(self.top / "job", may_have_writer=is_open_for_writing)
+        reply = answer(request, DirectoryRequest, partial(live.perform, served))
+        self.sent += len(decode(reply, dict)["data"])
+        return reply
+
+    def fetch(self, *, is_forced=False):
+        time.sleep(2 * live.CLOCK_TICK_NS / 1e9)
+        self.sent, copier = 0, Copier(pytest.fail, lambda totals: None)
+        with contextlib.closing(FetchedFiles(self.top / "db", pytest.fail)) as fetched:
+            guard = EditGuard(fetched, is_forced=is_forced)
+            copier.download(
+                live.LiveTree(direct(self._exchange)),
+                Selection("", "out"),
+                str(self.local.parent),
+                is_directory=True,
+                guard=partial(guard.check, Origin(dict, str, "")),
+                is_current=guard.is_current,
+            )
+        assert read_tree(self.local) == read_tree(self.remote)
+        return copier.totals
+
+
+@pytest.fixture
+def job(tmp_path, monkeypatch):
+    monkeypatch.setattr(rows, "PAGE_BYTES", 1000)
+    monkeypatch.setattr(rows, "MAX_ROWS", 5)
+    return Fetcher(tmp_path)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_exactly_the_changed_files_are_fetched(job, seed):
+    rng, names = random.Random(seed), [f"{directory}{index}" for directory in ("", "a/", "a-/") for index in range(8)]
+    job.is_old_node, known = seed == 0, set()
+    for _ in range(5):
+        files = {name: rng.randbytes(rng.choice([0, 10, 300, 5000])) for name in rng.sample(names, rng.randrange(12))}
+        write_tree(job.remote, files)
+        for name in files:
+            os.utime(job.remote / name, (1000, 1000))  # Neither the size nor this time may hide a change.
+        lost = set(rng.sample(sorted(known), len(known) // 8))
+        for name in lost:
+            (job.local / name).unlink()
+        known |= files.keys()
+        totals, needed = job.fetch(), lost | files.keys()
+        assert (totals.files, totals.unchanged) == (len(needed), len(known - needed))
+        assert job.is_old_node or job.sent <= totals.size + rows.PAGE_BYTES
+    assert job.fetch(is_forced=True).files == len(known)
+
+
+def test_write_through_a_memory_map_is_fetched(job):
+    write_tree(job.remote, {"count": b"0"})
+    with (job.remote / "count").open("r+b") as file, mmap.mmap(file.fileno(), 1) as count:
+        count[:] = b"1"
+        job.fetch()
+        count[:] = b"2"  # The page is dirty already, so no timestamp changes.
+    assert job.fetch().files == 1
