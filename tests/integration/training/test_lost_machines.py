@@ -85,7 +85,7 @@ def undisturbed(project):
 
 
 def chunks_on(holder, job):
-    return {path.name for path in holder.path(STORE).glob(f"job-{job}-*.0/blobs/*.0")}
+    return {path.name for path in holder.path(STORE).glob(f"job-{job}-*/blobs/*") if "." not in path.name}
 
 
 @pytest.mark.parametrize("seed", range(10))
