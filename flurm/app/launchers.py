@@ -31,16 +31,15 @@ def client_program(name: str, flags: str) -> bytes:
 
 
 def client_script(name: str, flags: str) -> str:
-    """Return the text of the launcher script for a client command.
+    """Return the text of the launcher script for a client command, or for `flurm` if the name is empty.
 
     A Python script is preferred: a shell would alter the job's environment, and `pkill srun` would not find the
     process.
     """
     shebang, libraries = f"#!{sys.executable} {flags}", needed_library_path()
     if len(os.fsencode(shebang)) <= _MAX_SHEBANG_BYTES and len(shebang.split()) == 2 and not libraries:
-        return (
-            f'{shebang}\nimport sys\nfrom flurm.cli.main import main\nsys.argv.insert(1, "{name}")\nsys.exit(main())\n'
-        )
+        select = f'sys.argv.insert(1, "{name}")\n' if name else ""
+        return f"{shebang}\nimport sys\nfrom flurm.cli.main import main\n{select}sys.exit(main())\n"
     # A shebang line cannot start this interpreter, so a shell is needed. Prefer bash, because dash drops exported
     # functions such as `module`. With -p, bash passes them on and does not read BASH_ENV.
     bash = shutil.which("bash", path=os.defpath)
@@ -58,12 +57,12 @@ def shell_launcher(
 
 def install_for_jobs(config: Config, spool_dir: str) -> str:
     """Return the directories for the end of jobs' PATH, separated by colons."""
-    directories = _install_commands(config, spool_dir), _install_uv(spool_dir) if config.slurm_conf is None else ""
+    directories = _install_commands(config, spool_dir), _install_tools(spool_dir) if config.slurm_conf is None else ""
     return ":".join(filter(None, directories))
 
 
-def _install_uv(spool_dir: str) -> str:
-    """Return a directory with links to FLURM's uv and uvx, or "". Their own directory has FLURM's Python too."""
+def _install_tools(spool_dir: str) -> str:
+    """Return a directory with `flurm`, `uv` and `uvx`, or "". Their own directory has FLURM's Python too."""
     from uv import find_uv_bin
 
     directory = Path(spool_dir, "uv").absolute()
@@ -74,8 +73,9 @@ def _install_uv(spool_dir: str) -> str:
             (link := directory / f".{name}").unlink(missing_ok=True)
             link.symlink_to(Path(find_uv_bin()).with_name(name))
             link.replace(directory / name)  # Jobs keep running while the daemon restarts.
+        atomic_write.replace_file(directory / "flurm", os.fsencode(client_script("", _flags_for_jobs())), 0o755)
     except OSError as error:
-        log.warning("cannot install uv for jobs", path=str(directory), reason=str(error))
+        log.warning("cannot install flurm and uv for jobs", path=str(directory), reason=str(error))
         return ""
     return str(directory)
 
@@ -93,17 +93,20 @@ def _install_commands(config: Config, spool_dir: str) -> str:
     if not (names := missing_commands() if is_wanted else []):
         return ""
     directory = Path(spool_dir, "bin").absolute()
-    # -E keeps a job's PYTHONPATH from affecting the commands, unless FLURM itself may depend on such a variable.
-    flags = "-PXutf8" if {"PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE"} & os.environ.keys() else "-EPXutf8"
     try:
         directory.mkdir(exist_ok=True)
         directory.chmod(0o755)
         for name in names:
-            atomic_write.replace_file(directory / name, os.fsencode(client_script(name, flags)), 0o755)
+            atomic_write.replace_file(directory / name, os.fsencode(client_script(name, _flags_for_jobs())), 0o755)
     except OSError as error:
         log.warning("cannot install srun and the other commands for jobs", path=str(directory), reason=str(error))
         return ""
     return str(directory)
+
+
+def _flags_for_jobs() -> str:
+    # -E keeps a job's PYTHONPATH from affecting the commands, unless FLURM itself may depend on such a variable.
+    return "-PXutf8" if {"PYTHONPATH", "PYTHONHOME", "PYTHONUSERBASE"} & os.environ.keys() else "-EPXutf8"
 
 
 def is_foreign_program(path: Path) -> bool:
