@@ -1,7 +1,7 @@
 """The asyncio version of the `flurm` API.
 
-The functions `submit`, `sweep`, `jobs`, `nodes`, `cancel` and `map` are coroutines with the same arguments as those in
-`flurm`. The function `job` is not a coroutine. Cancelling a `submit` call before it returns also cancels its job.
+The functions `submit`, `sweep`, `jobs`, `nodes`, `cancel`, `drain` and `map` are coroutines with the same arguments as
+those in `flurm`, but `job` is not. Cancelling a `submit` call before it returns also cancels its job.
 
 Each request to the cluster runs in a thread, but waiting for a job does not occupy a thread between requests.
 
@@ -112,6 +112,12 @@ class Job:
     output_bytes = _async_method(api.Job.output_bytes)
     cancel = _async_method(api.Job.cancel)
     signal = _async_method(api.Job.signal)
+    pause = _async_method(api.Job.pause)
+
+    @wraps(api.Job.continue_)
+    async def continue_(self, /, *args: Any, **kwargs: Any) -> Job:
+        """Continue the job in a thread, and return the asyncio handle of the job that runs."""
+        return Job(await asyncio.to_thread(self.blocking.continue_, *args, **kwargs))
 
     def task(self, task_id: int) -> Job:
         """Select one task of a job array.
@@ -195,6 +201,11 @@ class Cluster:
     nodes = _async_method(api.Cluster.nodes)
     cancel = _async_method(api.Cluster.cancel)
 
+    @wraps(api.Cluster.drain)
+    async def drain(self, /, *args: Any, **kwargs: Any) -> list[Job]:
+        """Drain nodes in a thread, and return the asyncio handles of their jobs."""
+        return [Job(job) for job in await asyncio.to_thread(self.blocking.drain, *args, **kwargs)]
+
     def job(self, named: JobRef) -> Job:
         """Return a handle for an existing job, without checking that the job exists.
 
@@ -255,5 +266,6 @@ job = _DEFAULT_CLUSTER.job
 jobs = _DEFAULT_CLUSTER.jobs
 nodes = _DEFAULT_CLUSTER.nodes
 cancel = _DEFAULT_CLUSTER.cancel
+drain = _DEFAULT_CLUSTER.drain
 map = _DEFAULT_CLUSTER.map
 __all__ = [name for name in api.__all__ if name in globals()]

@@ -8,33 +8,59 @@ from typing import NamedTuple, Protocol
 
 NAME_PATTERN = "[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}"
 NAME_RULE = "a name has up to 64 letters, digits, dots, dashes and underscores, and starts with no dot or dash"
-MAX_INPUTS, MAX_PATH_CHARS = 32, 1024
+MAX_INPUTS, MAX_PATH_CHARS, MAX_SOURCE_TASKS = 32, 1024, 1000
+FIRST_JOB_VARIABLE = "FLURM_FIRST_JOB_ID"
+NOW_ADVICE = "--now takes its files as they are"
+NOT_ENDED = "has not ended, and --now takes only the files of a job that has"
 VERSIONS_PREFIX, IDS_PREFIX = "_FLURM_VERSIONS=", "_FLURM_VERSION_IDS="
 """The starts of the `spank_job_env` entries with the data sets of the job that is being submitted again."""
 
 
 class DataRef(NamedTuple):
-    """A data set as a user names it: `[OWNER/]NAME[@VERSION]`."""
+    """A data set as a user names it: `[OWNER/]NAME[@VERSION]`, and for --data also `:TARGET`."""
 
     owner: str
     name: str
     number: int = 0
+    target: str = ""
 
     def __str__(self) -> str:
-        """Return the text that `parse_data_ref` reads."""
+        """Return the text that `parse_data_option` reads."""
         name = f"{self.owner}/{self.name}" if self.owner else self.name
-        return f"{name}@{self.number}" if self.number else name
+        version = f"{name}@{self.number}" if self.number else name
+        return f"{version}:{self.target}" if self.target else version
+
+    @property
+    def place(self) -> str:
+        """Where the data set appears in a job's working directory."""
+        return self.target or self.name
 
 
 class JobPath(NamedTuple):
-    """A file or directory below the working directory of a job or array task."""
+    """A file or directory below the working directory of a job, an array task, or each task of an array."""
 
     job: str
     path: str
+    target: str = ""
+    needs_success: bool = True
+    """False with --now, which applies to all of a job's --from and is not part of the text."""
 
     def __str__(self) -> str:
         """Return the text that `parse_job_path` reads."""
-        return f"{self.job}:{self.path}"
+        paths = (path.replace(":", "\\:") for path in (self.path, self.target) if path)
+        return ":".join((self.job, *paths))
+
+    @property
+    def place(self) -> str:
+        """Where the files appear in the new job's working directory."""
+        return self.target or self.path
+
+
+class Continuation(NamedTuple):
+    """The job whose files a job starts with, and the first of their series. For arrays, this holds task by task."""
+
+    job_id: int
+    first_job_id: int
 
 
 class _Version(Protocol):
@@ -54,20 +80,36 @@ def parse_data_ref(text: str) -> DataRef:
 
 
 def parse_job_path(text: str) -> JobPath:
-    """Parse `JOB:PATH`. Raises ValueError."""
-    if not (match := re.fullmatch(r"([1-9][0-9]{0,8}(?:_(?:0|[1-9][0-9]{0,8}))?):(.+)", text)):
-        raise ValueError("expected JOB:PATH, as in 7:tokens or 7_3:out/model.pt")
-    path = posixpath.normpath(match[2])
+    r"""Parse `JOB:PATH[:TARGET]`, in whose paths `\:` is a colon. Raises ValueError."""
+    job, *paths = (part.replace("\\:", ":") for part in re.split(r"(?<!\\):", text))
+    if not re.fullmatch(r"[1-9][0-9]{0,8}(?:_(?:0|[1-9][0-9]{0,8}))?", job) or len(paths) not in (1, 2):
+        raise ValueError("expected JOB:PATH or JOB:PATH:TARGET, as in 7:tokens or 7_3:out/model.pt:best.pt")
+    return JobPath(job, _parse_path(paths[0], "PATH"), _parse_path(paths[1], "TARGET") if paths[1:] else "")
+
+
+def _parse_path(text: str, role: str) -> str:
+    path = posixpath.normpath(text)
     if path.partition("/")[0] in ("", ".", "..") or path.startswith(".flurm-"):
-        raise ValueError("PATH must name a file or directory inside the job's working directory")
-    if len(path) > MAX_PATH_CHARS or not path.isprintable() or re.search(r"[*?\[]", path):
-        raise ValueError(f"PATH must have at most {MAX_PATH_CHARS} printable characters, and no wildcards")
-    return JobPath(match[1], path)
+        raise ValueError(f"{role} must name a file or directory inside the job's working directory")
+    if len(path) > MAX_PATH_CHARS or not path.isprintable() or re.search(r"[*?\[]|\\$", path):
+        raise ValueError(f"{role} must have at most {MAX_PATH_CHARS} printable characters, and no wildcards")
+    return path
 
 
 def parse_data_option(value: object) -> tuple[DataRef, ...]:
     """Parse the value of --data, which may list several. Raises ValueError."""
-    return tuple(map(parse_data_ref, str(value).split(",")))
+    parts = (text.partition(":") for text in str(value).split(","))
+    return tuple(
+        parse_data_ref(name)._replace(target=_parse_path(target, "TARGET") if colon else "")
+        for name, colon, target in parts
+    )
+
+
+def parse_continuation(value: object) -> Continuation:
+    """Parse the two job IDs that `flurm continue` sends. Raises ValueError."""
+    if not (match := re.fullmatch("([1-9][0-9]{0,8}),([1-9][0-9]{0,8})", str(value))):
+        raise ValueError("only `flurm continue` sets it")
+    return Continuation(int(match[1]), int(match[2]))
 
 
 def parse_from_option(value: object) -> tuple[JobPath, ...]:
@@ -86,15 +128,16 @@ def pinned_versions(spank_job_env: Iterable[str | None]) -> dict[DataRef, str]:
 
 def describe_lost_version(ref: DataRef) -> str:
     """Say why a job cannot be submitted again."""
+    place = f":{ref.target}" if ref.target else ""
     return (
-        f"the job had the data set {ref}, which has been removed or is no longer shared; "
-        f"to use other data, rerun it with --data {ref.name}@VERSION (see `flurm data list`)"
+        f"the job had the data set {ref._replace(target='')}, which has been removed or is no longer shared; "
+        f"to use other data, rerun it with --data {ref.name}@VERSION{place} (see `flurm data list`)"
     )
 
 
 def input_paths(data: Sequence[DataRef], files: Sequence[JobPath]) -> list[str]:
     """Return where a job's inputs appear. Raises ValueError if there are too many, or one would hide another."""
-    paths = [*(ref.name for ref in data), *(item.path for item in files)]
+    paths = [*(ref.place for ref in data), *(item.place for item in files)]
     if len(paths) > MAX_INPUTS:
         raise ValueError(f"a job can have {MAX_INPUTS} inputs (--data and --from), not {len(paths)}")
     for outer, inner in permutations(paths, 2):

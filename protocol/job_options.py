@@ -176,11 +176,15 @@ NOTIFY_OPTIONS = (
         f"Events to report: {', '.join(NOTIFY_EVENTS)} (default: all)."),
 )  # fmt: skip
 INPUT_OPTIONS = (
-    Option("data", "data", job_inputs.parse_data_option, "NAME", "corpus",
-        "Show this data set (see `flurm data`) read-only at NAME/. Implies --sync. May be repeated."),
-    Option("from", "from_jobs", job_inputs.parse_from_option, "JOB:PATH", "7:tokens",
-        "Wait for JOB to succeed, and copy its PATH to the same place. Implies --sync. May be repeated."),
+    Option("data", "data", job_inputs.parse_data_option, "NAME[:TARGET]", "corpus",
+        "Show this data set (see `flurm data`) read-only at TARGET, or else at NAME. Implies --sync. May be repeated."),
+    Option("from", "from_jobs", job_inputs.parse_from_option, "JOB:PATH[:TARGET]", "7:tokens",
+        "Wait for JOB to succeed, and copy its PATH to TARGET, or else to the same place. Each task of an array goes "
+        "under its number there. Implies --sync. May be repeated."),
+    Option("now", "now", _flag, "", "", "Let --from take the files of a job that has ended without success."),
 )  # fmt: skip
+CONTINUES = Option("continues", "continues", job_inputs.parse_continuation, "IDS", "18,12", "")
+"""The option that `flurm continue` adds. It is not for users. A controller that would ignore it refuses it instead."""
 IMAGE_OPTIONS = (
     Option("container-image", "container_image", images.parse_image, "IMAGE", "pytorch/pytorch:latest",
         "Run in this container image: a name in a registry, or an archive or SIF file on the node."),
@@ -206,7 +210,7 @@ UV_OPTIONS = (
         "Install this dependency group of the uv project. Implies --sync. May be repeated."),
     Option("dev", "dev", _flag, "", "", "Install the dev group of the uv project, as is uv's default, or not."),
 )  # fmt: skip
-_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *INPUT_OPTIONS, *IMAGE_OPTIONS, *UV_OPTIONS)
+_ALL_OPTIONS = (*OPTIONS, *NOTIFY_OPTIONS, *INPUT_OPTIONS, *IMAGE_OPTIONS, *UV_OPTIONS, CONTINUES)
 BY_ARGUMENT = {f"--{option.name}": option for option in _ALL_OPTIONS}
 BY_ARGUMENT |= {f"--no-{option.name}": option for option in _ALL_OPTIONS if not option.metavar}
 
@@ -228,6 +232,8 @@ class JobOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     data: tuple[job_inputs.DataRef, ...] = ()
     from_jobs: tuple[job_inputs.JobPath, ...] = ()
+    now: bool | None = None
+    continues: job_inputs.Continuation | None = None
 
     container_image: str | None = None
     container_mounts: str | None = None
@@ -301,7 +307,9 @@ def _merge_data(
 ) -> tuple[job_inputs.DataRef, ...]:
     merged = _join(earlier, later)
     for ref in later:  # A version that is named replaces, or is replaced by, another of its data set.
-        replaced = [each for each in earlier if each.name == ref.name and (each.number or ref.number)]
+        replaced = [
+            each for each in earlier if (each.name, each.place) == (ref.name, ref.place) and (each.number or ref.number)
+        ]
         merged = tuple(each for each in merged if each == ref or each not in replaced)
     return merged
 
@@ -325,7 +333,8 @@ def _parse_words(words: list[str]) -> JobOptions:
     while words:
         name, has_value, value = words.pop(0).partition("=")
         if (option := BY_ARGUMENT.get(name)) is None:
-            raise ValueError(f"unknown option {name[:60]!r}; the options are {', '.join(BY_ARGUMENT)}")
+            known = ", ".join(each for each, declared in BY_ARGUMENT.items() if declared is not CONTINUES)
+            raise ValueError(f"unknown option {name[:60]!r}; the options are {known}")
         if not option.metavar:
             if has_value:
                 raise ValueError(f"{name} takes no value; use --{option.name} or --no-{option.name}")

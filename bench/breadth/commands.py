@@ -23,6 +23,7 @@ QUERIES = [
         Op("flurm logs $DONE", "has finished"),
         Op("flurm logs $BIG", "bytes $BYTES", BYTES),
         Op("flurm logs --tail 5 $BIG", "count 'line of output' 4"),
+        Op("flurm ls $DONE", "has train.py"),
         Op("flurm results $ARRAY --sort loss", "count 'COMPLETED +0.5' $TASKS", TASKS),
         Op("flurm history", "lines 10"),
         Op("flurm history --failed", "has FAILED"),

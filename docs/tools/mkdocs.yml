@@ -39,6 +39,7 @@ nav:
       - user-guide/laptop.md
       - user-guide/experiments.md
       - user-guide/failures.md
+      - user-guide/long-runs.md
       - user-guide/sharing-gpus.md
   - Getting started:
       - getting-started/install.md

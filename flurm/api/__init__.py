@@ -20,7 +20,7 @@ from flurm.client.history.report import JobHistory, RunInfo
 
 __all__ = [
     "Cluster", "Error", "Executor", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
-    "RunInfo", "Unreachable", "WorkerLost", "cancel", "job", "jobs", "map", "nodes", "submit", "sweep",
+    "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "map", "nodes", "submit", "sweep",
 ]  # fmt: skip
 
 _DEFAULT_CLUSTER = Cluster()
@@ -30,4 +30,5 @@ job = _DEFAULT_CLUSTER.job
 jobs = _DEFAULT_CLUSTER.jobs
 nodes = _DEFAULT_CLUSTER.nodes
 cancel = _DEFAULT_CLUSTER.cancel
+drain = _DEFAULT_CLUSTER.drain
 map = _DEFAULT_CLUSTER.map

@@ -10,11 +10,12 @@ from flurm.api.connecting import connected
 from flurm.api.errors import Error, Unreachable, translate_errors
 from flurm.api.executor import Executor
 from flurm.api.handle import Job, submit_description, submit_or_snapshot
+from flurm.api.job_description import build_job_description
 from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
-from flurm.api.options import Command, OptionValue, build_job_description, check_env, parse_sweep
+from flurm.api.options import Command, OptionValue, check_env, parse_sweep
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.api.validation import require_int
-from flurm.client import job_monitor, jobs, submit_retry
+from flurm.client import job_monitor, jobs, pauses, submit_retry
 from flurm.client.job_stream import checked
 from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
@@ -23,6 +24,7 @@ from flurm.slurm import state_names
 from protocol import messages as wire
 from protocol import state_filters
 from protocol.constants import ShowFlag
+from protocol.pauses import Drain
 
 __all__ = ["Cluster"]
 
@@ -30,8 +32,8 @@ __all__ = ["Cluster"]
 class Cluster:
     """A thread-safe client for one FLURM or Slurm cluster.
 
-    The methods `submit`, `sweep`, `job`, `jobs`, `nodes`, `cancel` and `map` work like the `flurm` functions of
-    the same names.
+    The methods `submit`, `sweep`, `job`, `jobs`, `nodes`, `cancel`, `drain` and `map` work like the `flurm`
+    functions of the same names.
 
     Args:
         config: The path of the cluster's flurm.toml or slurm.conf. By default, each call uses the cluster that
@@ -93,7 +95,7 @@ class Cluster:
                 `uv.lock`, or that of `requirements=path`, unless `venv=False`. `extra="gpu"`, `group=["train"]`,
                 `all_extras=True` and `dev=False` select the lock's packages as in uv.
                 `data="corpus"` shows a data set in the job's directory, and `from_=f"{job}:tokens"` copies another
-                job's files there. Both also take a list.
+                job's files there. Both also take a list, and `now=True` takes the files of a job that failed.
 
         Returns:
             The submitted `Job`.
@@ -263,6 +265,32 @@ class Cluster:
                 failures.append(error)
         if failures:
             raise failures[0]
+
+    def drain(
+        self, nodes: str, *, reason: str = "drained", move: bool = False, reboot: bool = False, force: bool = False
+    ) -> list[Job]:
+        """Stop new jobs on nodes, as `flurm drain NODES` does. Only an administrator on a host of the cluster may.
+
+        Args:
+            nodes: A node name, or a host list such as `"gpu[1-2]"`.
+            reason: The reason that the nodes show.
+            move: Whether jobs with `retries` or `preemptible` save, and continue elsewhere.
+            reboot: Whether each machine reboots once it is idle and its files are copied, and returns to service.
+            force: Whether to reboot even if the cluster or some files are unavailable meanwhile.
+
+        Returns:
+            The jobs that are still on the nodes.
+
+        Raises:
+            Refused: The caller is no administrator, a node is unknown, or a reboot is not safe.
+
+        Example:
+            waiting_for = flurm.drain("gpu1", move=True)
+        """
+        controller = connected(self.config)
+        with translate_errors(controller):
+            awaited = pauses.drain(Drain(nodes, reason, move, reboot, force), controller)
+        return [Job(controller, *parse_job_ref(job.job)) for job in awaited]
 
     def map[T](
         self,

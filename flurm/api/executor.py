@@ -22,8 +22,9 @@ from flurm.api.connecting import Connection, connected
 from flurm.api.dependencies import check_purged_dependencies
 from flurm.api.errors import Error, translate_errors
 from flurm.api.handle import Job, submit_description
+from flurm.api.job_description import build_job_description
 from flurm.api.job_refs import JobRef, as_iterable
-from flurm.api.options import OptionValue, build_job_description, check_env
+from flurm.api.options import OptionValue, check_env
 from flurm.api.validation import check_timeout, require_int
 from flurm.api.worker_listener import WorkerListener
 from flurm.api.worker_pool import WorkerPool

@@ -7,14 +7,15 @@ import signal as signals
 import time
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Literal
 
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
+from flurm.api.options import Command, OptionValue, build_changes
 from flurm.api.records import JobInfo, job_infos
 from flurm.api.validation import check_timeout, require_int
-from flurm.client import batch_submit, federation, job_monitor, jobs, work_directory
+from flurm.client import batch_submit, federation, job_monitor, jobs, pauses, work_directory
 from flurm.client.cancelled_array_tasks import (
     PLACEHOLDER_JOB_ID,
     ArrayTaskTracker,
@@ -291,6 +292,55 @@ class Job:
         except Refused as error:
             if error.number != Errno.ESLURM_ALREADY_DONE:
                 raise
+
+    def pause(self) -> None:
+        """Let the job save, and hold it until `continue_`, as `flurm pause` does. This returns before it has stopped.
+
+        Raises:
+            NoSuchJob: The job is unknown.
+            Refused: The job has ended, has `no_requeue`, or belongs to another user.
+
+        Example:
+            job.pause()
+        """
+        with translate_errors(self._controller, self):
+            pauses.pause(str(self), self._controller)
+
+    def continue_(
+        self,
+        /,
+        command: Command | None = None,
+        *,
+        env: Mapping[str, str] | None = None,
+        force: bool = False,
+        **options: OptionValue,
+    ) -> Job:
+        """Let a paused job run again, or submit a job that starts with an ended one's files, as `flurm continue` does.
+
+        Args:
+            command: The command of the new job, as for `flurm.submit`, or `None` for the recorded one.
+            env: Variables to set in addition to the recorded ones.
+            force: Whether to continue although the script names directories after `$SLURM_JOB_ID`.
+            **options: Options of `flurm.submit` that override the recorded ones, such as `time="8h"` or `sync=True`.
+
+        Returns:
+            This `Job` if it was paused, and otherwise the new one.
+
+        Raises:
+            Error: The job is neither paused nor ended, has no directory, or is paused and would have to change.
+
+        Example:
+            longer = job.continue_(["python", "train.py", "--epochs=40"], time="8h")
+        """
+        from flurm.client.rerun.continuation import continue_job  # Slow to import.
+
+        changes = build_changes(f"flurm.job({str(self)!r}).continue_", command, options, env, is_forced=force)
+        with translate_errors(self._controller, self):
+            request = continue_job(str(self), changes, self._controller, log.warning)
+        if request is None:
+            return self
+        job = submit_description(request, self._controller)
+        return job if self.task_id is None else job.task(self.task_id)
 
     def signal(self, number: int) -> None:
         """Send a signal to the job's batch script, its child processes and its steps.

@@ -1,38 +1,41 @@
-"""Conversion of Python arguments to a job description.
+"""Conversion of Python arguments to sbatch options and a batch script.
 
 The keywords are sbatch's long options, with `_` in place of `-`.
 """
 
+import logging
 import math
 import numbers
 import os
 import shlex
-import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from flurm.api.dependencies import check_purged_dependencies
-from flurm.api.errors import strip_cli_prefix
-from flurm.api.handle import check_same_cluster, log
-from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
 from flurm.client import batch_submit
-from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import NODE_LIST_OPTIONS
-from flurm.client.job_variables import classify_python_env, set_explicit_variables
-from flurm.client.options import Argument, ParsedOptions, UsageError
+from flurm.client.job_variables import classify_python_env
+from flurm.client.options import Argument, ParsedOptions
 from flurm.client.sbatch.directives import split_hetjob_script
 from flurm.client.sbatch.request import Script
 from flurm.client.sweeps import script as sweep_script
 from flurm.client.sweeps.parameters import Axis, Sweep, build_sweep
 from flurm.client.text_files import to_unix_text
-from flurm.client.value_formats import add_format_hint, to_slurm_value
+from flurm.client.value_formats import to_slurm_value
 from flurm.config.errors import closest_match
 from protocol import job_options
-from protocol.messages import JobDescription
 
-__all__ = ["Command", "OptionValue", "build_job_description", "check_env", "parse_sweep", "to_sbatch_options"]
+if TYPE_CHECKING:
+    from flurm.client.rerun.continuation import Changes
+
+__all__ = [
+    "Command", "OptionValue", "build_changes", "build_script", "build_sweep_script", "check_env", "check_variables",
+    "describe_command", "format_options", "format_value", "parse_sweep", "to_sbatch_options",
+]  # fmt: skip
+
+log = logging.getLogger("flurm")
 
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 """A shell command line, a script that starts with `#!`, the path of a script, or a program and its arguments."""
@@ -52,46 +55,41 @@ _DURATION_OPTIONS = ("time", "time_min", "delay_boot")
 _EXACT_DURATION_OPTIONS = tuple(option.key for option in job_options.OPTIONS if option.metavar == "TIME")
 
 
-def build_job_description(
-    command: Command,
+def build_changes(
+    caller: str,
+    command: Command | None,
     options: Mapping[str, OptionValue],
-    env: Mapping[str, str],
-    controller: ControllerClient,
-    after: JobRef | Iterable[JobRef] | None = None,
-    sweep: Sweep | None = None,
-    max_running: int | None = None,
-) -> JobDescription:
-    """Build the job description for a command, its options, environment and dependencies, and a sweep's parameters.
+    env: Mapping[str, str] | None,
+    *,
+    is_forced: bool,
+) -> Changes:
+    """Convert the arguments of `Job.continue_`. Raises TypeError, ValueError or OSError."""
+    from flurm.client.rerun.continuation import Changes  # Slow to import.
+    from flurm.client.rerun.resubmission import Overrides
 
-    Raises TypeError or ValueError for invalid arguments, OSError for an unreadable script, and the errors of
-    `check_purged_dependencies`.
-    """
-    _check_variables(env)
-    for item in (dependencies := [] if after is None else list(as_iterable(after))):
-        check_same_cluster(item, controller)
-    if dependencies:
-        options = _with_afterok(options, dependencies)
-    script = _build_script(command) if sweep is None else _build_sweep_script(command, sweep)
+    check_env(env)
+    check_variables(env or {})
     sbatch_options = to_sbatch_options(options)
-    words = (f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in sbatch_options)
-    submit_line = " ".join(["flurm.submit", *words, _describe_command(command, script)]).rstrip()
-    try:
-        if sweep is not None:
-            sbatch_options = sweep_script.with_sweep_options(
-                sbatch_options, sweep, max_running, controller, log.warning
-            )
-        job = batch_submit.build_submission(script, sbatch_options, submit_line, controller, log.info, log.warning)
-    except (CommandError, UsageError) as error:
-        raise ValueError(add_format_hint(strip_cli_prefix(error))) from None
-    for unknown in check_purged_dependencies(dependencies, controller):
-        log.warning("after: dependency job %s is unknown or was purged; the new job will not wait for it", unknown)
-    set_explicit_variables(job, env, classify_python_env(env))
-    if sys.getfilesystemencoding() != "utf-8":
-        _restore_os_bytes(job)
-    return job
+    overrides = Overrides(sbatch_options, env or {}, classify_python_env(env or {}))
+    line = [caller, *format_options(sbatch_options)]
+    if command is None:
+        return Changes(overrides, None, " ".join(line), is_forced)
+    script = build_script(command)
+    line.append(describe_command(command, script))
+    return Changes(
+        overrides,
+        lambda sweep: build_sweep_script(command, sweep) if sweep.axes else script,
+        " ".join(line),
+        is_forced,
+    )
 
 
-def _describe_command(command: Command, script: Script) -> str:
+def format_options(options: ParsedOptions) -> list[str]:
+    """Return options as they appear in the job's submit line."""
+    return [f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in options]
+
+
+def describe_command(command: Command, script: Script) -> str:
     """Return a valid command as it appears in the job's submit line. A script's text does not."""
     if isinstance(command, list | tuple):
         text = shlex.join(map(_format_argument, command))
@@ -101,22 +99,11 @@ def _describe_command(command: Command, script: Script) -> str:
     return text if len(text) <= _MAX_COMMAND_CHARS else f"{text[:_MAX_COMMAND_CHARS]}..."
 
 
-def _check_variables(env: Mapping[str, str]) -> None:
+def check_variables(env: Mapping[str, str]) -> None:
     """Raise ValueError for a variable that a process environment cannot hold."""
     for name, value in env.items():
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
             raise ValueError(f"env: invalid variable {name!r}={value!r}; use strings without NUL, and no = in the name")
-
-
-def _with_afterok(options: Mapping[str, OptionValue], dependencies: list[JobRef]) -> dict[str, OptionValue]:
-    """Return the options with an `afterok` dependency on the given jobs, in addition to any `dependency` option."""
-    after_ids = ["_".join(str(n) for n in parse_job_ref(item) if n is not None) for item in dependencies]
-    extra = [_format_value("dependency", dependency)] if (dependency := options.get("dependency")) else []
-    if any("?" in item for item in extra):
-        raise ValueError(
-            f"after= cannot be combined with dependency={dependency!r}, because '?' means any one of the jobs"
-        )
-    return {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *after_ids]), *extra]}
 
 
 def check_env(env: object) -> None:
@@ -156,34 +143,19 @@ def to_sbatch_options(options: Mapping[str, OptionValue]) -> ParsedOptions:
             raise TypeError(f"{keyword}={value!r}: expected a path")
         is_flag = value is True and option.argument is not Argument.REQUIRED
         is_path = option.dest in batch_submit.PATH_OPTIONS + NODE_LIST_OPTIONS
-        format_value = _format_path if is_path else _format_value
-        parsed[option.dest] = None if is_flag else to_slurm_value(option.dest, format_value(keyword, value))
+        to_text = _format_path if is_path else format_value
+        parsed[option.dest] = None if is_flag else to_slurm_value(option.dest, to_text(keyword, value))
     return list(parsed.items())
 
 
 def _format_path(keyword: str, value: object) -> str:
     """Format a path option, expanding `~`."""
-    text = os.path.expanduser(_format_value(keyword, value))  # noqa: PTH111
+    text = os.path.expanduser(format_value(keyword, value))  # noqa: PTH111
     # Only a slash distinguishes a host file from a node name, and `Path("./hosts")` drops its slash.
     return f"./{text}" if keyword in NODE_LIST_OPTIONS and isinstance(value, os.PathLike) and "/" not in text else text
 
 
-def _restore_os_bytes(job: JobDescription) -> None:
-    """Recode a job's paths, arguments and environment so it gets their bytes from before locale decoding."""
-
-    def recode(text: str | None) -> str | None:
-        """Convert a string decoded with the file system encoding to the same bytes decoded as UTF-8."""
-        try:
-            return text and text.encode(sys.getfilesystemencoding(), "surrogateescape").decode(errors="surrogateescape")
-        except UnicodeEncodeError:  # The string did not come from the OS.
-            return text
-
-    for name in ("work_dir", "std_in", "std_out", "std_err"):
-        setattr(job, name, recode(getattr(job, name)))
-    job.argv, job.environment = [*map(recode, job.argv)], [*map(recode, job.environment)]
-
-
-def _format_value(keyword: str, value: object) -> str:
+def format_value(keyword: str, value: object) -> str:
     """Format a Python value as the argument of an sbatch option. Raises TypeError or ValueError."""
     match value:
         case datetime() if keyword in _TIME_OPTIONS:
@@ -203,7 +175,7 @@ def _format_value(keyword: str, value: object) -> str:
         case Collection() if not isinstance(value, bytes | bytearray | Mapping) and getattr(value, "ndim", 1) > 0:
             if not len(value):
                 raise ValueError(f"{keyword}={value!r}: the value is empty; pass None to omit the option")
-            return ",".join(_format_value(keyword, item) for item in value)
+            return ",".join(format_value(keyword, item) for item in value)
         case float() if keyword == "gpus":
             return f"{value:f}"
         case _ if hasattr(value, "__index__") and not isinstance(value, bool):
@@ -218,7 +190,7 @@ def _format_value(keyword: str, value: object) -> str:
     raise TypeError(f"{keyword}={value!r}: expected {time_types}a string in sbatch's format or a whole number")
 
 
-def _build_script(command: Command) -> Script:
+def build_script(command: Command) -> Script:
     """Return a validated batch script from a script path, script text or command."""
     if isinstance(command, os.PathLike):
         path = Path(command).expanduser().absolute()
@@ -266,7 +238,8 @@ def _format_parameter(value: object) -> str:
     return str(value) if isinstance(value, bool) else _format_argument(value)
 
 
-def _build_sweep_script(command: Command, sweep: Sweep) -> Script:
+def build_sweep_script(command: Command, sweep: Sweep) -> Script:
+    """Return the batch script that runs a command with each task's parameters."""
     if isinstance(command, os.PathLike) or str(command).lstrip().startswith("#!"):
         raise ValueError("a sweep runs a command, not a batch script; pass a list such as ['bash', 'job.sh', '{lr}']")
     try:
@@ -304,4 +277,4 @@ def _format_argument(value: object) -> str:
     """
     if isinstance(value, bool) or not isinstance(value, str | os.PathLike | numbers.Real):
         raise TypeError(f"a command argument must be a string, a path or a number, not {value!r}")
-    return _format_value("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)
+    return format_value("command", value) if isinstance(value, str | os.PathLike | numbers.Integral) else str(value)

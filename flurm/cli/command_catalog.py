@@ -24,6 +24,7 @@ WRAPPED_COMMANDS = {
     "sweep": "sbatch",
     "dev": "sbatch",
     "rerun": "sbatch",
+    "continue": "sbatch",
 }
 """For each wrapper command, the Slurm command whose options it also accepts."""
 

@@ -10,7 +10,7 @@ import click
 from flurm.util.os_errors import NO_THREAD_MESSAGE
 
 _UNKNOWN_COMMAND = re.compile(r"No such command '(.*?)'\.", re.S)
-_SYNONYMS = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
+_SYNONYMS = {"ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
 """Command names from other tools, mapped to their FLURM equivalents."""
 _RECONFIGURE = "To reload the configuration, run `flurm scontrol reconfigure`."
 _RESUME = "To resume one node, run `flurm scontrol update nodename=NODE state=resume`."

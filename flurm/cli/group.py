@@ -21,6 +21,7 @@ COMMAND_GROUPS = {
         "queue": "List pending and running jobs.",
         "history": "List your recent jobs and their results.",
         "logs": "Print the output of a batch job.",
+        "ls": "List the files in a job's directory.",
         "cp": "Copy files to or from a job's directory.",
         "clean": "List or delete your jobs' directories on the nodes.",
         "data": "Store data sets for jobs with --data.",

@@ -89,6 +89,14 @@ class JobCommand(click.Command):
         super().format_options(ctx, formatter)
 
 
+class SelfParsingCommand(JobCommand):
+    """A command whose own options are parsed with the job's, so that they can come in any order."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Pass all arguments on. Click only documents and completes the options."""
+        return super().parse_args(ctx, args if ctx.resilient_parsing else ["--", *args])
+
+
 def run_slurm_command(config_path: Path | None, name: str, *args: str, **keywords: bool) -> int:
     """Run FLURM's implementation of the Slurm command `name` and return its exit status."""
     _export_config_path(config_path)
@@ -169,9 +177,7 @@ def build_job_description(
     if not (is_script or is_elsewhere):
         _refuse_source_file_as_command(args, command)
     script = (
-        _read_batch_script(command)
-        if is_script
-        else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
+        read_batch_script(command) if is_script else batch_submit.wrap_command(command, is_shell_line=len(command) == 1)
     )
     job = build_script_job(script, [*options, *(added or ())], args, controller)
     if job.array_inx and not allow_array:
@@ -311,7 +317,7 @@ def _refuse_destination_as_command(word: str, controller: ControllerClient) -> N
         raise click.UsageError(f"write --notify={word} with an equals sign, or --notify=all if {word} is the command")
 
 
-def _read_batch_script(command: list[str]) -> Script:
+def read_batch_script(command: list[str]) -> Script:
     """Read the script that `command` names. Raises CommandError for a heterogeneous job."""
     from flurm.client.sbatch.command import read_script
 
@@ -384,6 +390,22 @@ def parse_job_args(args: Sequence[str], extra: Sequence[Option] = ()) -> tuple[P
         later_options, rest = parse_job_args(command[1:], extra)
         return [*options[:-1], ("sync", command[0]), *later_options], rest
     return options, command
+
+
+def parse_job_and_options(
+    words: Sequence[str], config_path: Path | None, extra: Sequence[Option] = ()
+) -> tuple[str, ParsedOptions, list[str]]:
+    """Split `[OPTIONS] JOB [OPTIONS] [-- COMMAND]` into the job, the options and the command."""
+    end = words.index("--") if "--" in words else len(words)
+    resolve_config_option(words[:end], config_path, extra)
+    before, operands = parse_job_args(words[:end], extra)
+    if not operands:
+        raise click.UsageError("Missing argument 'JOB'.")
+    resolve_config_option(operands[1:], config_path, extra)
+    after, rest = parse_job_args(operands[1:], extra)
+    if after[-1:] == [("sync", None)] and len(rest) == 1 and Path(rest[0]).is_dir():
+        after[-1] = ("sync", rest.pop())
+    return operands[0], [*before, *after], [*rest, *words[end + bool(not rest) :]]
 
 
 def _is_sync_directory(words: list[str]) -> bool:

@@ -141,6 +141,10 @@ def build_submission(
     unless the caller's environment or --export sets PYTHONUNBUFFERED. `log` and `warn` report on the upload.
     """
     given = fault_tolerance.interpret_extra(given, controller)
+    if "from" in dict(given):
+        from flurm.client.source_jobs import with_source_ids
+
+        given = with_source_ids(given, controller)
     directives = to_slurm_values(parse_directives(script.text, script.name, dict(options_from_env(os.environ))))
     defaults = merge_env_options(directives, dict(options_from_env(os.environ, OPTIONS)))
     if unsupported := next((name for name in _SBATCH_ONLY_OPTIONS if name in defaults), None):
@@ -195,10 +199,10 @@ def attach_project(
 def _check_inputs(requested: JobOptions, controller: ControllerClient) -> list[str]:
     """Return the paths of a job's inputs. Raises CommandError if it needs the files of a job that cannot give them."""
     if requested.from_jobs:
-        from flurm.client.source_jobs import find_source
+        from flurm.client.source_jobs import list_sources
 
         for source in requested.from_jobs:
-            find_source(source, controller)
+            list_sources(source._replace(needs_success=not requested.now), controller)
     return _input_paths(requested)
 
 

@@ -14,6 +14,7 @@ from protocol.container_images import KEEP_VARIABLE, NO_IMAGE
 from protocol.errno import Errno
 from protocol.job_options import (
     BY_ARGUMENT,
+    CONTINUES,
     DIRECTIVE,
     IMAGE_OPTIONS,
     INPUT_OPTIONS,
@@ -32,6 +33,7 @@ OPTIONS = tuple(
     )
     for name, option in BY_ARGUMENT.items()
     if name != "--extra"  # It is parsed as Slurm's option, and `interpret_extra` decides.
+    if option is not CONTINUES
 )
 UV_EXTRA = "uv_extra"
 

@@ -67,6 +67,11 @@ def is_finished(job: JobInfo) -> bool:
     return base_state(job) > JobState.SUSPENDED and not job.job_state & JobStateFlag.COMPLETING
 
 
+def has_ended(job: JobInfo) -> bool:
+    """Return whether the job has ended, although it may still be completing."""
+    return base_state(job) > JobState.SUSPENDED
+
+
 def is_configuring(job: JobInfo) -> bool:
     """Return whether the job has an allocation and is waiting for its nodes to boot."""
     return bool(job.job_state & JobStateFlag.CONFIGURING) and not is_finished(job)

@@ -31,7 +31,9 @@ class DataWorld(World):
             self.settle()
 
     def register(self, name, cpus=2, jobs=(), since_s=0):
-        facts = NodeFacts(cpus=cpus, real_memory_mib=1000, is_flurm=True, supervises_runs=True, unpacks_code=True)
+        facts = NodeFacts(
+            cpus=cpus, real_memory_mib=1000, is_flurm=True, supervises_runs=True, unpacks_code=True, places_inputs=True
+        )
         return self.do(c.RegisterNode(now_s=self.now_s, name=name, facts=facts, jobs=jobs, since_s=since_s))
 
     def context(self, user):

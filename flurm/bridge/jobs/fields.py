@@ -19,6 +19,7 @@ from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.container_images import IMAGE_COMMENT
+from protocol.job_inputs import Continuation, JobPath
 from protocol.job_options import DIRECTIVE, INPUTS_COMMENT, format_arguments
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
@@ -275,6 +276,26 @@ def _parse_memory(value: int) -> Changes:
     return {"memory_per_node_mib": value, "memory_per_cpu_mib": None}
 
 
+def _report_inputs(spec: JobSpec) -> dict[str, object]:
+    """Return a job's inputs as the values of the options that `protocol.job_options.reported_inputs` reads."""
+    data, files, continues = [], [], None
+    for item in spec.inputs:
+        if item.first_job_id:
+            continues = Continuation(int(item.source), item.first_job_id)
+        elif item.data_id:
+            has_target = item.source.rpartition("/")[2].partition("@")[0] != item.path
+            data.append(f"{item.source}:{item.path}" if has_target else item.source)
+        else:
+            files.append(JobPath(item.source, item.source_path or item.path, item.source_path and item.path))
+    is_now = any(not (item.needs_success or item.first_job_id) for item in spec.inputs)
+    return {
+        "data": tuple(data) or None,
+        "from_jobs": tuple(files) or None,
+        "now": is_now or None,
+        "continues": continues,
+    }
+
+
 def spec_to_info(spec: JobSpec) -> JobInfo:
     """Build a `JobInfo` with the fields that all jobs with this spec share."""
     info = replace(_default_info())
@@ -286,9 +307,7 @@ def spec_to_info(spec: JobSpec) -> JobInfo:
     if spec.image_options:
         info.system_comment = "\n".join(filter(None, [info.system_comment, f"{IMAGE_COMMENT}{spec.image_options}"]))
     if spec.inputs:
-        data = tuple(item.source for item in spec.inputs if item.data_id)
-        files = tuple(f"{item.source}:{item.path}" for item in spec.inputs if not item.data_id)
-        line = INPUTS_COMMENT + format_arguments({"data": data or None, "from_jobs": files or None})
+        line = INPUTS_COMMENT + format_arguments(_report_inputs(spec))
         info.system_comment = "\n".join(filter(None, [info.system_comment, line]))
     return info
 

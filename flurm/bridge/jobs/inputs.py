@@ -1,4 +1,4 @@
-"""Resolution of a submitted job's `--data` and `--from` into `JobSpec.inputs` and dependencies.
+"""Resolution of a submitted job's `--data`, `--from` and continuation into `JobSpec.inputs` and dependencies.
 
 The leader knows nothing about a purged job. The client checks such a source, and so does the node before it copies.
 """
@@ -8,16 +8,22 @@ from collections.abc import Iterable, Mapping
 from flurm.bridge.context import Context
 from flurm.bridge.data_sets import refuse_if_unsupported
 from flurm.core.commands import SubmitJob
+from flurm.core.compat.capabilities import supports_input_places
 from flurm.core.effects import Rejected
-from flurm.core.jobs.dependencies import FAILED, DependencyEvaluator
+from flurm.core.jobs.arrays import iter_array_records
+from flurm.core.jobs.dependencies import FAILED, DependencyEvaluator, mark_whole_arrays
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.jobs import Dependency, JobSpec
+from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.storage import JobInput
 from flurm.core.storage import data_sets
 from protocol.job_inputs import (
     IDS_PREFIX,
+    MAX_SOURCE_TASKS,
+    NOT_ENDED,
+    NOW_ADVICE,
     VERSIONS_PREFIX,
+    Continuation,
     DataRef,
     JobPath,
     choose_version,
@@ -41,9 +47,12 @@ def with_same_versions(spec: JobSpec) -> JobSpec:
 def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, context: Context) -> JobSpec | Rejected:
     """Return a job's spec with its --data and --from, or a rejection."""
     data, files = options.data, options.from_jobs
-    if not (data or files):
+    if options.now and not files:
+        return Rejected(Refusal.INVALID_ARGUMENT, "--now needs --from")
+    if not (data or files or options.continues):
         return spec
-    if refusal := refuse_if_unsupported(context.cluster, "--data" if data else "--from"):
+    feature = "`flurm continue`" if options.continues else "--data" if data else "--from"
+    if refusal := refuse_if_unsupported(context.cluster, feature):
         return refusal
     if not record.script:
         return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have --data and --from")
@@ -52,11 +61,14 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
         data = tuple(_pin(ref, earlier) for ref in data)
         input_paths(data, files)
         inputs = (
+            *([_resolve_continuation(options.continues, spec, context)] if options.continues else ()),
             *(_resolve_data(ref, earlier, spec, context) for ref in data),
-            *(_resolve_job(f, spec, context) for f in files),
+            *(_resolve_job(each._replace(needs_success=not options.now), spec, context) for each in files),
         )
     except ValueError as error:
         return Rejected(Refusal.INVALID_ARGUMENT, str(error))
+    if any(item.needs_current_daemon for item in inputs) and not supports_input_places(context.cluster):
+        return Rejected(Refusal.NOT_SUPPORTED, f"this use of {feature} needs FLURM 0.5.0 on all controllers")
     if files and spec.kill_invalid_dependency is None:
         spec = spec.with_(kill_invalid_dependency=True)
     return spec.with_(inputs=inputs)
@@ -65,52 +77,86 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
 def _pin(ref: DataRef, earlier: Iterable[DataRef]) -> DataRef:
     """Return the version that the earlier job had, unless `ref` names another version or data set."""
     named = (old for old in earlier if old.name == ref.name and ref.owner in ("", old.owner))
-    return next((old for old in named if ref.number in (0, old.number)), ref)
+    # If the job had several versions, the one without a number was the current one.
+    pinned = max((old for old in named if ref.number in (0, old.number)), key=lambda old: old.number, default=ref)
+    return pinned._replace(target=ref.target)
 
 
-def _resolve_data(ref: DataRef, earlier: Mapping[DataRef, str], spec: JobSpec, context: Context) -> JobInput:
-    visible = data_sets.visible_to(context.cluster, spec.user_name)
+def _resolve_data(placed: DataRef, earlier: Mapping[DataRef, str], spec: JobSpec, context: Context) -> JobInput:
+    visible, ref = data_sets.visible_to(context.cluster, spec.user_name), placed._replace(target="")
     if ref in earlier:
         # Before machine version 9, a new data set could get the name and number of a removed one.
         visible = [each for each in visible if earlier[ref] in ("", each.id)]
         if ref not in (DataRef(each.owner, each.name, each.number) for each in visible):
-            raise ValueError(describe_lost_version(ref))
+            raise ValueError(describe_lost_version(placed))
     version = choose_version(visible, ref, spec.user_name or "")
-    return JobInput(ref.name, str(DataRef(version.owner, version.name, version.number)), version.id)
+    return JobInput(placed.place, str(DataRef(version.owner, version.name, version.number)), version.id)
+
+
+def _resolve_continuation(continues: Continuation, spec: JobSpec, context: Context) -> JobInput:
+    cluster = context.cluster
+    job = cluster.jobs.get(continues.job_id) or next(iter_array_records(cluster, continues.job_id), None)
+    if problem := _find_problem(job, Dependency("afterany", continues.job_id), spec, cluster):
+        raise ValueError(f"job {continues.job_id} {problem}")
+    return JobInput(".", str(continues.job_id), needs_success=False, first_job_id=continues.first_job_id)
 
 
 def _resolve_job(source: JobPath, spec: JobSpec, context: Context) -> JobInput:
-    cluster, dependency = context.cluster, _success_of(source.job)
-    evaluator = DependencyEvaluator(cluster, context.now_s)
-    job = next(iter(evaluator.targets(dependency)), None)
-    if job is None:
-        is_purged = dependency.job_id < cluster.next_job_id and not _is_known(cluster, dependency)
-        problem = "" if is_purged else "does not exist"
-    elif (job.spec.user_id, job.spec.user_name) != (spec.user_id, spec.user_name):
-        problem = "belongs to another user"
-    elif job.array is not None and dependency.task_id is None:
-        problem = f"is an array; name one of its tasks, as in {job.array.job_id}_{job.array.lowest}:{source.path}"
-    elif job.spec.code is None:
-        problem = "has no directory of its own, because it was submitted without --sync"
-    else:
-        problem = "has not succeeded" if FAILED in evaluator.target_states(dependency) else ""
+    cluster, evaluator = context.cluster, DependencyEvaluator(context.cluster, context.now_s)
+    (dependency,) = mark_whole_arrays(cluster, (_end_of(source.job, "afterok"),))
+    jobs = evaluator.targets(dependency)
+    problem = _find_problem(next(iter(jobs), None), dependency, spec, cluster)
+    if jobs and not problem:
+        if dependency.whole_array and jobs[0].array and jobs[0].array.count > MAX_SOURCE_TASKS:
+            problem = f"has more than {MAX_SOURCE_TASKS} tasks; name one of them"
+        elif source.needs_success and FAILED in evaluator.target_states(dependency):
+            problem = f"has not succeeded; {NOW_ADVICE}"
+        elif not (source.needs_success or all(job.state.is_finished for job in jobs)):
+            problem = NOT_ENDED
     if problem:
         raise ValueError(f"--from {source}: job {source.job} {problem}")
-    return JobInput(source.path, source.job)
+    source_path = source.path if source.place != source.path else ""
+    return JobInput(source.place, source.job, "", source_path, dependency.whole_array, source.needs_success)
+
+
+def _find_problem(job: Job | None, dependency: Dependency, spec: JobSpec, cluster: Cluster) -> str:
+    """Return why a job, or None if the cluster has no such record, cannot give files to one with `spec`, or ""."""
+    if job is None:
+        is_purged = dependency.job_id < cluster.next_job_id and not _is_known(cluster, dependency)
+        return "" if is_purged else "does not exist"
+    if (job.spec.user_id, job.spec.user_name) != (spec.user_id, spec.user_name):
+        return "belongs to another user"
+    return "has no directory of its own, because it was submitted without --sync" if job.spec.code is None else ""
 
 
 def with_source_dependencies(cluster: Cluster, command: SubmitJob) -> SubmitJob | Rejected:
-    """Make a job wait for the success of the jobs whose files it needs."""
-    sources = dict.fromkeys(_success_of(item.source) for item in command.spec.inputs if not item.data_id)
+    """Make a job wait for the jobs whose files it needs: for their success, or else until they have saved and gone."""
+    sources = dict.fromkeys(each for item in command.spec.inputs for each in _list_awaited(cluster, item, command))
     if sources and any(dependency.any_of for dependency in command.dependencies):
         return Rejected(Refusal.INVALID_ARGUMENT, "--from cannot be combined with a --dependency that contains '?'")
     added = (each for each in sources if _is_known(cluster, each) and each not in command.dependencies)
     return command.with_(dependencies=(*command.dependencies, *added))
 
 
-def _success_of(job: str) -> Dependency:
+def _list_awaited(cluster: Cluster, item: JobInput, command: SubmitJob) -> list[Dependency]:
+    if item.data_id:
+        return []
+    if not (item.first_job_id and command.array):
+        return [_end_of(item.source, "afterok" if item.needs_success else "afterany")]
+    # The other tasks of the array may run for a long time.
+    tasks = (
+        job.array.task_id for job in iter_array_records(cluster, int(item.source)) if job.array and job.is_completing
+    )
+    return [
+        Dependency("afterany", int(item.source), task)
+        for task in tasks
+        if task is not None and command.array.tasks >> task & 1
+    ]
+
+
+def _end_of(job: str, kind: str) -> Dependency:
     job_id, _, task_id = job.partition("_")
-    return Dependency("afterok", int(job_id), int(task_id) if task_id else None)
+    return Dependency(kind, int(job_id), int(task_id) if task_id else None)
 
 
 def _is_known(cluster: Cluster, dependency: Dependency) -> bool:

@@ -37,6 +37,7 @@ from protocol.credential import format_sluid, make_job_credential
 from protocol.flurm_extensions import FAST_COMPLETION_PROFILE
 from protocol.hostlist import fold
 from protocol.job_ids import HET_ENV_KEYWORDS
+from protocol.job_inputs import FIRST_JOB_VARIABLE
 from protocol.tls_streams import with_pin
 from protocol.versions import NEWEST
 
@@ -57,6 +58,8 @@ def batch_launch(
     assert script.digest is not None
     open_mode = _open_mode(job, config)
     environment = [*_batch_environment(job, blobs, open_mode), *_het_job_variables(job, cluster)]
+    if cluster.settings.has_lab_defaults:
+        environment = _set_variable(environment, FIRST_JOB_VARIABLE, _format_first_job_id(job))
     if slurm_versions.controller_sets_tasks_per_node(version):
         environment = _set_variable(environment, "SLURM_TASKS_PER_NODE", format_tasks_per_node(job, cluster))
     for name, value in mixed_daemons.pmi2_variables(job, cluster).items():
@@ -229,6 +232,13 @@ def _batch_environment(job: Job, blobs: BlobReader, open_mode: int) -> list[str]
     if job.spec.num_tasks and "\0SLURM_NTASKS=" not in text:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
+
+
+def _format_first_job_id(job: Job) -> str:
+    """Return the ID, such as 12 or 12_3, of the first job of the series that `flurm continue` has made."""
+    own_id = job.array.job_id if job.array else job.id
+    first_id = next((item.first_job_id for item in job.spec.inputs if item.first_job_id), own_id)
+    return f"{first_id}_{job.array.task_id}" if job.array else str(first_id)
 
 
 def _set_variable(items: list[str], name: str, value: str | None) -> list[str]:

@@ -22,7 +22,7 @@ from flurm.core.commands import (
     StepEnded,
     UpdateNode,
 )
-from flurm.core.compat.capabilities import supports_gpu_handover
+from flurm.core.compat.capabilities import supports_gpu_handover, supports_input_places
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
@@ -49,6 +49,7 @@ from protocol.registration_flags import (
     FLURMD_FLAG,
     GPU_IMAGES_FLAG,
     IMAGES_FLAG,
+    INPUT_PLACES_FLAG,
     NO_CONTACT_FLAG,
     PARTITIONS_KEY,
     SUPERVISION_FLAG,
@@ -348,6 +349,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         active_helper_features=_changeable_features(record.features_active, context.cluster),
         is_flurm=bool(record.flags & FLURMD_FLAG),
         restores_copies=bool(record.flags & COPIES_FLAG) and context.cluster.settings.has_lab_defaults,
+        places_inputs=bool(record.flags & INPUT_PLACES_FLAG) and supports_input_places(context.cluster),
         supervises_runs=bool(record.flags & SUPERVISION_FLAG),
         unpacks_code=bool(record.flags & CODE_FLAG),
         runs_images=bool(record.flags & IMAGES_FLAG),

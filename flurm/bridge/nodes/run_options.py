@@ -1,5 +1,7 @@
 """The options that a job's nodes must enforce during its current run."""
 
+import posixpath
+
 from flurm.core.jobs import pauses
 from flurm.core.jobs.overdue import expiry_s, nodes_enforce_time_limit
 from flurm.core.policy import preempt_rules, quotas
@@ -8,7 +10,8 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import GPU, SHARED_GRES
 from flurm.core.records.jobs import CodeSnapshot, Job
 from flurm.core.records.registry import GPU_USAGE_TRES
-from flurm.slurm.launch.sections import CodeSection, RunOptions
+from flurm.core.records.storage import JobInput
+from flurm.slurm.launch.sections import CodeSection, InputSection, RunOptions
 from flurm.slurm.sanitize import restore_text
 from protocol.constants import OpenMode
 from protocol.hostlist import fold
@@ -41,7 +44,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
             options["waits_for_room"] = True
         if job.spec.inputs:
             options["input_dir"] = restore_text(job.script.work_dir or "")
-            options["inputs"] = [{"path": i.path, "source": i.source, "data_id": i.data_id} for i in job.spec.inputs]
+            options["inputs"] = [_describe_input(item, job) for item in job.spec.inputs]
     if job.spec.image_options is not None:
         options["image"] = restore_text(job.spec.image_options)
     if job.runs or awaits_output_start(job, cluster):
@@ -60,6 +63,19 @@ def _add_venv(section: CodeSection, code: CodeSnapshot) -> None:
         section["venv_arguments"] = list(code.venv_arguments)
     if code.venv_resolution is not None:
         section["venv_resolution"] = code.venv_resolution
+
+
+def _describe_input(item: JobInput, job: Job) -> InputSection:
+    section: InputSection = {"path": item.path, "source": item.source, "data_id": item.data_id}
+    if item.source_path:
+        section["source_path"] = item.source_path
+    if not item.needs_success:
+        section["needs_success"] = False
+    if item.first_job_id:
+        section["path"] = posixpath.relpath(job.script.job_dir or "/", job.script.work_dir or "/")
+        section["source"] += f"_{job.array.task_id}" if job.array else ""
+        section["continuing_nodes"] = fold(job.node_names)
+    return section
 
 
 def awaits_output_start(job: Job, cluster: Cluster) -> bool:

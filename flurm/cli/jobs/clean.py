@@ -176,9 +176,11 @@ def _select(found: list[Found], jobs: Sequence[str], age_s: int | None, fail: Ca
 
 def _without_inputs(found: list[Found], dependents: dict[str, str], fail: Callable[[str], None]) -> list[Found]:
     """Leave out the directories from which unfinished jobs get their inputs, in every run on a new node."""
-    for job in dict.fromkeys(item.job for item in found if item.job in dependents):
-        fail(f"job {dependents[job]} needs files of job {job} (--from) and has not finished, so its directory stays")
-    return [item for item in found if item.job not in dependents]
+    by_job = {item.job: dependents.get(item.job) or dependents.get(item.job.partition("_")[0]) for item in found}
+    for job, dependent in by_job.items():
+        if dependent:
+            fail(f"job {dependent} needs files of job {job} and has not finished, so its directory stays")
+    return [item for item in found if not by_job[item.job]]
 
 
 def _format_row(item: Found) -> dict[str, object]:

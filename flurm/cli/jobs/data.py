@@ -3,8 +3,10 @@
 import contextlib
 import functools
 import json
+import os
 import re
 import resource
+import shlex
 import signal
 import time
 from pathlib import Path
@@ -15,6 +17,7 @@ import msgspec
 from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
+from flurm.cli.jobs import run
 from flurm.client.data_sets import transfer
 from flurm.client.data_sets.listing import format_holders, sort_versions
 from flurm.client.data_sets.source import inspect_source
@@ -22,7 +25,7 @@ from flurm.client.extensions import ask
 from flurm.client.progress import ProgressLine
 from flurm.util.terminal_text import inflect
 from protocol.data_sets import DataListing, RemoveData, VersionInfo
-from protocol.job_inputs import NAME_PATTERN, NAME_RULE, DataRef, choose_version, parse_data_ref
+from protocol.job_inputs import NAME_PATTERN, NAME_RULE, DataRef, choose_version, parse_data_ref, parse_job_path
 from protocol.sizes import format_size
 
 MIN_OPEN_FILES = 1024
@@ -59,12 +62,20 @@ def put(config_path: Path | None, is_shared: bool | None, dereference: bool, nam
 
     Only what has changed since the last upload is sent, so repeating the command resumes an interrupted one.
 
+    If PATH is JOB:PATH of a job that has ended, a short job makes the data set inside the cluster.
+
     \b
-    Example:
+    Examples:
       flurm data put --shared imagenet /mnt/usb/imagenet
+      flurm data put --shared best 12:out/checkpoint-900
     """
     if not re.fullmatch(NAME_PATTERN, name):
         raise click.UsageError(f"invalid name {name[:80]!r}: {NAME_RULE}")
+    if re.match("[^:/]+:", path) and not os.path.lexists(path):
+        if dereference:
+            raise click.UsageError("--dereference does not apply to a job's files")
+        _put_from_job(config_path, is_shared, name, path)
+        return
     signal.signal(signal.SIGIO, signal.SIG_IGN)  # See `walking.is_open_for_writing`.
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < MIN_OPEN_FILES:
@@ -83,6 +94,24 @@ def put(config_path: Path | None, is_shared: bool | None, dereference: bool, nam
     click.echo(f"{outcome} {name}@{version.number} ({facts}) on {format_holders(version)}")
     if len(version.holders) == 1 and known.machines > 1:
         job_commands.print_notice("there is only one copy until another node has room for it")
+
+
+def _put_from_job(config_path: Path | None, is_shared: bool | None, name: str, text: str) -> None:
+    """Run `flurm data put` in a job that gets the files with --from."""
+    try:
+        source = parse_job_path("1:" + text.partition(":")[2])
+    except ValueError as error:
+        raise click.UsageError(f"{text[:80]!r} is no file here, nor one of a job: {error}") from None
+    if source.target:
+        raise click.UsageError("a data set takes JOB:PATH, without a target")
+    sharing = [] if is_shared is None else ["--shared" if is_shared else "--private"]
+    local = f"./{source.path}"
+    # The copy in the job's directory has served its purpose, whether or not the upload succeeds.
+    cleanup = shlex.join(["trap", shlex.join(["rm", "-rf", local]), "EXIT"])
+    line = f"{cleanup}; {shlex.join(['flurm', 'data', 'put', *sharing, name, local])}"
+    words = ("--no-sync", "--no-requeue", "--job-name=data-put", f"--from={text}", "--now", line)
+    if status := click.get_current_context().invoke(run.command, config_path=config_path, words=words):
+        click.get_current_context().exit(status)
 
 
 @command.command("list")

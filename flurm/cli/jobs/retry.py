@@ -11,6 +11,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_targets import array_task_ids
 from flurm.client.named_jobs import find_job, find_job_to_stop
+from flurm.client.rerun.resubmission import describe_fresh_start
 from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.slurm.provenance import RETRIES, Link, with_link
@@ -57,6 +58,8 @@ def command(config_path: Path | None, cancelled: bool, force: bool, parsable: bo
         job_id = job_commands.submit_job(request, controller)
     retried = f"{original_id}_[{jobs.format_id_ranges(tasks)}]" if tasks else original_id
     click.echo(job_id if parsable else f"Submitted job {job_id} to retry {retried}")
+    if not parsable and (notice := describe_fresh_start(name, records)):
+        job_commands.print_notice(notice)
 
 
 def _stop_waiting(name: str, controller: ControllerClient, parsable: bool) -> None:

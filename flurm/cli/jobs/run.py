@@ -13,6 +13,7 @@ from flurm.client.errors import NotConfiguredError
 from flurm.client.output.errors import OutputMissingError
 from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
+from protocol.job_directory import find_job_directory
 
 
 @click.command("run", cls=job_commands.JobCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
@@ -58,7 +59,8 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     if jobs.base_state(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
         job_commands.print_notice(f"job {job_monitor.format_job_summary(job)}")
     if jobs.base_state(job) == JobState.TIMEOUT:
+        advice = f", or `flurm continue {job_id}` to go on" if find_job_directory(job.work_dir or "", job_id) else ""
         job_commands.print_notice(
-            f"job {job_id} reached its time limit of {job.time_limit} min; use --time to request more"
+            f"job {job_id} reached its time limit of {job.time_limit} min; use --time to request more{advice}"
         )
     return job_monitor.job_exit_status(job)

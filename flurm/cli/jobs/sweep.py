@@ -19,15 +19,7 @@ _OWN_OPTIONS = tuple(map(recent, (with_arg("grid"), with_arg("csv"), with_arg("m
 _OWN_NAMES = {"parsable", "json", *(option.dest for option in _OWN_OPTIONS)}
 
 
-class _SweepCommand(job_commands.JobCommand):
-    """A command whose own options are parsed with the job's, so that they can come in any order."""
-
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Pass all arguments on. Click only documents and completes the options."""
-        return super().parse_args(ctx, args if ctx.resilient_parsing else ["--", *args])
-
-
-@click.command("sweep", cls=_SweepCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
+@click.command("sweep", cls=job_commands.SelfParsingCommand, context_settings=job_commands.PASSTHROUGH_SETTINGS)
 @config_option
 @click.option("--grid", metavar="NAME=A,B", expose_value=False, help="A parameter and its values. May be repeated.")
 @click.option("--csv", metavar="FILE", expose_value=False, help="A task for each row; the header names the parameters.")

@@ -19,7 +19,7 @@ MAX_NODES_ASKED = 4
 
 def describe_fetches(job: JobInfo, controller: ControllerClient) -> Iterator[str]:
     """Yield a sentence for each data set that one of the job's first nodes lacks. Raises RpcError."""
-    wanted = reported_inputs(job.system_comment).data
+    wanted = [ref._replace(target="") for ref in reported_inputs(job.system_comment).data]
     for version in ask(controller.request, ListData()).versions:
         if (ref := DataRef(version.owner, version.name, version.number)) not in wanted:
             continue

@@ -59,6 +59,11 @@ def _advise_on_cause(job: JobRuns, run: RunInfo) -> str:
             return f"The job exceeded its memory limit{limit}.{peak} Raise --mem."
         case RunCause.TIMEOUT:
             limit = f" of {format_duration(60 * job.time_limit_min)}" if job.time_limit_min else ""
+            if find_job_directory(job.work_dir or "", job.display_id):
+                command = f"`flurm continue {job.display_id} --time TIME`"
+                return (
+                    f"The time limit{limit} was too short. If the job saves checkpoints, {command} resumes from them."
+                )
             return f"The time limit{limit} was too short. Raise --time, or save checkpoints and resume from them."
         case RunCause.STALL:
             period = f" for {format_duration(job.stall_timeout_s)}" if job.stall_timeout_s else ""

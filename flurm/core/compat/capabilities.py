@@ -38,6 +38,11 @@ def supports_pauses(cluster: Cluster) -> bool:
     return cluster.machine_version >= 9
 
 
+def supports_input_places(cluster: Cluster) -> bool:
+    """Return whether a job can continue another, and have --from with a target, an array or --now."""
+    return cluster.machine_version >= 9
+
+
 def supports_directory_nodes(cluster: Cluster) -> bool:
     """Return whether a job can be restricted to the nodes with its working directory. A sibling could not check it."""
     return cluster.machine_version >= 9 and cluster.settings.has_lab_defaults and cluster.federation is None

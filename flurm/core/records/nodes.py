@@ -56,6 +56,8 @@ class NodeFacts(Record, frozen=True):
     """Whether the node has a container runtime, and whether that can use its GPUs. False before machine version 7."""
     serves_tls: bool = False
     """Whether the daemon accepts TLS with a certificate from the cluster's CA. False before machine version 8."""
+    places_inputs: bool = False
+    """Whether the daemon takes inputs for which `JobInput.needs_current_daemon`. False before machine version 9."""
 
 
 class Reboot(Record, frozen=True):

@@ -40,6 +40,17 @@ class JobInput(Record, frozen=True):
     source: str
     """A version such as "alice/corpus@3", or a job such as "7" or "7_3"."""
     data_id: str = ""
+    source_path: str = ""
+    """The path in the source job, if that differs from `path`."""
+    is_array: bool = False
+    needs_success: bool = True
+    first_job_id: int = 0
+    """If the job continues `source`, and so starts with its whole directory, the first job of their series."""
+
+    @property
+    def needs_current_daemon(self) -> bool:
+        """Whether a node of release 0.4.0 would misread it. No such input exists before machine version 9."""
+        return bool(self.source_path or self.is_array or not self.needs_success)
 
 
 class FullDisk(Record, frozen=True):

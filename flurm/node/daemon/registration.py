@@ -27,6 +27,7 @@ from protocol.registration_flags import (
     FLURMD_FLAG,
     GPU_IMAGES_FLAG,
     IMAGES_FLAG,
+    INPUT_PLACES_FLAG,
     NO_CONTACT_FLAG,
     PARTITIONS_KEY,
     SUPERVISION_FLAG,
@@ -117,6 +118,7 @@ def build_registration(
         step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.component) for key in steps],
         flags=FLURMD_FLAG
         | COPIES_FLAG
+        | INPUT_PLACES_FLAG
         | SUPERVISION_FLAG
         | CODE_FLAG
         | (TLS_FLAG if settings.serves_tls else 0)

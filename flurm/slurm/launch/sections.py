@@ -30,6 +30,10 @@ class InputSection(TypedDict):
     path: str
     source: str
     data_id: str
+    source_path: NotRequired[str]
+    needs_success: NotRequired[bool]
+    continuing_nodes: NotRequired[str]
+    """If the job continues `source`, its nodes by rank. `path` then leads to its whole directory."""
 
 
 class GpuSection(TypedDict):

@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from tests.support.hosts import laptop_lab
-from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
-from tests.support.hosts.network import Network, needs_hosts
-from tests.support.hosts.rebooting_lab import RebootingLab, wait_for
+from tests.support.hosts import laptop_lab, rebooting_lab
+from tests.support.hosts.laptop import USER, needs_firewall
+from tests.support.hosts.network import needs_hosts
+from tests.support.hosts.rebooting_lab import wait_for
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
-project = laptop_lab.project
+lab, laptop, project = rebooting_lab.lab, rebooting_lab.laptop, laptop_lab.project
 
 COUNT = """
 step=$(cat step 2> /dev/null || echo 0)
@@ -19,19 +19,6 @@ trap 'sleep 3; echo $((step + 1)) > step; exit 0' TERM
 echo "starts at $step on $(hostname)"
 while :; do sleep 0.1; done
 """
-
-
-@pytest.fixture(scope="module")
-def lab():
-    with Network(has_slurm=False) as network:
-        (lab := RebootingLab(network)).first.check("flurm remote enable")
-        yield lab
-
-
-@pytest.fixture(scope="module")
-def laptop(lab):
-    log_in(laptop := add_laptop(lab.network), lab.first, "alice")
-    return laptop
 
 
 def start_counting(project, options):

@@ -2,6 +2,9 @@
 
 import re
 
+import pytest
+
+from tests.support.hosts.laptop import add_laptop, log_in
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
 from tests.support.waiting import wait_until
 
@@ -44,6 +47,19 @@ class RebootingLab:
         _mount_homes(host)
         # A time namespace gives the daemons the uptime of a machine that has just booted.
         host.check("unshare --time --boottime=-$(cut -d. -f1 /proc/uptime) --fork flurm start")
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with Network(has_slurm=False) as network:
+        (lab := RebootingLab(network)).first.check("flurm remote enable")
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def laptop(lab):
+    log_in(laptop := add_laptop(lab.network), lab.first, "alice")
+    return laptop
 
 
 def wait_for(host: Host, command: str, text: str, user: str = "root") -> str:

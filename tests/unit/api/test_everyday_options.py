@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 import pytest
 
-from flurm.api.options import build_job_description
+from flurm.api.job_description import build_job_description
 from flurm.cli import job_commands
 from flurm.cli.jobs import submit
 from flurm.client import credentials

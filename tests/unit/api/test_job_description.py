@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from flurm.api.options import build_job_description
+from flurm.api.job_description import build_job_description
 from flurm.client.connection import ControllerClient
 from protocol.auth import NoneSigner
 

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 import flurm
-from flurm.api.options import build_job_description
+from flurm.api.job_description import build_job_description
 from flurm.cli import job_commands
 from flurm.cli.jobs import logs, run, show, wait, why
 from flurm.client import job_monitor, purged_jobs

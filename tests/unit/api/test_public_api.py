@@ -20,7 +20,8 @@ import pytest
 
 import flurm
 from flurm.api.handle import submit_description
-from flurm.api.options import _build_script, build_job_description, to_sbatch_options
+from flurm.api.job_description import build_job_description
+from flurm.api.options import build_script, to_sbatch_options
 from flurm.api.records import job_infos, node_info
 from flurm.calls.channel import ChannelError, WorkerChannel
 from flurm.client.connection import ControllerClient
@@ -87,7 +88,7 @@ def test_keywords_convert_to_command_line_options():
 
 
 def test_command_argument_may_be_float():
-    assert _build_script(["train", "--rate", 0.01, "--epochs", 3]).text.endswith("train --rate 0.01 --epochs 3\n")
+    assert build_script(["train", "--rate", 0.01, "--epochs", 3]).text.endswith("train --rate 0.01 --epochs 3\n")
 
 
 def test_repeated_dst_hour_is_unambiguous():

@@ -13,7 +13,7 @@ import pytest
 import flurm
 from flurm.api import executor
 from flurm.api.call_queue import RemoteCall
-from flurm.api.options import _build_script
+from flurm.api.options import build_script
 from flurm.api.records import job_infos
 from flurm.api.worker_pool import WorkerPool
 from flurm.client.connection import ControllerClient
@@ -209,4 +209,4 @@ def test_tilde_is_expanded_for_interpreter_config_and_script(no_cluster, monkeyp
     with flurm.Executor(python="~/python") as pool_executor:
         assert f"{tmp_path}/python -P" in pool_executor._job.script
     assert flurm.Cluster("~/flurm.toml").config == tmp_path / "flurm.toml"
-    assert _build_script(Path("~/job.sh")).text == "#!/bin/sh\n"
+    assert build_script(Path("~/job.sh")).text == "#!/bin/sh\n"

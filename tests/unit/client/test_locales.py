@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from flurm.api import options
+from flurm.api import job_description
 from flurm.cli.daemons import configless
 from flurm.client.job_fields import execution
 from flurm.client.legacy_json import print_jobs
@@ -74,5 +74,7 @@ def test_files_given_in_options_may_be_latin_1(tmp_path, capfdbinary):
 
 def test_python_in_a_latin_1_locale_submits_the_bytes_of_paths_and_variables(monkeypatch):
     monkeypatch.setattr(sys, "getfilesystemencoding", lambda: "iso8859-1")
-    job = options.build_job_description("true", {"chdir": "/grün"}, {"A": "ü", "B": "日"}, RecordingController())
+    job = job_description.build_job_description(
+        "true", {"chdir": "/grün"}, {"A": "ü", "B": "日"}, RecordingController()
+    )
     assert (job.work_dir, job.environment[-2:]) == ("/gr\udcfcn", ["A=\udcfc", "B=日"])

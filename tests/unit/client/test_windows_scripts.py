@@ -5,8 +5,8 @@ from pathlib import Path
 import click
 import pytest
 
-from flurm.api.options import _build_script
-from flurm.cli.job_commands import _read_batch_script, _refuse_source_file_as_command
+from flurm.api.options import build_script
+from flurm.cli.job_commands import _refuse_source_file_as_command, read_batch_script
 from flurm.client import batch_submit
 from flurm.client.errors import CommandError
 from flurm.client.sbatch.command import read_script
@@ -26,21 +26,21 @@ def path(tmp_path, request):
 def test_script_is_converted_except_by_sbatch(path, text):
     path.write_bytes(text.encode())
     assert batch_submit.is_batch_script(str(path))
-    assert _read_batch_script([str(path)]).text == _build_script(path).text == _build_script(text).text == SCRIPT
+    assert read_batch_script([str(path)]).text == build_script(path).text == build_script(text).text == SCRIPT
     with pytest.raises(CommandError, match=r"line breaks|does not look like"):
         read_script([str(path)])
 
 
 def test_carriage_return_inside_a_line_is_kept(path):
     path.write_bytes(b"#!/bin/sh\r\ntr -d '\r'\r\n")
-    assert _read_batch_script([str(path)]).text == "#!/bin/sh\ntr -d '\r'\n"
+    assert read_batch_script([str(path)]).text == "#!/bin/sh\ntr -d '\r'\n"
 
 
 def test_utf16_is_refused_with_advice(path):
     path.write_bytes(SCRIPT.encode("utf-16"))
     assert batch_submit.is_batch_script(str(path))
     with pytest.raises(CommandError, match="Save it as UTF-8"):
-        _read_batch_script([str(path)])
+        read_batch_script([str(path)])
 
 
 def test_empty_script_is_refused_as_such(path):

@@ -3,6 +3,7 @@
 import pytest
 
 from flurm.api.options import to_sbatch_options
+from flurm.bridge.jobs.fields import spec_to_info
 from flurm.bridge.jobs.inputs import with_same_versions
 from flurm.bridge.nodes.run_options import run_options_of
 from flurm.core import commands as c
@@ -37,7 +38,8 @@ def test_python_keywords_take_lists():
 @pytest.mark.parametrize(
     "text",
     ["--data ../x", "--data .x", "--data a@0", "--data a/b/c", "--data 'a b'", "--data a,", "--from 7", "--from 7:",
-     "--from 7:.", "--from 7:/etc", "--from 7:a/../..", "--from x:a", "--from '7:*.pt'", "--from 7:.flurm-snapshot"],
+     "--from 7:.", "--from 7:/etc", "--from 7:a/../..", "--from x:a", "--from '7:*.pt'", "--from 7:.flurm-snapshot",
+     "--from 7:a:", "--from 7:a:../b", "--from 7:a:b:c", "--data a:", "--data a:/etc", "--data a:.", "--continues 7"],
 )  # fmt: skip
 def test_malformed_input_is_refused(text):
     with pytest.raises(ValueError, match="invalid value"):
@@ -138,11 +140,76 @@ def test_purged_source_is_left_to_the_node(world):
 def test_source_that_cannot_give_files_is_refused(world):
     plain, array, foreign = world.sbatch(""), world.sbatch("", array_inx="3-4", **SYNC), world.sbatch("", "bob", **SYNC)
     assert "without --sync" in world.sbatch(f"#FLURM --from {plain}:a")
-    assert f"as in {array}_3:a" in world.sbatch(f"#FLURM --from {array}:a")
     assert "does not exist" in world.sbatch(f"#FLURM --from {array}_9:a")
     assert "another user" in world.sbatch(f"#FLURM --from {foreign}:a")
     assert "does not exist" in world.sbatch("#FLURM --from 99:a")
     assert "'?'" in world.sbatch(f"#FLURM --from {array}_3:a", dependency=f"afterok:{plain}?afterok:{foreign}")
+
+
+def ended_job(world, status=0, user="alice", **fields):
+    job_id = world.sbatch("", user, **SYNC, **fields)
+    for started in world.schedule():
+        world.end(started, status)
+    return job_id
+
+
+def test_targets_reach_the_node_and_are_reported(world):
+    version, source = world.put(), ended_job(world)
+    text = rf"--data=alice/corpus@1:in/text --from='{source}:a\:b:c'"
+    job_id = world.sbatch(f"#FLURM {text}")
+    world.schedule()
+    assert run_options_of(world.job(job_id), world.cluster, world.now_s)["inputs"] == [
+        {"path": "in/text", "source": "alice/corpus@1", "data_id": version},
+        {"path": "c", "source": str(source), "data_id": "", "source_path": "a:b"},
+    ]
+    assert spec_to_info(world.job(job_id).spec).system_comment == f"Inputs: {text}"
+
+
+def test_job_that_is_submitted_again_keeps_two_versions_in_their_places(world):
+    world.put(), world.put()
+    spec = world.job(world.sbatch(line := "#FLURM --data corpus@1:old --data corpus:new")).spec
+    world.put()
+    again = world.sbatch(line, spank_job_env=list(with_same_versions(spec).spank_environment))
+    assert [(item.path, item.source[-1]) for item in world.job(again).spec.inputs] == [("old", "1"), ("new", "2")]
+
+
+def test_job_waits_for_all_tasks_of_an_array(world):
+    job_id = world.sbatch(f"#FLURM --from {world.sbatch('', array_inx='1-2', **SYNC)}:a")
+    for task in world.schedule():
+        assert world.schedule() == []
+        world.end(task)
+    assert world.schedule() == [job_id]
+
+
+def test_now_takes_a_job_that_has_failed_but_none_that_may_still_write(world):
+    failed = ended_job(world, 256)
+    assert "--now takes its files" in world.sbatch(f"#FLURM --from {failed}:a")
+    job_id = world.sbatch(f"#FLURM --from {failed}:a --now")
+    assert world.schedule() == [job_id]
+    assert "has not ended" in world.sbatch(f"#FLURM --from {job_id}:a --now")
+
+
+def test_continuation_starts_when_the_cancelled_job_has_gone(world):
+    earlier = world.sbatch("", **SYNC)
+    world.schedule()
+    world.kill(earlier, world.job(earlier).spec.user_id)
+    job_id = world.sbatch(f"#FLURM --continues {earlier},{earlier}", **SYNC)
+    assert world.schedule() == []
+    world.finish_epilogs(earlier)
+    assert world.schedule() == [job_id]
+
+
+@pytest.mark.parametrize("text", ["--continues {0},{0}", "--from {0}:a --now"])
+def test_files_of_another_users_job_are_refused(world, text):
+    assert "belongs to another user" in world.sbatch("#FLURM " + text.format(ended_job(world, user="bob")), **SYNC)
+
+
+@pytest.mark.parametrize("text", ["--continues {0},{0}", "--from {0}:a:b", "--from {0}:a --now"])
+def test_node_of_the_previous_release_gets_no_input_that_it_would_misread(text):
+    source = ended_job(world := DataWorld(nodes=1))
+    world.do(c.RegisterNode(now_s=world.now_s, name="n1", facts=world.node("n1").facts.with_(places_inputs=False)))
+    world.sbatch("#FLURM " + text.format(source), **SYNC)
+    assert world.schedule() == []
 
 
 def test_inputs_appear_in_the_working_directory(world):
