@@ -171,6 +171,7 @@ bench-parts: compiled slurm ## run the benchmarks of single components, includin
 	$(PY) -m bench --members
 	$(PY) -m bench.accounting
 	$(PY) -m bench.copies
+	$(PY) -m bench.pauses
 	$(PY) -m bench.sched_pass
 	$(VENV)/bin/pip install -q -e '.[bench]'
 	$(PY) -m bench.hyperqueue

@@ -19,6 +19,7 @@ from pathlib import Path
 from bench.measures import time_start_s
 from tests.support.hosts.network import TIMEOUT_S, Network
 from tests.support.hosts.separate_homes import SeparateHomes
+from tests.support.hosts.sessions import find_openssh
 from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 
@@ -41,7 +42,7 @@ class Bench:
         self.holder.check(f"""
             grep -q ^sshd: /etc/passwd || echo sshd:x:999:999::/:/bin/false >> /etc/passwd
             ssh-keygen -q -t ed25519 -N '' -f /run/key; echo '{key}' > /run/allowed; mkdir /run/sshd
-            /usr/sbin/sshd {options}""")
+            {find_openssh() / "usr/sbin/sshd"} {options}""")
 
     def time_rsync_s(self, name: str) -> float:
         """Return how long rsync takes for one of the prepared directories."""
@@ -93,7 +94,7 @@ class Bench:
 def measure(directory: Path, mib: int, files: int, runs: int) -> bool:
     """Print the results, and return whether they meet the targets."""
     is_met = True
-    with Network(directory, has_slurm=False) as network:
+    with Network(directory, find_openssh(), has_slurm=False) as network:
         bench = Bench(network, directory)
         make_small = f"""import os
 for n in range({files}):
@@ -136,13 +137,18 @@ def main() -> int:
     parser.add_argument("--mib", type=int, default=2048)
     parser.add_argument("--files", type=int, default=50_000)
     parser.add_argument("--runs", type=int, default=3)
+    return run_on_disk(parser, lambda directory, given: measure(directory, given.mib, given.files, given.runs))
+
+
+def run_on_disk(parser: argparse.ArgumentParser, run: Callable[[Path, argparse.Namespace], bool]) -> int:
+    """Parse the arguments, run a benchmark in a temporary directory, and return the exit status."""
     parser.add_argument("--directory", default="/var/tmp", help="a directory on a real disk")
     arguments = parser.parse_args()
     if os.geteuid():
         parser.error("the benchmark needs root")
     with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=arguments.directory) as directory:
         Path(directory).chmod(0o755)
-        return 0 if measure(Path(directory), arguments.mib, arguments.files, arguments.runs) else 1
+        return 0 if run(Path(directory), arguments) else 1
 
 
 if __name__ == "__main__":
