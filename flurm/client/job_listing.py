@@ -25,7 +25,11 @@ _AFTER_ALL_NAMES = "\U0010ffff"
 
 def list_path(directory: JobDirectory, text: str, log: Callable[[str], None]) -> Iterator[Entry]:
     """Yield a directory's entries, or those that a name or pattern selects. Raises CommandError."""
-    selection, located = directory.select(text), directory.find(text, log)
+    return list_located(directory.find(text, log), directory.select(text))
+
+
+def list_located(located: Located, selection: Selection) -> Iterator[Entry]:
+    """Yield the same as `list_path`, given the source of the files."""
     with explaining_errors():
         for entry in _walk(located, selection, depth=1 if located.found.is_literal else 0):
             _, is_inside, name = entry.path.partition("/")

@@ -1,6 +1,7 @@
 """Jinja filters that format values. Each name in `__all__` is a filter. Times are in the controller's zone."""
 
 import time
+from urllib.parse import quote
 
 from flurm.client.formatting import format_duration
 from flurm.client.sweeps.results import format_value
@@ -17,9 +18,11 @@ __all__ = [
     "format_limit",
     "format_memory",
     "format_number",
+    "format_size",
     "format_time",
     "format_value",
     "percent",
+    "quote_path",
     "shorten",
     "time_zone_name",
 ]
@@ -77,6 +80,11 @@ def time_zone_name(now_s: int) -> str:
 def percent(part: float, whole: float) -> float:
     """Return `part` as a percentage of `whole`, clamped to 0 through 100, or 0 if `whole` is 0."""
     return round(min(100.0, max(0.0, 100 * part / whole)), 1) if whole else 0.0
+
+
+def quote_path(path: str) -> str:
+    """Quote a file's path for a URL, even if its name is not UTF-8."""
+    return quote(path, errors="surrogateescape")
 
 
 def shorten(text: str | None, max_length: int = 80) -> str:

@@ -75,6 +75,7 @@ async def gather(page: PageRequest) -> None:
             page.gathered["gpu_samples"] = await page.site.usage_sampler.gpu_samples(job)
         page.gathered["history"] = await runs.fetch_history(page, job)
         page.gathered["copies"] = await job_files.fetch_copies(page, job)
+        page.gathered["listing"] = await job_files.fetch_listing(page, job)
         if _has_output(job):
             third_party = _is_third_party(page, job)
             page.gathered["tail"] = await page.site.probes.tail(

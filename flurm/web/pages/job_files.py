@@ -1,10 +1,11 @@
-"""A job's directory in the web UI: where its copies are, and the download of its files.
+"""A job's directory in the web UI: where its copies are, and the list and download of its files.
 
-Nodes are asked as the job's owner, with the requests of `flurm show` and `flurm cp`.
+Nodes are asked as the job's owner, with the requests of `flurm show`, `flurm ls` and `flurm cp`.
 """
 
 import errno
 import posixpath
+import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, NamedTuple
 
@@ -16,11 +17,13 @@ from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
 from flurm.client.cp.places import Place, locate
 from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError
+from flurm.client.job_listing import list_located
 from flurm.controller.node_queries import query_node
 from flurm.core.jobs.arrays import format_job_id
 from flurm.core.jobs.copies import is_up
 from flurm.core.records.jobs import Job
 from flurm.trees.calls import MAX_MESSAGE_BYTES
+from flurm.trees.listing import DIRECTORY
 from flurm.trees.source import Selection, Source
 from flurm.web.pages.probes import NodeQueryError
 from flurm.web.pages.request import PageError, PageRequest
@@ -33,6 +36,7 @@ from protocol.request import Request
 
 COPIES_TTL_S, LOOKUP_TIMEOUT_S, READ_TIMEOUT_S = 5.0, 3.0, 30.0
 MAX_PATH_LENGTH = 4096
+MAX_LISTED, LISTING_TIMEOUT_S, LISTING_TTL_S = 100, 2.0, 15.0
 
 
 class CopyRow(NamedTuple):
@@ -43,6 +47,24 @@ class CopyRow(NamedTuple):
     holder: str
     made_s: int
     problem: str
+
+
+class FileRow(NamedTuple):
+    """An entry of a directory. `path` is relative to the job's working directory, and only a file has a `size`."""
+
+    name: str
+    path: str
+    is_directory: bool
+    size: int | None
+    modified_s: int
+
+
+class Listing(NamedTuple):
+    """The first entries of a directory. `notice` says that they are from a copy, or why there are none."""
+
+    rows: list[FileRow]
+    has_more: bool = False
+    notice: str = ""
 
 
 class _JobFiles:
@@ -96,6 +118,7 @@ def view(page: PageRequest, job: Job) -> dict[str, Any]:
     """Return the template values of the section on a job's files."""
     return {
         "copies": page.gathered.get("copies", []),
+        "listing": page.gathered.get("listing"),
         "may_download": _may_download(page, job),
         "has_directory": bool(directory_of(job)),
     }
@@ -130,6 +153,35 @@ async def fetch_copies(page: PageRequest, job: Job) -> list[CopyRow]:
         COPIES_TTL_S,
     )
     return rows or []
+
+
+async def fetch_listing(page: PageRequest, job: Job) -> Listing | None:
+    """Return the cached entries of the query's `dir`, if the user may download the job's files. Raises PageError."""
+    if not (_may_download(page, job) and directory_of(job)):
+        return None
+    files, text = _JobFiles(page, job, LOOKUP_TIMEOUT_S), page.query.get("dir", "")
+    selection = _select_source(job, text or ".")
+
+    def read() -> Listing:
+        rows, deadline_s = list[FileRow](), time.monotonic() + LISTING_TIMEOUT_S
+        try:
+            with explaining_errors():
+                located = locate(files.place(0), selection)
+            for entry in list_located(located, selection) if located.found.identity else ():
+                if len(rows) == MAX_LISTED or (rows and time.monotonic() > deadline_s):
+                    return Listing(rows, True, located.notice)
+                path, size = posixpath.join(text, entry.path), entry.size if entry.has_content else None
+                rows.append(FileRow(entry.path, path, entry.kind == DIRECTORY, size, entry.mtime_ns // 10**9))
+        except CommandError as error:
+            return Listing(rows, bool(rows), str(error))
+        return Listing(rows, False, located.notice)
+
+    listing: Listing | None = await page.site.histories.get(
+        ("listing", job.id, job.submit_s, job.restarts, job.state, text),
+        lambda _: page.site.probes.run_for_node(files.nodes[0], read),
+        LISTING_TTL_S if page.context.now_s > job.start_s + LISTING_TTL_S else LISTING_TIMEOUT_S,
+    )
+    return listing
 
 
 async def send_archive(page: PageRequest, job: Job) -> Response:

@@ -1,6 +1,7 @@
 """Curves, TensorBoard and pauses from a laptop, on three joined machines. Screenshots stay in pytest's directory."""
 
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from tests.support.hosts.laptop import USER, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
-from tests.support.web.browser import check_layouts
+from tests.support.web.browser import check_layouts, chromium, open_tab
 from tests.support.web.laptop_lab import LaptopLab
 from tests.thorough import thorough_only
 
@@ -95,6 +96,37 @@ def test_sweep_page_overlays_its_tasks_and_a_task_has_its_parameters(lab, tmp_pa
         expect(page.locator("#result")).to_contain_text("lr 0.3")
 
 
+def test_owner_browses_the_files_of_a_job(lab, tmp_path):
+    script = "mkdir out; head -c 5000000 /dev/zero > 'out/<b>&model.pt'; touch $(printf 'out/\\\\377')"
+    lab.project.write("files.sh", script)
+    job = lab.project.submit("sh files.sh")
+    lab.project.check(f"flurm wait {job}")
+    with lab.open(f"/jobs/{job}") as page:
+        expect(page.locator("#listing")).to_contain_text("train.py")
+        check_layouts(page, tmp_path, "files")
+        page.get_by_role("link", name="out/", exact=True).click()
+        expect(page.locator("#listing tbody tr").first).to_contain_text(re.compile(r"<b>&model.pt\s*4.8 MiB"))
+        url = page.get_by_role("link", name="model.pt").get_attribute("href")
+        assert page.evaluate("(url) => fetch(url).then((reply) => reply.blob()).then((it) => it.size)", url) > 5000000
+        assert page.goto(f"/jobs/{job}?dir=../..").status == 400
+
+
+def test_administrator_moves_the_jobs_of_a_node(lab):
+    job = lab.project.submit("--retries 1 -x one sleep 900")
+    first = wait_until(lambda: lab.project.check(f"flurm squeue -hj {job} -o %N").strip(), TIMEOUT_S)
+    link = lab.machines["one"].check("flurm login").strip().replace("localhost", "127.0.0.1")
+    with chromium(lab.machines["one"], "bob", lab.browser) as browser, open_tab(browser, 9090) as page:
+        page.goto(link, wait_until="commit")
+        expect(page.locator("#live")).to_have_text("live")
+        page.goto(f"/nodes/{first}")
+        page.get_by_role("link", name="Drain and move jobs").click()
+        page.get_by_label("Reason").fill("new fans")
+        page.get_by_role("button", name="Drain and move jobs").click()
+        expect(page.locator("#why")).to_contain_text("new fans")
+    lab.wait_for(f"flurm squeue -hj {job} -o %N", ({"two", "three"} - {first}).pop())
+    lab.machines["one"].check(f"flurm resume {first}; flurm cancel {job}")
+
+
 def test_file_of_a_local_run_is_no_result(lab):
     lab.project.write("metrics.jsonl", '{"loss": 1}')
     job = lab.project.submit("true")
@@ -108,6 +140,23 @@ def test_node_gives_curves_and_events_only_to_the_owner(lab):
     name = lab.machines["two"].check(f"ls flurm-jobs | grep -m1 '^job-{job}-'", "alice").strip()
     answers = [lab.machines["one"].check(f"python - {name} <<'END'{ASK_NODE}END", user) for user in ("alice", "bob")]
     assert answers == ["True\nTrue\n", "False\nFalse\n"]
+
+
+def test_pages_give_curves_files_and_earlier_runs_only_to_the_owner(lab):
+    def get(path, user):
+        curl = "curl -s --noproxy '*' -b jar -c jar -H 'Origin: http://localhost:9090' localhost:9090"
+        return lab.machines["one"].check(f"{curl}/login -d local=yes; {curl}{path}", user)
+
+    job = lab.project.submit(f"'echo secret; {sys.executable} train.py 1'")
+    lab.project.check(f"flurm wait {job}")
+    lab.machines["one"].check("flurm sacctmgr -i add user bob account=default adminlevel=operator")
+    for path, text in (
+        (f"/jobs/{job}", "<h2><bdi>loss"),
+        (f"/jobs/{job}", 'id="listing"'),
+        (f"/jobs/{job}/output?run=1", "secret\n"),
+    ):
+        wait_until(lambda path=path, text=text: text in get(path, "alice"), TIMEOUT_S)
+        assert "Log out" in (page := get(path, "bob")) and text not in page
 
 
 @pytest.mark.skipif(not (TENSORBOARD / ".ready").exists(), reason="`make thorough` installs TensorBoard")
