@@ -5,21 +5,22 @@ import re
 from collections.abc import Callable, Iterator
 from itertools import islice
 
+from msgspec.structs import replace
+
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
 from flurm.client.cp.originals import OriginalsReader
 from flurm.client.cp.places import Located
 from flurm.client.cp.transfer import explaining_errors, new_marker
 from flurm.trees import rows
-from flurm.trees.listing import DIRECTORY, FAILED, Entry, sort_key
-from flurm.trees.live import Cursor, LiveTree
+from flurm.trees.listing import DIRECTORY, Entry, sort_key
+from flurm.trees.live import LiveTree
 from flurm.trees.source import Selection
 from flurm.trees.stored import StoredTree
 from protocol.job_directory import OWN_NAMES
 from protocol.messages import JobInfo
 
 SEARCH_DEPTH, MAX_SEARCHED_ENTRIES = 4, 10_000
-BEING_SAVED = "it is being saved"
 _AFTER_ALL_NAMES = "\U0010ffff"
 
 
@@ -61,15 +62,13 @@ def _walk(located: Located, selection: Selection, depth: int) -> Iterator[Entry]
 
 
 def _walk_on_node(tree: LiveTree, selection: Selection, depth: int) -> Iterator[Entry]:
-    """Read pages, but skip the rest of each large file and of each directory that is too deep."""
+    """List pages, but skip the rest of each directory that is too deep."""
     marker, after = new_marker(), ""
     while True:
-        page = tree.call(tree.request_page(selection, marker, "", [*Cursor(after)] if after else []))
+        page = tree.call(replace(tree.request_page(selection, marker, "", [after] if after else []), lists=True))
         entries = [entry for entry, _, _ in rows.parse(page.entries, page.data, selection)]
-        if page.waiting_for:
-            entries.append(Entry(FAILED, page.waiting_for, target=BEING_SAVED))
         yield from entries
-        if not entries or (page.cursor is None and not page.waiting_for):
+        if not entries or page.cursor is None:
             return
         names = entries[-1].path.split("/")
         following = "/".join([*names[: depth + 1], _AFTER_ALL_NAMES]) if len(names) > depth else entries[-1].path
