@@ -5,7 +5,8 @@ A file is *being saved* from its creation or its first write until it is closed,
 
 import math
 from collections.abc import Collection, Container, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from flurm.trees.instants.events import Event, Kind
@@ -42,6 +43,38 @@ class Stop(NamedTuple):
     """When its remaining processes got SIGKILL."""
 
 
+@dataclass
+class Series:
+    """Large files that have followed each other closely, and may be the parts of one save."""
+
+    since_s: float = -math.inf
+    closed_s: float = -math.inf
+    size: int = 0
+    paths: set[str] = field(default_factory=set)
+    """Its files and their directories."""
+    latest: str = ""
+    """Its last file, or "" if that is on its way to another name."""
+    has_several_saves: bool = False
+    """Whether one of its files has been replaced or deleted, which a single save does not do."""
+
+    def add(self, path: str) -> None:
+        """Note the name of its last file."""
+        self.has_several_saves |= path in self.paths
+        self.latest = path
+        if not self.has_several_saves:
+            self.paths |= {path, *map(str, PurePosixPath(path).parents)}
+
+    def follow(self, event: Event) -> None:
+        """Take in what happens to its files after they were closed."""
+        if event == (Kind.REMOVED, self.latest):
+            self.paths.discard(self.latest)
+            self.latest = ""
+        elif event.kind is Kind.REMOVED:
+            self.has_several_saves |= event.path in self.paths
+        elif event.kind is Kind.CHANGED and not self.latest:
+            self.add(event.path)
+
+
 class Saves:
     """The files that are being written, and those that were written last."""
 
@@ -50,16 +83,16 @@ class Saves:
         self._timing, self._logs = timing, logs
         self.open: dict[str, Writing] = {}
         self.finished: dict[str, Writing] = {}
-        self._active_s = self._large_s = self._series_s = -math.inf
-        """When a save may last have been written to, when a large one last ended, and when its series began."""
-        self._series_bytes, self._closed_s, self._saving_since_s = 0, -math.inf, -math.inf
-        """The last is since when there has been no gap between saves."""
+        self._series = Series()
+        self._active_s = self._closed_s = self._saving_since_s = -math.inf
+        """When a save may last have been written to, when one last ended, and since when there has been no gap."""
 
     def note(self, event: Event, now_s: float, size: int = 0) -> None:
         """Take in an event. `size` is that of a file which has been closed."""
         kind, path = event
         if path in self._logs:
             return
+        self._series.follow(event)
         writing = self.open.get(path)
         if not path.endswith(SQLITE_SUFFIXES) and (writing is None or writing.role is Role.SAVE):
             self._active_s = now_s
@@ -72,7 +105,7 @@ class Saves:
             if len(self.finished) > MAX_FINISHED:
                 del self.finished[next(iter(self.finished))]
             if writing.role is Role.SAVE and not path.endswith(SQLITE_SUFFIXES):
-                self._note_saved(writing, size)
+                self._note_saved(path, writing, size)
         elif kind is Kind.REMOVED and not (self.finished.pop(path, None) or self.open.pop(path, None)):
             # Whoever has written what was in this directory was still alive to rename or delete it.
             for table in (self.open, self.finished):
@@ -87,13 +120,14 @@ class Saves:
         self.open[path] = writing = Writing(now_s, now_s, is_new)
         return writing
 
-    def _note_saved(self, writing: Writing, size: int) -> None:
+    def _note_saved(self, path: str, writing: Writing, size: int) -> None:
         self._closed_s = writing.closed_s
         if size < LARGE_BYTES:
             return
-        if writing.since_s - self._large_s > self._timing.quiet_s:
-            self._series_s, self._series_bytes = writing.since_s, 0
-        self._large_s, self._series_bytes = writing.closed_s, self._series_bytes + size
+        if writing.since_s - self._series.closed_s > self._timing.quiet_s:
+            self._series = Series(writing.since_s)
+        self._series.closed_s, self._series.size = writing.closed_s, self._series.size + size
+        self._series.add(path)
 
     def list_saves(self) -> dict[str, Writing]:
         """Return the files that are being saved."""
@@ -101,9 +135,10 @@ class Saves:
 
     def choose_instant(self, waited_s: float, now_s: float) -> Collection[str] | None:
         """Return the unfinished files to leave out if this is a good instant for a change that has waited, or None."""
-        timing, saves, series_s = self._timing, self.list_saves(), now_s - self._series_s
-        is_in_series = bool(saves) or now_s - self._large_s < timing.quiet_s
-        if is_in_series and series_s < timing.long_save_s and self._series_bytes >= MIN_SAVE_BYTES_PER_S * series_s:
+        timing, saves, series = self._timing, self.list_saves(), self._series
+        is_in_series = not series.has_several_saves and (bool(saves) or now_s - series.closed_s < timing.quiet_s)
+        series_s = now_s - series.since_s
+        if is_in_series and series_s < timing.long_save_s and series.size >= MIN_SAVE_BYTES_PER_S * series_s:
             return None
         has_no_gap = min(waited_s, now_s - self._saving_since_s) >= timing.overlap_s
         if saves:

@@ -114,6 +114,25 @@ def test_series_of_large_files_at_the_speed_of_a_disk_is_one_save(job, tree):
     assert job.run(40, save_shard) == {"old": b"1"} and len(job.run(30)) == 41
 
 
+@only_with_events
+@pytest.mark.parametrize("style", ["in place", "renamed", "rotated"])
+def test_large_checkpoints_in_quick_succession_are_separate_saves(job, tree, style):
+    write(tree, {"old": b"1"})
+    job.run(12)
+    epochs = iter(range(99))
+
+    def save():
+        epoch = next(epochs)
+        path = tree / (f"checkpoint-{epoch}" if style == "rotated" else "checkpoint")
+        with (written := tree / "new" if style == "renamed" else path).open("wb") as file:
+            file.truncate(12 << 20)
+        job.follower.read_events()
+        written.rename(path)
+        (tree / f"checkpoint-{epoch - 1}").unlink(missing_ok=True)
+
+    assert any(name.startswith("checkpoint") for name in job.run(30, save))
+
+
 def test_last_write_through_a_map_is_copied_by_a_watcher_that_has_not_seen_it(job, tree, holder, monkeypatch):
     write(tree, {"count": b"0"})
     with (tree / "count").open("r+b") as file, mmap.mmap(file.fileno(), 1) as mapped:
