@@ -57,7 +57,7 @@ def await_generation(lab, job, number):
 
 def test_database_and_memory_map_are_restored_from_one_instant(lab, project):
     project.write("count.py", COUNTER)
-    job = project.submit("--sync --retries 1 --exclude node3 python count.py")
+    job = project.submit("--sync --fence --retries 1 --exclude node3 python count.py")
     await_generation(lab, job, 3)
     lab.power_off(project.check(f"flurm squeue -h -j {job} -o %N").strip())
     project.check(f"flurm wait {job}")
@@ -122,4 +122,4 @@ def test_finished_jobs_and_data_sets_survive_a_series_of_lost_disks(lab, project
         lab.power_on(empties_disks=True)
     for job, text in expected.items():
         assert project.check(f"flurm cp --force {job}:result . && cat result && flurm logs {job}") == text * 2
-    assert project.check("flurm data get corpus again && cat again/text") == "words"
+    assert project.check("flurm data get corpus again >&2 && cat again/text") == "words"
