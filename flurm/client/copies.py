@@ -1,6 +1,7 @@
 """The lines of `flurm show` about the copies of a job's files."""
 
 import posixpath
+from functools import partial
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
@@ -10,6 +11,7 @@ from flurm.client.extensions import ask
 from flurm.client.formatting import format_time
 from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sources
 from flurm.client.output.parts import Part
+from flurm.client.parallel_queries import start_query
 from flurm.client.sync.expiry import directory_of
 from flurm.slurm.run_records import JobRuns
 from flurm.util.terminal_text import sanitize_text
@@ -22,15 +24,19 @@ MAX_DESCRIBED = 16
 
 def describe_copies(job: JobInfo, controller: ControllerClient) -> list[str]:
     """Return lines in the style of scontrol for the copies of a job's directories and of its latest output."""
-    directory, sources = directory_of(job), client_sources(controller, ENDED_RUN_TIMEOUT_S)
+    directory, get_output = directory_of(job), start_query(controller, partial(_describe_output_copy, job, controller))
     lines = _describe_directory_copies(job, posixpath.basename(directory), controller) if directory else []
-    if job.batch_host and not jobs.is_pending(job) and sources.holders_of(job.batch_host).nodes:
-        runs = JobRuns(job_id=job.job_id, user_id=job.user_id, group_id=job.group_id, runs=())
-        part = Part(runs, "stdout", job.restart_cnt, job.batch_host)
-        copy = sources.find_copy(part)
-        holder, made = (copy.holder, format_time(int(copy.header.updated_s))) if copy else ("None", "None")
-        lines.append(f"StdOutCopy={holder} Of={job.batch_host} CopyTime={made}")
-    return lines
+    return lines + get_output()
+
+
+def _describe_output_copy(job: JobInfo, controller: ControllerClient) -> list[str]:
+    sources = client_sources(controller, ENDED_RUN_TIMEOUT_S)
+    if not job.batch_host or jobs.is_pending(job) or not sources.holders_of(job.batch_host).nodes:
+        return []
+    runs = JobRuns(job_id=job.job_id, user_id=job.user_id, group_id=job.group_id, runs=())
+    copy = sources.find_copy(Part(runs, "stdout", job.restart_cnt, job.batch_host))
+    holder, made = (copy.holder, format_time(int(copy.header.updated_s))) if copy else ("None", "None")
+    return [f"StdOutCopy={holder} Of={job.batch_host} CopyTime={made}"]
 
 
 def _describe_directory_copies(job: JobInfo, directory_name: str, controller: ControllerClient) -> list[str]:

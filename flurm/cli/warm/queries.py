@@ -30,6 +30,7 @@ EXTENSIONS = (
     data_sets.ListDamagedDisks,
     job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
     JobOutputRequest, ReadJobFiles, ReadBatch, ReadCurves,
+    extensions.CopiedOutput, extensions.StoredCopy,  # Only daemons write with these.
 )  # fmt: skip
 ADMIN_REQUESTS = (admin.GetClusterStatus, admin.GetConfig, admin.GetForecast, admin.ListNodes, admin.ListUsers)
 _ADMIN_PATHS = frozenset(admin.PATH + request.call_name() for request in ADMIN_REQUESTS)
