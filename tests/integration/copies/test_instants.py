@@ -1,8 +1,11 @@
 """Real jobs whose directories are copied while they write, on hosts that lose power and disks."""
 
+import fcntl
 import json
+import os
 import random
 import re
+import struct
 
 import pytest
 
@@ -12,6 +15,7 @@ from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(900)]
+SHUT_DOWN_EXT4, KEEP_JOURNAL = 0x8004587D, 1
 COUNTER = """
 import mmap, os, sqlite3, time
 database = sqlite3.connect("study.db", isolation_level=None)
@@ -47,12 +51,12 @@ def project(lab, request):
     return lab.project(re.sub(r"\W", "", request.node.name)[-40:])
 
 
-def await_generation(lab, job, number):
-    def has_it():
-        heads = (path for node in lab.nodes for path in node.path(STORE).glob(f"job-{job}-*/head"))
-        return any(json.loads(path.read_text())["generation"] >= number for path in heads)
+def list_heads(lab, job):
+    return [json.loads(path.read_text()) for node in lab.nodes for path in node.path(STORE).glob(f"job-{job}-*/head")]
 
-    wait_until(has_it, TIMEOUT_S)
+
+def await_generation(lab, job, number):
+    wait_until(lambda: any(head["generation"] >= number for head in list_heads(lab, job)), TIMEOUT_S)
 
 
 def test_database_and_memory_map_are_restored_from_one_instant(lab, project):
@@ -97,6 +101,29 @@ def test_run_that_is_killed_in_a_save_resumes_from_the_copy_and_the_previous_one
     assert "resumed with epoch 2" in logs and "which ended while it was saving ckpt" in logs
 
 
+def test_results_survive_a_power_cut_that_drops_unsynced_data(lab, project):
+    node, image = lab.node("node1"), "/var/lib/home.img"
+    attach = f"""
+        [ -e /dev/loop-control ] || mknod /dev/loop-control c 10 237
+        loop=$(losetup --find | cut -d' ' -f1); [ -e $loop ] || mknod $loop b 7 ${{loop#/dev/loop}}
+        mount -o loop {image} /mnt/alice; chown alice /mnt/alice; sync -f /mnt/alice
+    """
+    if (mounted := node.run(f"truncate -s 256M {image}; mkfs.ext4 -q {image}; {attach}")).exit:
+        pytest.skip(f"needs ext4 on a loop device: {mounted.stderr}")
+    job = project.submit("--sync --nodelist node1 'head -c 3M /dev/urandom > model; sha256sum model'")
+    project.check(f"flurm wait {job}")
+    lab.wait_for(f"flurm show {job}", "StdOutCopy=node")
+    wait_until(lambda: any(head["labels"].get("is_final") for head in list_heads(lab, job)), TIMEOUT_S)
+    node.check("head -c 1M /dev/urandom > /mnt/alice/unsynced")
+    fcntl.ioctl(fd := os.open(node.path("/mnt/alice"), os.O_RDONLY), SHUT_DOWN_EXT4, struct.pack("I", KEEP_JOURNAL))
+    os.close(fd)
+    lab.power_off("node1")
+    lab.power_on(before_start=attach)
+    assert node.check("stat -c %s /mnt/alice/unsynced") == "0\n"
+    assert project.check(f"flurm cp {job}:model . && flurm logs {job} | sha256sum --check") == "model: OK\n"
+    lab.power_off("node1")
+
+
 def test_finished_jobs_and_data_sets_survive_a_series_of_lost_disks(lab, project):
     rng, expected = random.Random(1), {}
     project.write("corpus/text", "words")
@@ -119,7 +146,11 @@ def test_finished_jobs_and_data_sets_survive_a_series_of_lost_disks(lab, project
         lab.wait_for(f"flurm show {job}", "StdOutCopy=node")
         lost = rng.choice(lab.nodes)
         lab.power_off(lost.name)
+        if step % 2:  # The two other machines must then have everything.
+            name = f"NodeName={lost.name}"
+            lab.controller.check(f"flurm scontrol update {name} State=down Reason=gone; flurm scontrol delete {name}")
+            wait_until(lambda: all(count_places(job) >= 2 for job in expected) and is_healed(), TIMEOUT_S)
         lab.power_on(empties_disks=True)
     for job, text in expected.items():
         assert project.check(f"flurm cp --force {job}:result . && cat result && flurm logs {job}") == text * 2
-    assert project.check("flurm data get corpus again >&2 && cat again/text") == "words"
+    assert project.check("flurm data get corpus again >&2 && cat again/text") == "words\n"

@@ -31,14 +31,14 @@ class ThreeNodes(SeparateHomes):
         self._off.append(self.node(name))
         self._off[-1].power_off()
 
-    def power_on(self, *, empties_disks: bool = False) -> None:
+    def power_on(self, *, empties_disks: bool = False, before_start: str = "") -> None:
         """Boot the nodes that are off, by choice without their users' files, and wait until all are in service."""
         while self._off:
             (node := self._off.pop()).boot()
             self.mount_disks(node)
             if empties_disks:
                 node.check(f"rm -rf {SPOOL}/* /mnt/*/flurm-jobs")
-            node.check("flurmd")
+            node.check(f"{before_start}\nflurmd")
         self.wait_for_nodes(3, "idle,mixed,allocated")
 
     def wait_for_nodes(self, count: int, states: str) -> None:
