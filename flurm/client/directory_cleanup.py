@@ -1,6 +1,7 @@
 """Listing and deleting a user's job directories on the nodes, for `flurm clean` (`protocol.directory_cleanup`)."""
 
 import os
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -168,12 +169,17 @@ def sort_by_job(found: Iterable[Found]) -> list[Found]:
     return sorted(found, key=lambda item: [(len(part), part) for part in item.job.split("_")])
 
 
+def is_directory_name(text: str) -> bool:
+    """Return whether an argument is the name of a job's directory, such as job-12-4f9a1c."""
+    return bool(re.fullmatch(r"job-[0-9_+]+-\w+", text))
+
+
 def select_named(found: Sequence[Found], name: str) -> list[Found]:
     """Return the directories of a job, an array or some of its tasks, or those with a name.
 
     Raises CommandError, or RpcError for an invalid ID.
     """
-    if name.startswith("job-"):
+    if is_directory_name(name):
         return [item for item in found if item.directory.name == name]
     target = parse_job_target(name)
 

@@ -16,7 +16,7 @@ from flurm.cli.common import format_table
 from flurm.cli.group import config_option
 from flurm.client import users
 from flurm.client.connection import ControllerClient
-from flurm.client.directory_cleanup import Found, Nodes, select_named, sort_by_job
+from flurm.client.directory_cleanup import Found, Nodes, is_directory_name, select_named, sort_by_job
 from flurm.client.errors import CommandError
 from flurm.client.named_jobs import find_job_to_delete
 from flurm.client.nodes import fetch_node, load_nodes
@@ -78,7 +78,7 @@ def command(
     failures: list[str] = []
     is_selecting = bool(jobs) or age_s is not None
     with job_commands.connect(config_path) as controller:
-        jobs = tuple(find_job_to_delete(job, controller) for job in jobs)
+        jobs = tuple(job if is_directory_name(job) else find_job_to_delete(job, controller) for job in jobs)
         records = load_nodes(controller) if node is None else [fetch_node(controller, node)]
         uid = _find_uid(user, controller)
         nodes = Nodes(controller, [item.name or "" for item in records], uid, failures.append, measures_uv_cache=True)

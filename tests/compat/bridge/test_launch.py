@@ -95,9 +95,9 @@ def rebuild_recorded_job(release, step, credential, blobs, array=None) -> Job:
 
 def build_launch_request(job, blobs, version, now_s=0):
     """Return the job's batch launch request as a node of protocol `version` would decode it."""
-    record = launch.batch_launch(
-        job, make_recorded_cluster(), version=version, blobs=blobs, config=CONFIG, signer=None, now_s=now_s
-    )
+    cluster = make_recorded_cluster()
+    site = cluster.with_(settings=cluster.settings.with_(has_lab_defaults=False))
+    record = launch.batch_launch(job, site, version=version, blobs=blobs, config=CONFIG, signer=None, now_s=now_s)
     return decode_body(LAUNCH, encode_body(LAUNCH, record, version), version)
 
 

@@ -1,6 +1,7 @@
 """Tests of the federation information that clients see, and of request rerouting between members."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -80,10 +81,10 @@ def test_http_error_names_responsible_cluster(federated_jobs, monkeypatch):
     request = make_request("update", ids["waits"])
     kind, body = reroute_request(*request, fed.b.context(NEWEST))
     monkeypatch.setattr(
-        HttpUser, "_dispatch", lambda self, data: PackedReply(kind, NEWEST, encode_body(kind, body, NEWEST))
+        HttpUser, "_dispatch", lambda self, data, request_id: PackedReply(kind, NEWEST, encode_body(kind, body, NEWEST))
     )
     with pytest.raises(PersistentRpcError, match="must be sent to cluster a"):
-        HttpUser(None, Identity(ALICE, ALICE)).ask(*request)
+        HttpUser(SimpleNamespace(env=SimpleNamespace(request_ids=None)), Identity(ALICE, ALICE)).ask(*request)
 
 
 def test_copy_is_cancelled_locally_while_origin_is_unreachable(federated_jobs):

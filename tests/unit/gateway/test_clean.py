@@ -12,7 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from flurm.cli.jobs import clean
+from flurm.client import job_monitor
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
+from flurm.client.history import recent
 from flurm.config.records import Config
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
@@ -93,6 +95,8 @@ def lab(tmp_path, monkeypatch):
     monkeypatch.setattr(directory_cleanup, "describe_local_user", lambda uid: None)
     monkeypatch.setattr(clean, "load_nodes", lambda _: [SimpleNamespace(name=name) for name in ("n1", "n2")])
     monkeypatch.setattr(clean, "find_dependents", lambda controller, uid: {})
+    monkeypatch.setattr(job_monitor, "fetch_all_jobs", lambda *_: [])
+    monkeypatch.setattr(recent, "search_jobs", lambda *_, **__: [])
     monkeypatch.setattr(NodeFiles, "ask", lambda end, request: lab.ask(end, request))
     return lab
 
@@ -206,7 +210,7 @@ def test_malformed_request_is_refused(data):
     assert node_requests.serve_request(exchange, None).body.return_code == errno.EINVAL
 
 
-@pytest.mark.parametrize("line", ["1 x", "1 --older-than 30", "1 --user 0"])
+@pytest.mark.parametrize("line", ["1 2-x", "1 x", "1 --older-than 30", "1 --user 0"])
 def test_mistake_deletes_nothing(lab, line):
     path = lab.add(1, days=40)
     lab.clean(line)
