@@ -9,6 +9,7 @@ import contextlib
 import os
 import resource
 import signal
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from flurm.node import private_dirs
@@ -25,6 +26,7 @@ _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal
 _INHERITED = {signum for signum in signal.valid_signals() if signal.getsignal(signum) not in (signal.SIG_DFL, None)}
 NON_DEFAULT_SIGNALS = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
 """The signals that may have a non-default disposition in the zygote or a stepd."""
+_ALLOCATION_RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
 
 
 def set_oom_score(score: int) -> None:
@@ -84,7 +86,11 @@ def enter_job(plan: StepPlan, cgroup: Cgroup | None) -> None:
     kernel.bind_cpus(plan["cpu_ids"])
     with contextlib.suppress(PermissionError):
         os.nice(plan.get("nicer_by", 0))
-    for kind, soft, hard in compute_rlimits(plan):
+    _set_rlimits(limit for limit in compute_rlimits(plan) if limit[0] not in _ALLOCATION_RLIMITS)
+
+
+def _set_rlimits(limits: Iterable[tuple[int, int, int]]) -> None:
+    for kind, soft, hard in limits:
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(kind, (soft, hard))
 
@@ -97,7 +103,7 @@ def unmet_limit_warnings(plan: StepPlan) -> list[str]:
     warnings = []
     for name in plan.get("named_limits", ()):
         if name != "RSS" and (kind := getattr(resource, f"RLIMIT_{name}", None)) is not None:
-            soft, _ = resource.getrlimit(kind)
+            soft = resource.getrlimit(kind)[kind in _ALLOCATION_RLIMITS]  # Those are set later, up to the hard limit.
             if soft != resource.RLIM_INFINITY and soft < plan["limits"][name]:
                 warnings.append(
                     f"--propagate: RLIMIT_{name} is {soft}, less than submitted, because of this node's hard limit"
@@ -106,7 +112,8 @@ def unmet_limit_warnings(plan: StepPlan) -> list[str]:
 
 
 def limit_address_space(plan: StepPlan) -> None:
-    """Apply VSizeFactor as RLIMIT_AS. Call it just before exec, since this process may exceed the limit."""
+    """Apply the limits on allocations, and VSizeFactor. Call it just before exec, since Python may exceed them."""
+    _set_rlimits(limit for limit in compute_rlimits(plan) if limit[0] in _ALLOCATION_RLIMITS)
     if size := (plan["memory_mib"] << 20) * plan.get("programs", {}).get("vsize_percent", 0) // 100:
         with contextlib.suppress(OSError, ValueError, OverflowError):  # flurmd's own limit is lower.
             resource.setrlimit(resource.RLIMIT_AS, (size, size))

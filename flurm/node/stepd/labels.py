@@ -6,7 +6,6 @@ child of the task, blocks every signal it can, and exits after the task.
 
 import contextlib
 import os
-import resource
 import signal
 
 from flurm.node.event_loop import wait_readable
@@ -15,8 +14,6 @@ from flurm.portable.polling import open_own_exit_fd
 
 MAX_READ_BYTES = 1 << 20
 """The largest capacity of a pipe. Longer lines are split."""
-_LIFTED_RLIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA)
-"""Limits that a small task may set too low for Python."""
 
 
 def start_labeller(label: str, fds: list[int], *, whole_lines: bool) -> int:
@@ -38,9 +35,6 @@ def start_labeller(label: str, fds: list[int], *, whole_lines: bool) -> int:
             if os.fork() == 0:
                 os.write(pid_writer, b"%d" % os.getpid())
                 close_fds_except(task_exit_fd, *files, *files.values())
-                for kind in _LIFTED_RLIMITS:
-                    with contextlib.suppress(OSError, ValueError):
-                        resource.setrlimit(kind, (hard := resource.getrlimit(kind)[1], hard))
                 _copy_with_labels(label.encode(), files, task_exit_fd, MAX_READ_BYTES if whole_lines else 0)
         finally:
             os._exit(0)

@@ -115,5 +115,5 @@ def test_copies_of_a_directory_and_of_output_are_sent_again(lab, project, rest):
     assert result.exit == 1 and "model is damaged" in result.stderr and project.run("test -e again").exit
     project.check(f"flurm cancel {job} || true")
     lab.power_on()
-    wait_until(lambda: project.run(f"flurm wait {job}; flurm clean {job}").exit == 0, 60)
+    wait_until(lambda: project.run(f"flurm wait {job} || true; flurm clean {job}").exit == 0, 60)
     await_repair(lab, holder)
