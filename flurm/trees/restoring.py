@@ -74,7 +74,9 @@ def _may_stay(found: Entry, wanted: Entry) -> bool:
     return (found.kind, found.target) == (wanted.kind, wanted.target)
 
 
-def _list_missing(source: StoredTree, root: str, left_out: Container[str], second_names: list[Entry]) -> Iterator[Entry]:
+def _list_missing(
+    source: StoredTree, root: str, left_out: Container[str], second_names: list[Entry]
+) -> Iterator[Entry]:
     """Yield all directories and the other entries that have to be written, but collect the later hard links."""
     links = listing.HardLinks()
     for entry in (links.link_up(entry) for entry in source.entries() if entry.path and entry.path not in left_out):

@@ -19,7 +19,12 @@ def to_manifest(entries: Sequence[Entry]) -> Manifest:
     return Manifest(
         [os.fsencode(entry.path) for entry in directories],
         [
-            File(os.fsencode(entry.path), entry.size, bool(entry.mode & stat.S_IXUSR), (*map(bytes.fromhex, entry.blobs),))
+            File(
+                os.fsencode(entry.path),
+                entry.size,
+                bool(entry.mode & stat.S_IXUSR),
+                (*map(bytes.fromhex, entry.blobs),),
+            )
             for entry in files
         ],
         [(os.fsencode(entry.path), os.fsencode(entry.target)) for entry in links],
@@ -35,7 +40,9 @@ def list_entries(manifest: Manifest) -> list[Entry]:
     entries = [Entry(DIRECTORY, os.fsdecode(path), 0o777 & ~umask) for path in manifest.directories]
     for index, file in enumerate(manifest.files):
         mode, marks = (0o777 if file.is_executable else 0o666) & ~umask, os.fsdecode(manifest.marks.get(index, b""))
-        entries.append(Entry(FILE, os.fsdecode(file.path), mode, 0, file.size, 0, 0, marks, [*map(bytes.hex, file.chunks)]))
+        entries.append(
+            Entry(FILE, os.fsdecode(file.path), mode, 0, file.size, 0, 0, marks, [*map(bytes.hex, file.chunks)])
+        )
     entries += [Entry(LINK, os.fsdecode(path), target=os.fsdecode(target)) for path, target in manifest.links]
     mtimes_ns = manifest.mtimes_ns or [time.time_ns()] * len(entries)
     modes = [*manifest.modes, *(entry.mode for entry in entries[len(manifest.modes) :])]

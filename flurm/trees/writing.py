@@ -34,7 +34,9 @@ class Writer:
     the tree's modes. With one, it is the user's: a file has a temporary name until it is whole and the `guard` agrees.
     """
 
-    def __init__(self, root: str | Path, temp_prefix: str = "", guard: Guard | None = None, directory_fd: int | None = None) -> None:
+    def __init__(
+        self, root: str | Path, temp_prefix: str = "", guard: Guard | None = None, directory_fd: int | None = None
+    ) -> None:
         """Open the directory, whose path may be relative to `directory_fd`."""
         self._root, self._temp_prefix, self._guard = Path(root), temp_prefix, guard
         self._parent = "", os.open(root, _OPEN_PARENT, dir_fd=directory_fd)

@@ -52,9 +52,7 @@ def save(directory: Path, digest: str, submission: bytes) -> None:
             temp_path.replace(path)
 
 
-def fill_from_cache(
-    directory: Path, digest: str, *, has_copy: bool, limits: tuple[int, int] | None = None
-) -> bool:
+def fill_from_cache(directory: Path, digest: str, *, has_copy: bool, limits: tuple[int, int] | None = None) -> bool:
     """Fill a task's directory for its first run, and return whether that has worked. The unpacker can continue it.
 
     `limits` are the most entries and bytes to write. They are for a process beside the task, which the task may stop

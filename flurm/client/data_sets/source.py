@@ -53,7 +53,9 @@ def _check_entries(tree: Tree, top: str, followed: dict[str, str] | None) -> Ite
             _follow(tree, entry, followed)
             yield from _check_entries(tree, entry.path, followed)
         elif entry.kind == FAILED or (entry.kind == FILE and not os.access(location, os.R_OK)):
-            raise CommandError(f"cannot read {location}: {entry.target if entry.kind == FAILED else 'Permission denied'}")
+            raise CommandError(
+                f"cannot read {location}: {entry.target if entry.kind == FAILED else 'Permission denied'}"
+            )
         elif entry.kind == SKIPPED and entry.target == walking.OTHER_FILE_SYSTEM:
             raise CommandError(f"{location} is another file system; make it a data set of its own")
         elif entry.kind == SKIPPED:

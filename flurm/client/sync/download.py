@@ -86,5 +86,3 @@ def _open_chunks(digests: list[bytes], reply: bytes) -> list[bytes]:
         return [wire.open_chunk(*pair) for pair in zip(digests, packed, strict=True)]
     except (msgspec.DecodeError, ValueError) as error:
         raise InvalidSnapshotError(f"the download is corrupt: {error}") from None
-
-

@@ -109,7 +109,9 @@ def scan(root: Path, limits: Limits, left_out: Container[str] = ()) -> Tree:
     """List what a snapshot of a directory contains. Raises CommandError, also if it exceeds a limit."""
     tree, prefix_length = Tree(root), len(str(root).rstrip("/")) + 1
     # A little more than the limit is read, so that the error can say where the files are.
-    selected = {entry.path[prefix_length:] for entry in islice(select_entries(root, left_out), 2 * limits.max_files + 1)}
+    selected = {
+        entry.path[prefix_length:] for entry in islice(select_entries(root, left_out), 2 * limits.max_files + 1)
+    }
     for entry in walking.Tree(str(root), lambda path: bool(path) and path not in selected, crosses_mounts=True).walk():
         if entry.path and entry.kind != SKIPPED:
             _add_entry(tree, entry)
@@ -119,7 +121,9 @@ def scan(root: Path, limits: Limits, left_out: Container[str] = ()) -> Tree:
 
 def _add_entry(tree: Tree, entry: Entry) -> None:
     if not wire.is_inner_path(os.fsencode(entry.path)):
-        raise CommandError(f"--sync: the path {tree.root / entry.path} is too long; rename it, or list it in {FLURM_FILE}")
+        raise CommandError(
+            f"--sync: the path {tree.root / entry.path} is too long; rename it, or list it in {FLURM_FILE}"
+        )
     if entry.kind == FAILED:
         raise unreadable(tree.root / entry.path, OSError(errno.EIO, entry.target))
     if entry.kind != LINK:

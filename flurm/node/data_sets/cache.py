@@ -120,9 +120,7 @@ class Cache:
         staging.chmod(0o555 if version.is_shared else 0o500)
         staging.rename(self.root / version.id)
 
-    def _download(
-        self, version: VersionInfo, source: StoredTree, root: str, progress: Callable[[int], None]
-    ) -> None:
+    def _download(self, version: VersionInfo, source: StoredTree, root: str, progress: Callable[[int], None]) -> None:
         _check_declared_size(version, source.entries())
         present = restoring.measure_tree(root)
         progress(present)
