@@ -25,11 +25,11 @@ from flurm.node.data_sets import disks, holding
 from flurm.node.data_sets.leader import ask_leader
 from flurm.node.data_sets.service import open_cache
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Reply, Sender
+from flurm.trees.calls import CopyError
+from flurm.trees.holders import digest_of
 from flurm.trees.stored import StoredTree
 from flurm.util.disk_space import NoRoomError, free_bytes
 from flurm.util.linked_pool import LinkedPool
-from flurm.trees.calls import CopyError
-from flurm.trees.holders import digest_of
 from protocol.data_sets import CacheState, StorageOrders, StorageReport, VersionInfo, WatchedDisk
 
 RETRY_S, REGISTRATION_POLL_S, ASK_AGAIN_S = 10.0, 0.5, 0.1

@@ -11,27 +11,19 @@ import contextlib
 import json
 import os
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
-
-import msgspec
 
 from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.rerun.submission import keep_submission
 from flurm.client.sync.download import Download
 from flurm.jobdir.connecting import connect
-from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.unpacking import array_cache
 from flurm.unpacking.filling import Source, fill, lock_directory, write_marker
 from flurm.util.disk_space import NoRoomError, room_for
-from flurm.util.threads import create_thread_pool
-from protocol import code_snapshots as wire
-from protocol.code_snapshots import File, InvalidSnapshotError, Manifest
 from protocol.job_directory import (
-    EMPTY_SNAPSHOT,
     INPUTS_VARIABLE,
     NO_ROOM_STATUS,
     RESTORING,

@@ -17,8 +17,8 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from flurm.util.direct_io import write_uncached
 from flurm.trees import blobs
+from flurm.util.direct_io import write_uncached
 
 EQUAL_DIR, DAMAGED_DIR = "_equal", "_damaged"
 _LAST_DAMAGE = "_last"

@@ -86,7 +86,7 @@ class Commit(Operation, Request[Head], frozen=True):
     age_s: float = 0
     is_whole: bool = True
     previous: Literal["drop", "keep", "replace"] = "drop"
-    """What becomes of `Head.previous`. With "replace", the generation that was current takes its place."""
+    """The fate of `Head.previous`. With "replace", the generation that was current takes its place."""
 
 
 class Discard(Operation, Request[Done], frozen=True):

@@ -1,4 +1,4 @@
-"""What a live directory and a stored tree have in common as the source of a transfer."""
+"""The common interface of a live directory and a stored tree as the source of a transfer."""
 
 import fnmatch
 import posixpath

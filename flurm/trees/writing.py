@@ -53,7 +53,7 @@ class Writer:
         try:
             for entry in () if kind else self._directories:
                 parent, name = self._enter_parent(entry.path)
-                with contextlib.suppress(PermissionError):  # It belongs to somebody else.
+                with contextlib.suppress(PermissionError):  # It belongs to another user.
                     os.utime(name, ns=_times(entry), dir_fd=parent, follow_symlinks=False)
         finally:
             self._close_file()

@@ -25,7 +25,7 @@ from flurm.unpacking import cache_files, submission_files
 from flurm.unpacking.filling import fill, lock_directory, write_marker
 from flurm.util.atomic_write import temp_path_for
 from flurm.util.disk_space import NoRoomError, room_for
-from protocol.code_snapshots import File, InvalidSnapshotError, Manifest, decode_manifest
+from protocol.code_snapshots import InvalidSnapshotError, Manifest, decode_manifest
 from protocol.job_directory import MANIFEST_NAME, UNPACKING, marker_text
 
 SPARE_COPIES = 4

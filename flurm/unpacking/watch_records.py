@@ -1,4 +1,4 @@
-"""What the watcher of a job's directory has learned, for `flurm cp` and for the job's next run on the node.
+"""The findings of the watcher of a job's directory, for `flurm cp` and for the job's next run on the node.
 
 The record is the file `flurm-jobs/.watched-UID/job-12-5f3a9c`. The watcher keeps it locked until it has said how the
 run has ended. Functions run as the job's user.

@@ -142,7 +142,7 @@ class Located(NamedTuple):
     found: Found
     copy: FoundCopy | None = None
     notice: str = ""
-    """What the user should know if these may not be the latest files."""
+    """The notice for the user if these may not be the latest files."""
 
 
 def locate(

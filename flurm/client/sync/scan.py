@@ -6,7 +6,6 @@ Symbolic links are never followed. Only the digests stay in memory; the chunks t
 import errno
 import hashlib
 import os
-import stat
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -21,7 +20,7 @@ from flurm.trees import walking
 from flurm.trees.listing import DIRECTORY, FAILED, FILE, LINK, SKIPPED, Entry, HardLinks
 from flurm.trees.snapshots import to_manifest
 from protocol import code_snapshots as wire
-from protocol.code_snapshots import CHUNK_BYTES, File, Limits, Manifest
+from protocol.code_snapshots import CHUNK_BYTES, Limits
 from protocol.sizes import format_size
 
 MAX_LISTED = 5

@@ -19,7 +19,7 @@ _this_boot = cache(identify_boot)
 
 
 class Durability(enum.Enum):
-    """What is known about a directory's files."""
+    """The state of a directory's files on its disk."""
 
     SYNCED = enum.auto()
     UNSYNCED = enum.auto()

@@ -39,7 +39,7 @@ log = structlog.get_logger(__name__)
 
 
 class _View(NamedTuple):
-    """What matters about another node."""
+    """The facts about another node."""
 
     started_s: int
     is_up: bool
@@ -47,7 +47,7 @@ class _View(NamedTuple):
 
 
 class Healer:
-    """What this node has last learned about the others. It belongs to one thread."""
+    """This node's latest knowledge of the others. It belongs to one thread."""
 
     def __init__(self, system: NodeSystem) -> None:
         """Know nothing yet, so that the first round checks everything."""

@@ -83,7 +83,7 @@ class Ledger:
         self._directory = spool_dir / RECORDS_DIR
         self.copies: dict[str, AnyCopy] = {copy.key: copy for copy in load_copies(spool_dir)}
         self.effects: list[tuple[DirectoryCopy, Effect]] = []
-        """What the caller has yet to do, each with the state that calls for it."""
+        """The effects that the caller has yet to perform, each with the state that calls for it."""
         self.held_alone: dict[int, str] = {}
         """The jobs of other nodes whose files only this one has, each with the reason."""
         self._open = {key: _Progress() for key, copy in self.copies.items() if not copy.is_done}

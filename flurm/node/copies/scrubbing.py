@@ -17,9 +17,9 @@ from flurm.node import spool
 from flurm.node.copies.output_store import OutputStore
 from flurm.node.data_sets import checksums
 from flurm.node.data_sets.cache import Cache
-from flurm.util import scrub_pace
 from flurm.trees.blob_files import note_damage
 from flurm.trees.store import Store
+from flurm.util import scrub_pace
 
 RECORD_NAME = "scrubbed"
 

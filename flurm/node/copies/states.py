@@ -194,7 +194,7 @@ Event = (
 
 
 class Effect(enum.Enum):
-    """What the node has to do after an event."""
+    """The work that follows an event."""
 
     CONCLUDE = "Tell the watcher how the run has ended."
     RELEASE = "End the watcher."

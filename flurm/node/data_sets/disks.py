@@ -13,9 +13,9 @@ from flurm.node.data_sets.cache import Cache
 from flurm.node.data_sets.checksums import DAMAGED_SUFFIX
 from flurm.slurm import name_service
 from flurm.slurm.sanitize import restore_text
-from flurm.util.disk_space import free_bytes
 from flurm.trees import blob_files
 from flurm.trees.store import Store
+from flurm.util.disk_space import free_bytes
 from protocol.data_sets import WatchedDisk
 
 SAME_DISK_BYTES = 16 << 20

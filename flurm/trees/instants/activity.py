@@ -1,4 +1,4 @@
-"""What is known about the writes to a directory, from the kernel's events and from the open files of a job."""
+"""The record of the writes to a directory, from the kernel's events and from the open files of a job."""
 
 import contextlib
 import math
@@ -30,7 +30,7 @@ class Activity:
         self.changed = {"": 0}
         """The paths that may differ from what has been sent, each with the number of its last event."""
         self.written: set[str] = set()
-        """Those of them whose content counts as changed, whatever their times say."""
+        """The changed paths whose content counts as changed, whatever their times say."""
         self.last_event = self.disturbances = 0
         self.closed_silently: set[str] = set()
         """The files that have been closed without any event for a write."""
@@ -97,7 +97,7 @@ class Activity:
         return {path for path, file in self.open_files.items() if file.access & (Access.UPDATE | Access.MAP)}
 
     def list_databases(self) -> set[str]:
-        """Return the changed files that are databases, which a program may open anew for each transaction."""
+        """Return the changed files that are databases, which a program may open again for each transaction."""
         found = set()
         for path in list(self.written)[:MAX_EXAMINED]:
             with contextlib.suppress(OSError), open(self._tree.open(path), "rb", buffering=0) as file:

@@ -94,7 +94,7 @@ class Capture:
             elif role is Role.LIVE:
                 return omit(entry, TOO_LARGE)
             else:
-                # A program may open its log anew for each line.
+                # A program may open its log again for each line.
                 is_log = role is Role.LOG or is_text(read_start(fd))
                 self._readers[entry.path] = (
                     partial(_read_beginning, fd, _read_tail(fd, entry)) if is_log else partial(read_chunks, fd)

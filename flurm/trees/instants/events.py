@@ -20,7 +20,7 @@ _HEADER = struct.Struct("iIII")
 
 
 class Kind(enum.Enum):
-    """What has happened to a path."""
+    """The kind of a change to a path."""
 
     CREATED = enum.auto()
     WRITTEN = enum.auto()

@@ -40,7 +40,7 @@ class OpenFile(NamedTuple):
 
 
 class Role(enum.Enum):
-    """What a file is being written for."""
+    """The purpose of a file that is being written."""
 
     SAVE = "It is whole only when it has been closed."
     LOG = "It only grows, and every beginning of it is valid."

@@ -107,7 +107,7 @@ class Saves:
             if writing.role is Role.SAVE and not path.endswith(SQLITE_SUFFIXES):
                 self._note_saved(path, writing, size)
         elif kind is Kind.REMOVED and not (self.finished.pop(path, None) or self.open.pop(path, None)):
-            # Whoever has written what was in this directory was still alive to rename or delete it.
+            # The writer of this directory's files was still alive to rename or delete it.
             for table in (self.open, self.finished):
                 for inner in [inner for inner in table if is_within(inner, path)]:
                     del table[inner]

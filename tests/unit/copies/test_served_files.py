@@ -1,4 +1,4 @@
-"""What a node gives `flurm cp` while a job is saving."""
+"""A node's answers to `flurm cp` while a job is saving."""
 
 import os
 from types import SimpleNamespace
