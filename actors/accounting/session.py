@@ -30,6 +30,7 @@ from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
 from flurm.portable.sockets import has_hung_up
 from flurm.slurm.sanitize import sanitize_record
 from flurm.util.keepalive import enable_keepalive
+from flurm.util.supervised_threads import call_if_killed
 from protocol.auth import CredentialError
 from protocol.auth.authenticator import AccessDenied, UserNameConflict
 from protocol.codec import unpack_at
@@ -140,6 +141,7 @@ class Session(GenServer[AccountingEnvironment]):
         state.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         state.session.has_disconnected = partial(_has_disconnected, state.connection)
         state.session.backend.clients[state.session] = state.session.uid
+        call_if_killed(partial(_disconnect, state))
         self.info(self.pid, READ)
         return Ok(state)
 
@@ -180,6 +182,13 @@ class Session(GenServer[AccountingEnvironment]):
     def format_status(self, state: SessionState) -> Any:
         """Return the accounting client's UID, address and cluster name."""
         return {"uid": state.session.uid, "peer": state.session.peer, "cluster": state.session.cluster}
+
+
+def _disconnect(state: SessionState) -> None:
+    """End a killed session. Its thread may still be reading, so the socket is not closed here."""
+    state.session.backend.clients.pop(state.session, None)
+    with contextlib.suppress(OSError):
+        state.connection.shutdown(socket.SHUT_RDWR)
 
 
 def _has_disconnected(connection: socket.socket) -> bool:

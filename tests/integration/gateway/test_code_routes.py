@@ -112,10 +112,11 @@ def test_next_job_downloads_only_what_the_previous_directory_lacks(tmp_path, gat
 
 def test_controller_that_has_not_caught_up_deletes_no_snapshot(tmp_path, application):
     state_dir, controller = Path(application.system.env.config.state_dir), gateway_of(application, os.geteuid())
-    store_snapshot(state_dir, OTHER + 1, old := snapshot_of(tmp_path, {"a": "of a job that waited for a month"}))
-    with diverged(application):
+    with diverged(application):  # At any other time, the controller's own maintenance could delete it.
+        store_snapshot(state_dir, OTHER + 1, old := snapshot_of(tmp_path, {"a": "of a job that waited for a month"}))
         assert status_of(controller, "POST", wire.MAINTENANCE_PATH) == 503
-    assert unpack_into(tmp_path / "job", gateway_of(application, OTHER + 1), old)
+        with open_store(state_dir, OTHER + 1) as store:
+            assert store.read_manifest(old.digest) and not [*store.list_broken()]
     controller.request("POST", wire.MAINTENANCE_PATH)
     assert status_of(gateway_of(application, OTHER + 1), "GET", wire.SNAPSHOT_PATH.format(digest=old.digest)) == 404
 
