@@ -9,8 +9,8 @@ import struct
 
 import pytest
 
-from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
-from tests.support.hosts.three_nodes import STORE, ThreeNodes
+from tests.support.hosts.network import TIMEOUT_S, needs_hosts
+from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -30,25 +30,6 @@ while not (rows and os.environ.get("SLURM_RESTART_COUNT")):
     count[0] += 1
     time.sleep(0.0005)
 """
-
-
-@pytest.fixture(scope="module")
-def whole_lab():
-    with Network(has_slurm=False) as network:
-        yield ThreeNodes(network)
-
-
-@pytest.fixture
-def lab(whole_lab):
-    yield whole_lab
-    print(whole_lab.controller.run("flurm status").stdout, *(node.log_tails() for node in whole_lab.nodes))
-    whole_lab.controller.check("flurm scancel --me", "alice")
-    whole_lab.power_on()
-
-
-@pytest.fixture
-def project(lab, request):
-    return lab.project(re.sub(r"\W", "", request.node.name)[-40:])
 
 
 def list_heads(lab, job):

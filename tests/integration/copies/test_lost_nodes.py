@@ -6,9 +6,9 @@ import re
 import pytest
 
 from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
-from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
+from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.project import Project
-from tests.support.hosts.three_nodes import STORE, ThreeNodes
+from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -22,23 +22,8 @@ RESUME = """
 """
 
 
-@pytest.fixture(scope="module")
-def whole_lab():
-    with Network(has_slurm=False) as network:
-        yield ThreeNodes(network)
-
-
 @pytest.fixture
-def lab(whole_lab):
-    yield whole_lab
-    print(whole_lab.controller.run("flurm status").stdout, *(node.log_tails() for node in whole_lab.nodes))
-    whole_lab.controller.check("flurm scancel --me", "alice")
-    whole_lab.power_on()
-
-
-@pytest.fixture
-def project(lab, request):
-    project = lab.project(re.sub(r"\W", "", request.node.name)[-40:])
+def project(project):
     project.write("resume.sh", RESUME)
     project.write("unwanted", "x")
     return project
