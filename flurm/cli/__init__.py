@@ -6,3 +6,12 @@ launchers name `main`, `warm`, `flurmd` and the `slurm*` modules, so those never
 
 This package may import everything except the public API (`flurm.api`, `flurm.aio` and `flurm.testing`).
 """
+
+import sys
+
+# Every program's entry point is in this package, and would otherwise fail at its first import of a POSIX module.
+if sys.platform == "win32":
+    sys.exit(
+        "flurm: FLURM does not run on Windows itself. Run `wsl --install`, and install FLURM in that Linux system; "
+        "see docs/getting-started/install.md"
+    )
