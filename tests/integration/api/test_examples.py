@@ -50,7 +50,7 @@ def test_python_api_example_runs_its_jobs():
 @thorough_only
 @pytest.mark.timeout(400)
 def test_resume_demo_prints_the_excerpt_in_the_readme():
-    (example,) = parse_examples(read_section("README.md", "Losing a machine"))
+    (example,) = parse_examples(read_section("examples/README.md", "Losing a machine"))
     assert re.search(
         f"(?m)^{example.commands.split()[1]}:.*\n.* examples/resume/demo.py$", (ROOT / "Makefile").read_text()
     )

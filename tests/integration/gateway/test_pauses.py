@@ -1,6 +1,7 @@
 """Pauses, drains and the names of jobs, from a laptop, on three machines that share no files."""
 
 import json
+import re
 
 import pytest
 
@@ -8,6 +9,7 @@ from tests.support.hosts import laptop_lab, rebooting_lab
 from tests.support.hosts.laptop import USER, needs_firewall
 from tests.support.hosts.network import needs_hosts
 from tests.support.hosts.rebooting_lab import wait_for
+from tests.support.transcripts import ROOT, read_section
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
@@ -37,6 +39,24 @@ def test_paused_job_saves_and_continues_on_its_own_node(project):
     output = wait_for(project.host, f"flurm logs {job}", f"starts at 1 on {node}", USER)
     assert "restored" not in output and f"Run 1 on {node}: paused" in project.check("flurm why counter")
     project.check("flurm cancel counter")
+
+
+def test_run_in_the_readme_continues_on_another_machine(lab, project) -> None:
+    section = read_section("README.md", "Pausing a run")
+    submit, pause, drain, resume, logs = re.findall(r"(?m)^\w+@\w+[#$] (.*)", section)
+    before, after = section.split(f"{logs}\n")[1].split("```")[0].split("...\n")
+    project.write("train.py", (ROOT / "examples/resume/train.py").read_text())
+    project.check(submit)
+    wait_for(project.host, logs, before, USER)
+    project.check(pause)
+    wait_for(project.host, "flurm queue", "(paused)", USER)
+    lab.hosts["gpu2"].check(drain)
+    try:
+        project.check(resume)
+        wait_for(project.host, logs, after, USER)
+    finally:
+        project.run("flurm cancel long")
+        lab.first.check("flurm resume gpu1")
 
 
 def test_other_users_can_neither_pause_nor_drain(lab, project):

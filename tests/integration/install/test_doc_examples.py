@@ -52,7 +52,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 
 def test_readme_quick_start(shell):
-    (quick_start,) = parse_examples(read_section("README.md", "Quick start"))
+    (quick_start,) = parse_examples(read_section("README.md", "Installation"))
     # test_readme.py also runs the installation commands, on bare systems.
     _, after_installation = quick_start.commands.split("pipx install --python python3.15 .\n")
     assert shell.run(after_installation).endswith("\nHello FLURM\n")

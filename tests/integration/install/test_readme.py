@@ -33,9 +33,9 @@ needs_roots = pytest.mark.skipif(
 
 
 def quick_start_commands() -> tuple[list[str], list[str]]:
-    """Return the README's first command block as (installation lines, remaining lines)."""
+    """Return the README's block that installs FLURM as (installation lines, remaining lines)."""
     top = "\n".join((ROOT / "README.md").read_text().splitlines()[:FIRST_SCREEN_LINES])
-    lines = re.findall(r"```sh\n(.*?)```", top, re.S)[0].splitlines()
+    lines = re.findall(r"```sh\n(.*?)```", top, re.S)[-1].splitlines()
     count = 1 + next(number for number, line in enumerate(lines) if line.startswith("pipx install"))
     return lines[:count], lines[count:]
 
@@ -112,6 +112,18 @@ def test_quick_start_runs_job_and_serves_web_ui_on_debian(suite, checkout, syste
     """These are the oldest and the newest Debian. The container tests build and run FLURM on the one in between."""
     machine = root_filesystems.FreshMachine(root_filesystems.debian_root(suite), system_dir, checkout)
     assert "\nnative core in use\n" in run_quick_start(machine, *quick_start_commands())
+
+
+@thorough_only
+@needs_roots
+@needs_micromamba
+def test_quick_start_works_with_the_line_for_a_machine_without_python(checkout, system_dir):
+    """This root has the Python all the same, so uv finds it and downloads none."""
+    (line,) = re.findall(r"replace the second line with `(.*?)`", (ROOT / "README.md").read_text())
+    (prerequisites, _), usage_lines = quick_start_commands()
+    machine = root_filesystems.FreshMachine(root_filesystems.debian_root("bookworm"), system_dir, checkout)
+    trust_mirror = "export SSL_CERT_FILE=$PIP_CERT"
+    assert "\nnative core in use\n" in run_quick_start(machine, [prerequisites, trust_mirror, line], usage_lines)
 
 
 @thorough_only
