@@ -9,6 +9,7 @@ from flurm.cli import flurmd, slurmdbd
 from flurm.cli.command_catalog import CommandInfo, OptionInfo, describe_command, describe_options
 from flurm.cli.group import COMMAND_GROUPS
 from flurm.cli.slurm_programs import CLIENT_COMMANDS, DAEMON_COMMANDS
+from flurm.client.unsupported_options import UNSUPPORTED_OPTIONS
 
 PAGE = "cli.md"
 _INTRODUCTION = """\
@@ -42,6 +43,9 @@ def _description(entry: CommandInfo) -> Iterator[str]:
     yield code_block(" ".join(("flurm", *entry.path, "[OPTIONS]", entry.operands)))
     yield from _paragraphs(entry.description)
     yield _options(entry.options)
+    if unsupported := UNSUPPORTED_OPTIONS.get(" ".join(entry.path)):
+        names = (f"`--{name}VALUE`" if name.endswith("=") else f"`--{name}`" for name in sorted(unsupported))
+        yield f"The command rejects these options of Slurm's: {', '.join(names)}."
 
 
 def _paragraphs(text: str) -> Iterator[str]:

@@ -13,9 +13,9 @@ from tests.thorough import thorough_only
 
 def test_guide_quotes_the_example():
     blocks = re.findall(r"```(?:bash|py)\n(.*?)```", (ROOT / "docs/user-guide/training.md").read_text(), re.S)
-    script, save = blocks
+    (script,) = blocks
     assert script == (EXAMPLE / "train.sh").read_text()
-    assert save in (EXAMPLE / "train.py").read_text()
+    assert "def save_checkpoint(" in (EXAMPLE / "train.py").read_text()
 
 
 @thorough_only
