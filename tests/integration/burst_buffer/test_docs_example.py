@@ -34,10 +34,10 @@ def test_documented_example_works():
             "for each in /var/lib /var/log /var/spool /etc/munge; do mount -t tmpfs -o mode=755 tmpfs $each; done"
         )
         check_output(f"cp {MUNGE_KEY} /etc/munge/")
-        for text in BLOCKS[:2]:
+        for text in (BLOCKS[0], (CHECKOUT / "examples/site/burst_buffer.lua").read_text()):
             sandbox.write(re.search(r" (/.*)", text)[1], text)
-        check_output(BLOCKS[2])
-        assert check_output(BLOCKS[3], "alice") == "HELLO\n"
+        check_output(BLOCKS[1])
+        assert check_output(BLOCKS[2], "alice") == "HELLO\n"
         assert check_output("flurm salloc -Q --bb '#BB_LUA' printenv BUFFER", "alice") == "/var/spool/buffers/3\n"
         assert check_output("flurm srun -Q --bb '#BB_LUA' printenv BUFFER", "alice") == "/var/spool/buffers/4\n"
         assert check_output("test ! -e /var/spool/buffers/1; flurm sacct -nXP -j 1 -o state") == "COMPLETED\n"

@@ -14,6 +14,7 @@ from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 PAGE = (Path(__file__).parents[3] / "docs/administration/scheduling.md").read_text()
+SITE_EXAMPLES = Path(__file__).parents[3] / "examples/site"
 FLURM_CLI = "FLURM_CONF=/mnt/cluster/flurm.toml flurm"
 
 
@@ -93,9 +94,8 @@ def run_with_checkpoint(cluster, script, args, user, output):
 
 @thorough_only
 def test_job_checkpoints_itself_and_resumes(cluster):
-    assert run_with_checkpoint(cluster, code_blocks("bash")[0], ITERATIONS[-1], "alice", "slurm-{}.out") == "".join(
-        ITERATIONS
-    )
+    script = (SITE_EXAMPLES / "requeue.sh").read_text()
+    assert run_with_checkpoint(cluster, script, ITERATIONS[-1], "alice", "slurm-{}.out") == "".join(ITERATIONS)
 
 
 @thorough_only
@@ -103,7 +103,8 @@ def test_criu_checkpoints_and_resumes_job(cluster):
     if not (criu := shutil.which("criu")) or cluster.try_run(f"{criu} check").exit:
         pytest.skip("needs a CRIU that works with this kernel")
     program = f"sh -c 'for i in {' '.join(ITERATIONS)}; do echo $i; sleep 1; done'"
-    assert run_with_checkpoint(cluster, code_blocks("bash")[1], program, "root", "program.{}") == "".join(ITERATIONS)
+    script = (SITE_EXAMPLES / "criu.sh").read_text()
+    assert run_with_checkpoint(cluster, script, program, "root", "program.{}") == "".join(ITERATIONS)
 
 
 def test_pending_job_shows_requested_node_range():

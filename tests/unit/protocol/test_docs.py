@@ -22,9 +22,9 @@ TOKEN = (
 """The credential of the example request, which the page abbreviates as `...`."""
 
 
-def fenced_blocks(language: str) -> list[tuple[str, str]]:
+def fenced_blocks(language: str, page: Path = PAGE) -> list[tuple[str, str]]:
     """Return the name (from a leading comment, if any) and text of every fenced block in that language."""
-    return re.findall(rf"```{language}\n(?:# (\w+)\n)?(.*?)```", PAGE.read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(?:# (\w+)\n)?(.*?)```", page.read_text(), re.DOTALL)
 
 
 def annotated_lines(name: str) -> list[tuple[bytes, str, int | None]]:
@@ -83,7 +83,9 @@ def test_command_output_matches_documentation(tmp_path, monkeypatch):
     (tmp_path / "request.hex").write_text(block_bytes("request").hex(" "))
     (tmp_path / "munge.key").write_bytes((WIRE_DATA_DIR / "munge.key").read_bytes())
     monkeypatch.chdir(tmp_path)
-    examples = [text for _, text in fenced_blocks("console")]
+    examples = [
+        text for page in (PAGE, WIRE_DATA_DIR / "command-output.md") for _, text in fenced_blocks("console", page)
+    ]
     assert len(examples) >= 3
     for text in examples:
         command, _, expected = text.partition("\n")
