@@ -71,7 +71,7 @@ SLURMDBD_CONF = Grammar(
         ),
     ),
 )  # fmt: skip
-_REJECTED_KEYS = ("ArchiveScript", "DisableCoordDBD", "TLSType")
+REJECTED_KEYS = ("ArchiveScript", "DisableCoordDBD", "TLSType")
 """Ignoring these keys would lose records or grant permissions that the site has not granted."""
 
 
@@ -118,7 +118,7 @@ def load_slurmdbd_conf(explicit_path: str | None = None) -> DbdConfig:
             values[key.name] = key.kind.parse(setting.value) if setting.value else None
             shared |= parse_key_settings(key, setting.value, warnings) if key.name in _SHARED_KEYS else {}
             if key.state is Support.DIFFERS and setting.value.lower() not in key.compatible:
-                if key.name in _REJECTED_KEYS:
+                if key.name in REJECTED_KEYS:
                     raise ValueError(
                         "flurmdbd does not support this setting and cannot safely ignore it; remove the line"
                     )

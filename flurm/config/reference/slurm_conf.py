@@ -10,6 +10,7 @@ from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Since
 from flurm.config.slurmconf.parameters import PARAMETERS
 from flurm.config.slurmconf.value_types import TEXT
+from flurm.config.slurmdbd import REJECTED_KEYS, SLURMDBD_CONF
 
 PAGE = "slurm-conf.md"
 _COLUMNS = ("Key", "Type", "Default", "Status", "Restart", "Description")
@@ -39,7 +40,7 @@ def render() -> str:
         )
         for name, keys in TABLES.items()
     }
-    return render_page(PAGE, tables | {"options": _render_options_table()})
+    return render_page(PAGE, tables | {"options": _render_options_table(), "slurmdbd_conf": _render_slurmdbd_table()})
 
 
 def summarize(table: str, key: Key) -> str:
@@ -83,6 +84,15 @@ def _describe_key_type(table: str, key: Key) -> str:
             if row.target == key.setting:
                 return describe_type(row.parse)
     return key.kind.name
+
+
+def _render_slurmdbd_table() -> str:
+    """Return the Markdown table of the keys of slurmdbd.conf."""
+    rows = (
+        [f"`{key.name}`", "rejected" if key.name in REJECTED_KEYS else _STATUS[key.state]]
+        for key in sorted(SLURMDBD_CONF.keys, key=lambda key: key.name.lower())
+    )
+    return render_table(("Key", "Status"), rows)
 
 
 def _render_options_table() -> str:

@@ -61,7 +61,7 @@ def test_disabled_unsupported_setting_gives_no_warning(tmp_path, line):
 
 
 def test_docs_mention_every_significant_key():
-    page = (REPO / "docs/administration/accounting.md").read_text()
+    page = (REPO / "docs/reference/slurm-conf.md").read_text()
     assert [key.name for key in SLURMDBD_CONF.keys if key.state is not Support.NO_EFFECT and key.name not in page] == []
 
 

@@ -52,8 +52,8 @@ def test_source_paths_in_the_internals_pages_exist() -> None:
     assert cited and {name for name in cited if not (ROOT / name).exists()} == set()
 
 
-def test_the_index_lists_every_decision() -> None:
-    listed = re.findall(r"\]\((\d{3}-.*)\)", (ROOT / "docs/decisions/README.md").read_text())
+def test_the_navigation_lists_every_decision() -> None:
+    listed = re.findall(r"decisions/(\d{3}-.*)", (ROOT / "docs/tools/mkdocs.yml").read_text())
     assert listed == sorted(page.name for page in ROOT.glob("docs/decisions/[0-9]*.md"))
 
 
