@@ -2,6 +2,7 @@
 
 The leader runs it every PriorityCalcPeriod, and immediately after a change of partitions, nodes or the accounting
 records that priorities depend on. Jobs are updated in batches so that other commands are not delayed.
+Under `fair_sharing`, a cluster without jobs postpones the update, so that it does not write to disk every minute.
 """
 
 from collections import Counter
@@ -34,6 +35,8 @@ MAX_JOBS_RERANKED = 5000
 """With a longer queue, a user's arrival or departure waits for the next periodic update."""
 QUEUED_JOB_USAGE = 1e-6
 """The billing-seconds that a queued job counts for. They only break ties."""
+MAX_POSTPONED_DECAY = 0.01
+"""The share of the usage that must have decayed before a cluster without jobs records it."""
 
 
 def due_priority_commands(
@@ -52,7 +55,8 @@ def due_priority_commands(
         )
         return [RecalculatePriorities(tuple(batch), is_last, now_s=now_s)]
     basis = _basis_of(cluster, dampening)
-    is_time = abs(now_s - (last.calculated_s or cluster.configured_s)) >= settings.period_s
+    is_period_over = abs(now_s - (last.calculated_s or cluster.configured_s)) >= settings.period_s
+    is_time = is_period_over and not _can_postpone(cluster, now_s, leader_since_s)
     has_usage = cluster.accounting.backend != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
     is_due = (is_time or basis != last.basis) if settings.weights else is_time and has_usage
     if not (is_due or _is_reset_now(cluster, now_s)):
@@ -67,6 +71,15 @@ def due_priority_commands(
     exhausted = map(cluster.jobs.__getitem__, _jobs_over_minutes_limit(updated, now_s))
     expired_ids = tuple(job.id for job in exhausted if not job_may_have_ended(cluster, job, leader_since_s, now_s))
     return [command, ExpireJobs(expired_ids, now_s=now_s)] if expired_ids else [command]
+
+
+def _can_postpone(cluster: Cluster, now_s: int, leader_since_s: int) -> bool:
+    """Return whether a periodic update would change nothing that matters. The next one makes up for its decay."""
+    if not cluster.settings.fair_sharing or cluster.pending or cluster.active:
+        return False
+    if not leader_since_s <= cluster.priority_state.calculated_s <= now_s:
+        return False  # A new leader would take the gap for an outage (`failover_grace`), or the clock was set back.
+    return not (cluster.usage or cluster.qos_usage) or _decay_factor(cluster, now_s) > 1 - MAX_POSTPONED_DECAY
 
 
 def _basis_of(cluster: Cluster, dampening: int) -> str:

@@ -10,6 +10,7 @@ from flurm.core.policy.usage import raw_usage
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Account, Association
 from flurm.sched.diagnostics.stranded import describe_lockout, describe_stranded_jobs
+from flurm.sched.priority.decay import due_priority_commands
 from protocol.constants import MessageType
 from protocol.messages import TopJob
 from tests.support.bridge.request_helpers import make_job_description
@@ -18,6 +19,7 @@ from tests.support.core.world import ALICE, BOB
 from tests.support.transcripts import read_section
 
 ENFORCED_BY_HAND = {"fair_sharing": False, "slurm.AccountingStorageEnforce": "limits"}
+DAY_S = 86_400
 
 
 def no_groups(uid):
@@ -177,3 +179,46 @@ def test_start_is_unknown_behind_a_job_that_only_has_the_nominal_time_limit():
     lab.sbatch(ALICE, 8)
     lab.cycle()
     assert "its start time is unknown" in lab.why(lab.sbatch(ALICE))
+
+
+def lab_after_one_job():
+    lab = SharedLab()
+    job_id = lab.sbatch(ALICE)
+    lab.cycle()
+    lab.now_s += 600
+    lab.cycle()
+    lab.end(job_id)
+    lab.finish_epilogs(job_id)
+    lab.cycle()
+    return lab
+
+
+def test_unused_cluster_logs_no_priority_update():
+    lab = SharedLab()
+    lab.cycle()
+    assert due_priority_commands(lab.cluster, lab.now_s + 365 * DAY_S) == []
+
+
+def test_cluster_without_jobs_logs_decay_only_when_it_shows():
+    lab = lab_after_one_job()
+    assert due_priority_commands(lab.cluster, lab.now_s + 2 * 3600) == []
+    (update,) = due_priority_commands(lab.cluster, lab.now_s + 7 * DAY_S)
+    assert update.decay_factor == pytest.approx(0.5)
+
+
+def test_next_job_makes_up_for_postponed_decay():
+    lab = lab_after_one_job()
+    (before,) = map(raw_usage, lab.cluster.usage.values())
+    lab.now_s += 3600
+    lab.sbatch(ALICE)
+    lab.cycle()
+    assert [*map(raw_usage, lab.cluster.usage.values())] == [pytest.approx(before * 0.5 ** (3600 / (7 * DAY_S)))]
+
+
+def test_new_leader_of_a_cluster_without_jobs_updates_priorities_once():
+    lab = lab_after_one_job()
+    lab.now_s += 3600
+    while commands := due_priority_commands(lab.cluster, lab.now_s, leader_since_s=lab.now_s):
+        lab.do(*commands)
+    assert lab.cluster.priority_state.calculated_s == lab.now_s
+    assert due_priority_commands(lab.cluster, lab.now_s + 3600, leader_since_s=lab.now_s) == []
