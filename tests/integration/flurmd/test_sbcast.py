@@ -2,10 +2,13 @@
 
 import errno
 import os
+import platform
 import stat
 import time
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import psutil
 import pytest
 
 from flurm.net import rpc
@@ -24,6 +27,7 @@ from protocol.messages.launch import FileBcast
 from protocol.versions import Version
 from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import NodeClient
+from tests.support.waiting import poll
 
 INVALID = Errno.ESLURMD_INVALID_JOB_CREDENTIAL
 LAST, FORCE = BroadcastFlag.LAST_BLOCK, BroadcastFlag.FORCE
@@ -65,6 +69,20 @@ def test_file_is_assembled_from_blocks_and_owned_by_user(cluster):
     assert send_block(cluster, b"new", flags=int(LAST | FORCE)) == 0
     assert path.read_bytes() == b"new"
     assert send_block(cluster, b"slow", flags=int(LAST | FORCE), cred=signed_credential(cluster, ago_s=500)) == 0
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+def test_daemon_returns_its_memory_after_transfers(cluster):
+    def send_file(number):
+        return send_block(cluster, os.urandom(1_000_000), fname=str(cluster.work / f"large{number}"))
+
+    daemon = psutil.Process(cluster.process.pid)
+    assert send_file(0) == 0
+    limit = daemon.memory_info().rss + (8 << 20)
+    with ThreadPoolExecutor(32) as pool:
+        assert set(pool.map(send_file, range(1, 97))) == {0}
+
+    assert poll(lambda: daemon.memory_info().rss < limit, 60, 0.2)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
