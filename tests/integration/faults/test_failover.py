@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.faults.ha_cluster import HaCluster, Submission, ha_skip_reason
+from tests.support.faults.ha_cluster import RELAXED_TIMINGS, HaCluster, Submission, ha_skip_reason
 from tests.thorough import thorough_only
 
 KILLS = int(os.environ.get("FLURM_KILLS", "2"))
@@ -22,7 +22,7 @@ BENCHMARK_SETTINGS = (
 CLIENTS = 8
 EXIT_DELAY_MS = 500
 """How long after the signal a process may still have connections in its backlog."""
-MAX_GAP_MS = 1000
+MAX_GAP_MS, MAX_MEDIAN_GAP_MS = 1000, 500
 LIBSLURM_PAUSE_MS = 1000
 """How long libslurm sleeps before it retries the first controller after all backups refuse.
 
@@ -75,7 +75,10 @@ def test_repeated_leader_kills_lose_no_acknowledged_job():
         failed = [row for rows in submissions for row in rows if not row.job_id]
         outages = [longest_gap_ms(submissions, *window) for window in zip(killed_ms, windows_ms, strict=True)]
         gaps, gap_starts_ms = zip(*outages, strict=True)
-        print(f"\n{len(acknowledged)} jobs acknowledged, {len(failed)} requests failed; gaps of")
+        shortest_ms, longest_ms = (RELAXED_TIMINGS | BENCHMARK_SETTINGS)["raft_election_timeout"]
+        kind = "the default" if BENCHMARK_SETTINGS else "longer than the default, which FLURM_KILLS=20 uses"
+        print(f"\nelection timeout: {shortest_ms} to {longest_ms} ms ({kind})")
+        print(f"{len(acknowledged)} jobs acknowledged, {len(failed)} requests failed; gaps of")
         print(f"{statistics.median(gaps):.0f} ms median, {max(gaps):.0f} ms at most: {[round(gap) for gap in gaps]}")
         print(f"which began so long after their kills: {[round(row) for row in gap_starts_ms]}")
         print(f"no backup served at these kills: {[n for n, ms in enumerate(limits_ms, 1) if ms > MAX_GAP_MS]}")
@@ -89,6 +92,7 @@ def test_repeated_leader_kills_lose_no_acknowledged_job():
             nearby_kills = [at for at in killed_ms if row.started_ms - EXIT_DELAY_MS <= at <= row.ended_ms]
             assert nearby_kills, f"a request failed without a kill: {row}; killed at {killed_ms}\n{cluster.logs()}"
         if BENCHMARK_SETTINGS:
+            assert statistics.median(gaps) < MAX_MEDIAN_GAP_MS
             assert all(gap < limit for gap, limit in zip(gaps, limits_ms, strict=True))
 
 
