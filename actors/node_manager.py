@@ -1,9 +1,9 @@
 """The node manager actor, which decides whether each node is alive from its heartbeats and registrations.
 
 Calls: "status" -> dict.
-Casts: NodeRequest from the job manager, which is answered after its commit; TaskResults, RequestRegistrationLater and
-BecameActiveLeader from the agent; Reconfigured from the application; ProbeNodes from the leader, which asks which nodes
-this controller can reach.
+Casts: NodeRequest from the job manager, which is answered after its commit, if it needs one; TaskResults,
+RequestRegistrationLater and BecameActiveLeader from the agent; Reconfigured from the application; ProbeNodes from the
+leader, which asks which nodes this controller can reach.
 Infos: ProbeResult from each peer that was asked; its own timers.
 Effects: has the agent (`actors.nodes.agent`) ping nodes, and publishes their loads and registration times. Proposes
 node commands, and the commands that follow from RPC results, because their order relative to registrations matters.
@@ -33,7 +33,7 @@ from flurm.controller.worker import Worker
 from flurm.core import commands as c
 from flurm.core import failover_grace
 from flurm.core.effects import Done, PingNodes, RequestRegistrationLater, TerminateJob
-from flurm.core.nodes import dynamic
+from flurm.core.nodes import dynamic, registration
 from flurm.core.nodes.heartbeats import effects as liveness_effects
 from flurm.core.nodes.heartbeats import events, liveness
 from flurm.core.records.nodes import Node
@@ -225,8 +225,8 @@ class NodeManager(Worker[Message, State]):
                 self._report_node_problem(name, problem)
             case liveness_effects.DeferRegistration() if reply_to is not None:
                 self._reply_to_deferred(effect, reply_to, state)
-            case liveness_effects.AcceptRegistration(registration):
-                self._register(registration, None, state, is_verified=True)
+            case liveness_effects.AcceptRegistration(deferred):
+                self._register(deferred, None, state, is_verified=True)
             case liveness_effects.ReplyToHeld(reply):
                 self.reply(state.held.pop(name).reply_to, reply)
             case liveness_effects.TerminateOrphans(job_ids):
@@ -309,19 +309,35 @@ class NodeManager(Worker[Message, State]):
     def _register(
         self, command: c.RegisterNode, reply_to: Sender | None, state: State, *, is_verified: bool = False
     ) -> None:
-        """Propose a registration, unless it has to be verified first or orphan jobs must end first."""
+        """Propose a registration, unless it changes nothing, has to be verified first or has orphan jobs."""
         name, node = command.name, self.cluster.nodes.get(command.name)
+        # After a missed ping, NodesMissing may be on its way into the log, and the registration has to follow it.
+        has_missed_pings = bool(state.nodes.get(name, liveness.HEALTHY).missed_pings)
         accepted: c.RegisterNode | None = command
+        is_redundant = False
         try:
             accepted = self._check_registration(command, reply_to, state, is_verified)
+            is_redundant = accepted is not None and not has_missed_pings and self._is_redundant(accepted)
         finally:  # Checks that keep failing must not keep every node out of service.
-            if accepted is not None:
+            if accepted is not None and not is_redundant:
                 self.propose(accepted.with_(no_controller_contact=False, sender="", load=None), reply_to)
+        if is_redundant and reply_to is not None:
+            self.reply(reply_to, Done())
         if accepted is not None:
             self._feed(name, events.RegistrationProposed(accepted), state)
             # The check starts after the proposal, so that the registration cannot undo a drain by the check.
             if is_check_due_after_boot(self.system.env.config, node, command.facts.boot_s):
                 self._send(TaskKind.HEALTH, (name,))
+
+    def _is_redundant(self, command: c.RegisterNode) -> bool:
+        """Return whether a node without jobs reports only what the state has, so that nothing needs to be written."""
+        cluster = self.cluster
+        if not self.published.is_active_leader or command.jobs or command.name not in cluster.nodes:
+            return False
+        if cluster.nodes[command.name].jobs:
+            return False
+        outcome = registration.register(cluster, command)
+        return outcome.cluster is cluster and outcome.reply == Done() and not outcome.effects
 
     def _check_registration(
         self, command: c.RegisterNode, reply_to: Sender | None, state: State, is_verified: bool

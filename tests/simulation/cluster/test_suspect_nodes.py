@@ -233,3 +233,30 @@ def test_heartbeat_drops_deleted_nodes():
     assert set(harness.system.call("flurm_node_manager", "status")["failures"]) == {"n1", "gone"}
     harness.run_heartbeats(1)
     assert set(harness.system.call("flurm_node_manager", "status")["failures"]) == {"n1"}
+
+
+def idle_harness():
+    harness = NodeManagerHarness()
+    harness.core.end(harness.job_id)
+    harness.core.finish_epilogs(harness.job_id)
+    harness.system.env.published.cluster = harness.core.cluster
+    return harness
+
+
+def test_idle_node_registers_periodically_without_a_log_entry():
+    harness = idle_harness()
+    assert all(harness.run_heartbeats(45))
+    assert (harness.committed, harness.health_problem) == (0, "")
+
+
+def test_registration_that_changes_nothing_is_answered():
+    harness = idle_harness()
+    harness.system.spawn(RelayingJobManager, name="passing")
+    assert harness.system.call("passing", harness.registration(), 5) == Done()
+
+
+def test_idle_node_that_reports_a_change_is_logged():
+    harness = idle_harness()
+    harness.registration_fields = {"drain_reason": "broken"}
+    harness.run_heartbeats(21)
+    assert harness.node.flags & NodeFlag.DRAIN
