@@ -86,7 +86,7 @@ class AccountingBackend(ABC):
 
     @property
     def is_idle(self) -> bool:
-        """Whether `run_maintenance` is known to have only periodic work, which can wait for some seconds."""
+        """Whether `run_maintenance` is known to have only work that can wait for some seconds."""
         return False
 
     @property

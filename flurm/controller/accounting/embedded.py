@@ -93,8 +93,11 @@ class EmbeddedBackend(AccountingBackend):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no events wait to be written."""
-        return not self.store.outbox.pending_batches
+        """Whether the queued events, if any, can wait for more to share their transaction.
+
+        Only queries read the built-in database, and they write the queue first. Other programs may read any other.
+        """
+        return self.store.outbox.pending_batches <= (0 if self.store.url else 1)
 
     @property
     def is_leader(self) -> bool:
