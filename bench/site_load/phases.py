@@ -19,6 +19,7 @@ FILL_CLIENTS = 32
 FILL_WAVE = 450
 """Two waves fit in default_queue_depth. slurmctld would leave the jobs beyond it to its next periodic pass."""
 CLIENT_SAMPLES = 21
+EARLY_QUERIES = ("squeue -j", "sinfo", "sshare", "squeue")
 MEMORY_INTERVAL_S = 0.5
 IDLE_S = 30  # One round of backfill and of heartbeats.
 SBATCH_SLEEP = "sbatch --parsable -p real -t 999 -o /dev/null --wrap 'exec sleep 99999'"
@@ -154,8 +155,14 @@ async def idle(driver: Driver) -> None:
 
 
 async def requests(driver: Driver) -> None:
-    """Measure the CPU time of each query alone: the first time, and the cheapest of three repetitions."""
+    """Measure the CPU time of each query alone: the first time, and the cheapest of three repetitions.
+
+    Before that, some queries run while the controller still has work from the backlog, which then counts for them.
+    """
     threads = await driver.side.scheduler_threads()
+    for name in filter(driver.query_names().__contains__, EARLY_QUERIES):
+        cpu_ms, error = await _query_cpu_ms(driver, name, threads)
+        driver.record(f"{name}, right after the backlog, controller CPU", cpu_ms, "ms", error)
     with driver.timed("settling"):  # Work that the backlog has caused must not count for a query.
         await driver.wait_until_idle(window_s=1)
     for name in driver.query_names():

@@ -50,6 +50,10 @@ OTHER_PHASES = {
 }
 """Targets that are shown only if their phase has run."""
 WITHOUT_TARGET = {
+    "`squeue` / `squeue -j` / `sinfo` / `sshare` right after the backlog, controller CPU": [
+        f"requests: {query}, right after the backlog, controller CPU"
+        for query in ("squeue", "squeue -j", "sinfo", "sshare")
+    ],
     "Controller CPU per short job": ["short: jobs, CPU per job, controller"],
     "CPU of the rest of the host during the load, which should be near 0": ["busy: CPU, rest of the host"],
     "`srun true` in a running job, p50 / p99": ["busy: srun, p50", "busy: srun, p99"],
