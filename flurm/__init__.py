@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 else:
     _MODULES = ("aio", "testing")
     __all__ = [  # noqa: F405
-        "Cluster", "Error", "Executor", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
-        "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "nodes", "submit", "sweep",
+        "Cluster", "Error", "Executor", "FileInfo", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob",
+        "NodeInfo", "Refused", "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "nodes",
+        "resume", "submit", "sweep",
     ]  # fmt: skip
     _NAMES = (*__all__, "map")  # `from flurm import *` must not shadow the built-in `map`.
 

@@ -113,6 +113,7 @@ class Job:
     cancel = _async_method(api.Job.cancel)
     signal = _async_method(api.Job.signal)
     pause = _async_method(api.Job.pause)
+    ls = _async_method(api.Job.ls)
 
     @wraps(api.Job.continue_)
     async def continue_(self, /, *args: Any, **kwargs: Any) -> Job:
@@ -200,6 +201,7 @@ class Cluster:
     jobs = _async_method(api.Cluster.jobs)
     nodes = _async_method(api.Cluster.nodes)
     cancel = _async_method(api.Cluster.cancel)
+    resume = _async_method(api.Cluster.resume)
 
     @wraps(api.Cluster.drain)
     async def drain(self, /, *args: Any, **kwargs: Any) -> list[Job]:
@@ -207,16 +209,17 @@ class Cluster:
         return [Job(job) for job in await asyncio.to_thread(self.blocking.drain, *args, **kwargs)]
 
     def job(self, named: JobRef) -> Job:
-        """Return a handle for an existing job, without checking that the job exists.
+        """Return a handle for an existing job. Only a name is looked up, so an ID is not checked.
 
         Args:
-            named: A job ID such as `12`, an array task such as `"12_3"`, a `Job` or a `JobInfo`.
+            named: A job ID such as `12`, an array task such as `"12_3"`, a `Job`, a `JobInfo` or a name. The lookup of
+                a name blocks, so use `await asyncio.to_thread(flurm.aio.job, name)` in a busy event loop.
 
         Returns:
             A `Job` that refers to that job.
 
         Raises:
-            ValueError: The value is not a valid job ID.
+            ValueError: The value is neither a job ID nor the name of one of your jobs.
         """
         return Job(self.blocking.job(named))
 
@@ -267,5 +270,6 @@ jobs = _DEFAULT_CLUSTER.jobs
 nodes = _DEFAULT_CLUSTER.nodes
 cancel = _DEFAULT_CLUSTER.cancel
 drain = _DEFAULT_CLUSTER.drain
+resume = _DEFAULT_CLUSTER.resume
 map = _DEFAULT_CLUSTER.map
 __all__ = [name for name in api.__all__ if name in globals()]

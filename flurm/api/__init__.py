@@ -15,12 +15,13 @@ from flurm.api.cluster import Cluster
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, WorkerLost
 from flurm.api.executor import Executor
 from flurm.api.handle import Job
-from flurm.api.records import JobInfo, NodeInfo
+from flurm.api.records import FileInfo, JobInfo, NodeInfo
 from flurm.client.history.report import JobHistory, RunInfo
 
 __all__ = [
-    "Cluster", "Error", "Executor", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo", "Refused",
-    "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "map", "nodes", "submit", "sweep",
+    "Cluster", "Error", "Executor", "FileInfo", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo",
+    "Refused", "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "map", "nodes", "resume",
+    "submit", "sweep",
 ]  # fmt: skip
 
 _DEFAULT_CLUSTER = Cluster()
@@ -31,4 +32,5 @@ jobs = _DEFAULT_CLUSTER.jobs
 nodes = _DEFAULT_CLUSTER.nodes
 cancel = _DEFAULT_CLUSTER.cancel
 drain = _DEFAULT_CLUSTER.drain
+resume = _DEFAULT_CLUSTER.resume
 map = _DEFAULT_CLUSTER.map

@@ -15,7 +15,8 @@ from flurm.api.job_refs import JobRef, as_iterable, parse_job_ref
 from flurm.api.options import Command, OptionValue, check_env, parse_sweep
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.api.validation import require_int
-from flurm.client import job_monitor, jobs, pauses, submit_retry
+from flurm.client import job_monitor, jobs, named_jobs, pauses, submit_retry
+from flurm.client.connection import ControllerClient
 from flurm.client.job_stream import checked
 from flurm.client.login_selection import selected_login
 from flurm.client.nodes import load_nodes
@@ -32,8 +33,8 @@ __all__ = ["Cluster"]
 class Cluster:
     """A thread-safe client for one FLURM or Slurm cluster.
 
-    The methods `submit`, `sweep`, `job`, `jobs`, `nodes`, `cancel`, `drain` and `map` work like the `flurm`
-    functions of the same names.
+    The methods `submit`, `sweep`, `job`, `jobs`, `nodes`, `cancel`, `drain`, `resume` and `map` work like the
+    `flurm` functions of the same names.
 
     Args:
         config: The path of the cluster's flurm.toml or slurm.conf. By default, each call uses the cluster that
@@ -170,23 +171,34 @@ class Cluster:
         return submit_description(job, controller, submit_retry.TIMEOUT_S)
 
     def job(self, named: JobRef) -> Job:
-        """Return a handle for an existing job, without checking that the job exists.
+        """Return a handle for an existing job. Only a name is looked up, so an ID is not checked.
 
         Args:
-            named: A job ID such as `12`, an array task such as `"12_3"`, a `Job` or a `JobInfo`.
+            named: A job ID such as `12`, an array task such as `"12_3"`, a `Job` or a `JobInfo`. Any other string is a
+                name, and means your latest job of that name.
 
         Returns:
             A `Job` that refers to that job.
 
         Raises:
-            ValueError: The value is not a valid job ID.
+            ValueError: The value is neither a job ID nor the name of one of your jobs.
 
         Example:
-            print(flurm.job("12_3").state)
+            print(flurm.job("12_3").state, flurm.job("train").state)
         """
+        return self._find_job(named, named_jobs.find_job)
+
+    def _find_job(self, named: JobRef, find_name: Callable[[str, ControllerClient], str]) -> Job:
         if isinstance(handle := getattr(named, "blocking", named), Job):
             return handle
-        return Job(connected(self.config), *parse_job_ref(named))
+        controller = connected(self.config)
+        if isinstance(named, str):
+            with translate_errors(controller):
+                try:
+                    named = find_name(named, controller)
+                except named_jobs.JobNameError as error:
+                    raise ValueError(str(error)) from None
+        return Job(controller, *parse_job_ref(named))
 
     def jobs(
         self,
@@ -247,16 +259,17 @@ class Cluster:
         """Cancel jobs. Jobs that have already ended are ignored.
 
         Args:
-            *named: Job IDs, `Job` or `JobInfo` objects, or lists of them.
+            *named: Job IDs, names, `Job` or `JobInfo` objects, or lists of them.
 
         Raises:
             Refused: A job could not be cancelled. The other jobs are still cancelled, and the first error is raised.
+            ValueError: None of your jobs has a name, or an earlier unfinished one has it too. Nothing is cancelled.
 
         Example:
             flurm.cancel(flurm.jobs(name="sweep"))
         """
         failures = []
-        for job in [self.job(ref) for refs in named for ref in as_iterable(refs)]:
+        for job in [self._find_job(ref, named_jobs.find_job_to_stop) for refs in named for ref in as_iterable(refs)]:
             try:
                 job.cancel()
             except Unreachable:
@@ -269,7 +282,7 @@ class Cluster:
     def drain(
         self, nodes: str, *, reason: str = "drained", move: bool = False, reboot: bool = False, force: bool = False
     ) -> list[Job]:
-        """Stop new jobs on nodes, as `flurm drain NODES` does. Only an administrator on a host of the cluster may.
+        """Stop new jobs on nodes, as `flurm drain NODES` does. Only an administrator may.
 
         Args:
             nodes: A node name, or a host list such as `"gpu[1-2]"`.
@@ -291,6 +304,22 @@ class Cluster:
         with translate_errors(controller):
             awaited = pauses.drain(Drain(nodes, reason, move, reboot, force), controller)
         return [Job(controller, *parse_job_ref(job.job)) for job in awaited]
+
+    def resume(self, nodes: str) -> None:
+        """Return nodes to service, as `flurm resume NODES` does. Only an administrator may.
+
+        Args:
+            nodes: A node name, or a host list such as `"gpu[1-2]"`.
+
+        Raises:
+            Error: The caller is no administrator, or a node is unknown or cannot return yet.
+
+        Example:
+            flurm.resume("gpu1")
+        """
+        controller = connected(self.config)
+        with translate_errors(controller):
+            pauses.resume(nodes, controller)
 
     def map[T](
         self,

@@ -8,12 +8,13 @@ import time
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
+from datetime import UTC, datetime
 from typing import Any, Literal
 
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, translate_errors
 from flurm.api.options import Command, OptionValue, build_changes
-from flurm.api.records import JobInfo, job_infos
+from flurm.api.records import FileInfo, JobInfo, job_infos
 from flurm.api.validation import check_timeout, require_int
 from flurm.client import batch_submit, federation, job_monitor, jobs, pauses, work_directory
 from flurm.client.cancelled_array_tasks import (
@@ -275,6 +276,35 @@ class Job:
             if reader.is_finished:
                 return
             time.sleep(pause_s)
+
+    def ls(self, path: str = ".") -> list[FileInfo]:
+        """List the job's files, as `flurm ls` does. If its node is off, the list comes from the second copy.
+
+        Args:
+            path: A path relative to the job's working directory. Its last component may be a shell pattern.
+
+        Returns:
+            One `FileInfo` for each entry of the directory, or for each match.
+
+        Raises:
+            Error: The path does not exist, or the job has not started, is a whole array or belongs to another user.
+
+        Example:
+            names = [file.name for file in job.ls("checkpoints/*.pt")]
+        """
+        from flurm.client.job_listing import describe_kind, list_job_path  # Slow to import.
+
+        with translate_errors(self._controller, self):
+            entries = list_job_path(str(self), path, self._controller, None, log.warning)
+        return [
+            FileInfo(
+                entry.path,
+                describe_kind(entry),
+                entry.size if entry.has_content else None,
+                datetime.fromtimestamp(entry.mtime_ns // 10**9, UTC) if entry.mtime_ns else None,
+            )
+            for entry in entries
+        ]
 
     def cancel(self) -> None:
         """Cancel the job. Cancelling a job that has already ended has no effect.

@@ -1,4 +1,4 @@
-"""Immutable snapshots of jobs and nodes, with the same fields for FLURM and every Slurm release."""
+"""Immutable snapshots of jobs, nodes and files, with the same fields for FLURM and every Slurm release."""
 
 import re
 from collections.abc import Iterator
@@ -16,9 +16,26 @@ from protocol.constants import INFINITE, NO_VAL, JobReason, JobState
 from protocol.hostlist import expand
 from protocol.job_options import reported_options
 
-__all__ = ["JobInfo", "NodeInfo", "job_infos", "node_info"]
+__all__ = ["FileInfo", "JobInfo", "NodeInfo", "job_infos", "node_info"]
 
 _UNITS = "KMGTPE"
+
+
+@dataclass(frozen=True, slots=True)
+class FileInfo:
+    """An entry of a job's directory, from `Job.ls`.
+
+    Attributes:
+        name: The name without the directory.
+        kind: `"file"`, `"directory"`, `"link"` or `"other"`.
+        size: The size of a file in bytes, or `None` for the other kinds.
+        modified: The time of the last change, or `None` if it is not known.
+    """
+
+    name: str
+    kind: str
+    size: int | None
+    modified: datetime | None
 
 
 @dataclass(frozen=True, slots=True)

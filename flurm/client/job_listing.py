@@ -8,12 +8,14 @@ from itertools import islice
 from msgspec.structs import replace
 
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.job_directories import JobDirectory
+from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
 from flurm.client.cp.originals import OriginalsReader
 from flurm.client.cp.places import Located
 from flurm.client.cp.transfer import explaining_errors, new_marker
+from flurm.client.errors import CommandError
+from flurm.client.job_targets import array_task_ids
 from flurm.trees import rows
-from flurm.trees.listing import DIRECTORY, Entry, sort_key
+from flurm.trees.listing import DIRECTORY, LINK, Entry, sort_key
 from flurm.trees.live import LiveTree
 from flurm.trees.source import Selection
 from flurm.trees.stored import StoredTree
@@ -22,6 +24,22 @@ from protocol.messages import JobInfo
 
 SEARCH_DEPTH, MAX_SEARCHED_ENTRIES = 4, 10_000
 _AFTER_ALL_NAMES = "\U0010ffff"
+
+
+def list_job_path(
+    name: str, path: str, controller: ControllerClient, node: str | None, log: Callable[[str], None]
+) -> list[Entry]:
+    """Return the result of `list_path` for the ID of a job or a task. Raises CommandError or RpcError."""
+    (job, *_), is_array = fetch_jobs(name, controller)
+    if is_array:
+        example = f"{job.array_job_id}_{min(array_task_ids(job))}"
+        raise CommandError(f"job {name} is an array; name one of its tasks, such as {example}")
+    return [*list_path(JobDirectory(job, controller, node), path or ".", log)]
+
+
+def describe_kind(entry: Entry) -> str:
+    """Return "file", "directory", "link" or "other"."""
+    return "file" if entry.has_content else {DIRECTORY: "directory", LINK: "link"}.get(entry.kind, "other")
 
 
 def list_path(directory: JobDirectory, text: str, log: Callable[[str], None]) -> Iterator[Entry]:

@@ -13,6 +13,10 @@ _ID = re.compile(r"\s*(?:\+?[0-9][0-9_+.,:%*\s-]*(?:\[.*)?)?", re.DOTALL)
 """An ID, or a mistyped one whose error its parser can explain."""
 
 
+class JobNameError(CommandError):
+    """A name means none of the caller's jobs, or could mean several."""
+
+
 def is_name(text: str) -> bool:
     """Return whether an argument is a job's name."""
     return not _ID.fullmatch(text)
@@ -43,11 +47,11 @@ def _find(text: str, controller: ControllerClient, could_be_meant: Callable[[Job
     history = search_jobs(controller, controller.uid, 1, select_last(MAX_CANDIDATES), jobname_list=[text])
     named = [job for job in (*current, *(job for job in history if _id_of(job) not in known)) if job.name == text]
     if not named:
-        raise CommandError(f"you have no job named {text[:80]!r}; `flurm history` lists your jobs")
+        raise JobNameError(f"you have no job named {text[:80]!r}; `flurm history` lists your jobs")
     latest = max(map(_id_of, named))
     if others := sorted({_id_of(job) for job in named if could_be_meant(job)} - {latest}):
         listed = ", ".join(map(str, [*others, latest][-MAX_LISTED:]))
-        raise CommandError(
+        raise JobNameError(
             f"several of your jobs are named {text!r}, such as {listed}; give the ID of the one you mean"
         )
     return str(latest)

@@ -1,15 +1,21 @@
-"""Pausing and continuing jobs, and draining nodes, for the command line and the Python API."""
+"""Pausing and continuing jobs, and draining and resuming nodes, for the command line and the Python API."""
 
 from typing import NamedTuple
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.client.job_targets import parse_job_target
+from flurm.client.node_resumption import explain_unresumed
+from flurm.client.nodes import load_nodes
 from flurm.client.users import find_name
 from protocol import pauses
+from protocol.constants import MessageType, NodeStateFlag
+from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.messages import JobInfo
+from protocol.messages.nodes import NodeUpdate
 
 
 class AwaitedJob(NamedTuple):
@@ -49,6 +55,20 @@ def drain(request: pauses.Drain, controller: ControllerClient) -> list[AwaitedJo
         for job in job_monitor.fetch_all_jobs(controller)
         if not jobs.is_finished(job) and jobs.includes_any_node(job.nodes, names)
     ]
+
+
+def resume(nodes: str, controller: ControllerClient) -> None:
+    """Return nodes to service. One that is in service already is no error. Raises CommandError or RpcError."""
+    update = NodeUpdate(node_names=nodes, node_state=int(NodeStateFlag.RESUME))
+    try:
+        controller.request(MessageType.REQUEST_UPDATE_NODE, update)
+    except RpcError as error:
+        if error.number == Errno.ESLURM_USER_ID_MISSING:  # Slurm's text for it is "Invalid user id".
+            error.message = "permission denied; only an administrator may resume nodes"
+        if error.number != Errno.ESLURM_INVALID_NODE_STATE:
+            raise
+        if problem := explain_unresumed(nodes, load_nodes(controller)):
+            raise CommandError(" ".join(filter(None, (problem, error.message)))) from None
 
 
 def _is_stopping(job: JobInfo) -> bool:

@@ -8,7 +8,8 @@ A job with a code snapshot has its checkpoints in a directory on its nodes. Once
 it takes any free nodes, and merely prefers its own. Until then, and on a cluster that makes no copies, it keeps off all
 other nodes, unless its own were at fault or can no longer run it. If it has lost a node other than the first, the same
 holds for keeping that one as its first node, because rank 0 usually writes the checkpoints. While a directory has no
-copy to restore, the job waits for its nodes even if they cannot run it.
+copy to restore, the job waits for its nodes even if they cannot run it. A job from `flurm continue` prefers the
+nodes of the job that it continues.
 """
 
 from collections.abc import Iterable
@@ -26,6 +27,7 @@ from flurm.core.records.state_cache import StateCache
 from flurm.core.records.wait_status import split_wait_status
 from flurm.sched.cache.idle_cluster import IdleCluster
 from flurm.sched.job_shapes import JobShape
+from protocol import earlier_nodes
 from protocol.job_directory import UNPACK_FAILED
 
 RETRY_WAIT_S = 60
@@ -58,6 +60,15 @@ def directory_nodes(cluster: Cluster, job: Job, now_s: int) -> int:
     if could_not_unpack or is_lost or last.cause is RunCause.LAUNCH_FAILURE:
         return 0
     return 0 if avoided_nodes(cluster, job, now_s).for_user.keys() & last.nodes else _mask_of(cluster, last.nodes)
+
+
+def continued_nodes(cluster: Cluster, job: Job, task_id: int | None) -> int:
+    """Return the mask of the nodes that have the files of the job or task that this one continues, or 0."""
+    if not any(item.first_job_id for item in job.spec.inputs):
+        return 0
+    if task_id is None and job.array is not None:
+        task_id = job.array.task_id
+    return _mask_of(cluster, earlier_nodes.list_nodes(job.spec.spank_environment, task_id))
 
 
 def has_last_state_copied(cluster: Cluster, job: Job) -> bool:

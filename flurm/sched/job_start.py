@@ -269,6 +269,8 @@ class JobStarter:
                     if job.runs:
                         own = self._place_on_own_nodes(job, variant_shape)
                         allocation = own or self._prefer_other_nodes(job, variant_shape, allocation)
+                    elif job.spec.inputs and (earlier := avoidance.continued_nodes(self.cluster, job, task_id)):
+                        allocation = self._place_now(variant_shape, earlier) or allocation
                     limit_reason = self._start_within_limits(variant, task_id, variant_shape, context, allocation)
                     if limit_reason is None or not job.spec.prefer:
                         return limit_reason

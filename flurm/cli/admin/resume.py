@@ -28,19 +28,7 @@ def command(config_path: Path | None, nodes: str | None) -> None:
         ask_and_print(read_config(config_path), admin.Resume())
         return
     from flurm.cli.job_commands import connect
-    from flurm.client.errors import RpcError
-    from flurm.client.node_resumption import explain_unresumed
-    from flurm.client.nodes import load_nodes
-    from protocol.constants import MessageType, NodeStateFlag
-    from protocol.errno import Errno
-    from protocol.messages.nodes import NodeUpdate
+    from flurm.client import pauses
 
     with connect(config_path) as controller:
-        update = NodeUpdate(node_names=nodes, node_state=int(NodeStateFlag.RESUME))
-        try:
-            controller.request(MessageType.REQUEST_UPDATE_NODE, update)
-        except RpcError as error:
-            if error.number != Errno.ESLURM_INVALID_NODE_STATE:
-                raise
-            if problem := explain_unresumed(nodes, load_nodes(controller)):
-                raise click.ClickException(" ".join(filter(None, (problem, error.message)))) from None
+        pauses.resume(nodes, controller)

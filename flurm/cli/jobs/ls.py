@@ -9,11 +9,7 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
-from flurm.client import jobs
-from flurm.client.cp.job_directories import JobDirectory, fetch_jobs
-from flurm.client.errors import CommandError
-from flurm.client.job_listing import list_path
-from flurm.client.job_targets import array_task_ids
+from flurm.client.job_listing import describe_kind, list_job_path
 from flurm.client.named_jobs import find_job
 from flurm.trees.listing import DIRECTORY, LINK, Entry
 from flurm.util.terminal_text import sanitize_text
@@ -40,24 +36,20 @@ def command(config_path: Path | None, node: str | None, as_json: bool, place: st
         raise click.UsageError("`flurm ls JOB` lists a job's files. To list jobs, run `flurm queue`.")
     name, _, path = place.partition(":")
     with job_commands.connect(config_path) as controller:
-        (job, *_), is_array = fetch_jobs(find_job(name, controller), controller)
-        if is_array:
-            example = f"{job.array_job_id}_{min(array_task_ids(job))}"
-            raise CommandError(f"job {name} is an array; name one of its tasks, such as {example}")
-        entries = [*list_path(JobDirectory(job, controller, node), path or ".", job_commands.print_notice)]
+        job = find_job(name, controller)
+        entries = list_job_path(job, path, controller, node, job_commands.print_notice)
     if as_json:
         click.echo(json.dumps([_to_json(entry) for entry in entries], indent=2))
     elif entries:
         click.echo(format_table([_format_row(entry) for entry in entries]))
     else:
-        job_commands.print_notice(f"{path or 'the directory'} of job {jobs.format_job_id(job)} is empty")
+        job_commands.print_notice(f"{path or 'the directory'} of job {job} is empty")
 
 
 def _to_json(entry: Entry) -> dict[str, object]:
-    kind = "file" if entry.has_content else {DIRECTORY: "directory", LINK: "link"}.get(entry.kind, "other")
     return {
         "name": entry.path,
-        "kind": kind,
+        "kind": describe_kind(entry),
         "size": entry.size if entry.has_content else None,
         "modified_s": entry.mtime_ns // 10**9 or None,
     }

@@ -1,6 +1,7 @@
 """Continuing a job. A paused one runs again under its ID, and an ended one as a new job that starts with its files."""
 
 import re
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -16,6 +17,8 @@ from flurm.client.sweeps.script import parse_sweep
 from flurm.client.sync.expiry import directory_of
 from flurm.slurm.provenance import CONTINUES, Link, Provenance, abbreviate_array_command
 from flurm.util.terminal_text import sanitize_text
+from protocol import earlier_nodes
+from protocol.hostlist import expand
 from protocol.job_inputs import FIRST_JOB_VARIABLE, Continuation
 from protocol.job_options import SPANK_PREFIX, JobOptions, format_arguments, requested_options
 from protocol.messages import JobDescription, JobInfo
@@ -70,6 +73,7 @@ def _build_continuation(
     first_job_id = recorded.continues.first_job_id if recorded.continues else job_id
     # The options of the script's #FLURM lines must outlive the script.
     _set_options(request, recorded.merge(JobOptions(continues=Continuation(job_id, first_job_id))))
+    _name_earlier_nodes(request, started)
     if changes.build_script is not None:
         script = changes.build_script(parse_sweep(request.script or ""))
         request.script, request.argv = script.text, [*script.argv]
@@ -86,6 +90,16 @@ def _build_continuation(
 def _set_options(request: JobDescription, options: JobOptions) -> None:
     others = (entry for entry in request.spank_job_env if entry and not entry.startswith(SPANK_PREFIX))
     request.spank_job_env = [*others, SPANK_PREFIX + format_arguments(options.given())]
+
+
+def _name_earlier_nodes(request: JobDescription, records: Sequence[JobInfo]) -> None:
+    tasks_by_node = defaultdict[str, list[int]](list)
+    for job in records:
+        for node in expand(job.nodes):
+            tasks_by_node[node] += array_task_ids(job)
+    ranges = {node: jobs.format_id_ranges(sorted(tasks)) for node, tasks in tasks_by_node.items()}
+    others = (entry for entry in request.spank_job_env if entry and not entry.startswith(earlier_nodes.PREFIX))
+    request.spank_job_env = [*others, earlier_nodes.format_entry(ranges)]
 
 
 def _check_directory_names(script: str, records: Sequence[JobInfo], controller: ControllerClient) -> None:

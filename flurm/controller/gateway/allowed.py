@@ -1,12 +1,13 @@
 """The Slurm requests that the gateway relays. Each then gets the same permission checks as on the cluster's network.
 
 Missing on purpose: whatever needs a connection back to the client (`srun`, `salloc`), issues another credential, or
-administers the cluster.
+administers the cluster, except to drain and resume nodes.
 """
 
 from protocol.constants import DbdMessageType as Dbd
-from protocol.constants import MessageType
+from protocol.constants import MessageType, NodeStateFlag
 from protocol.extensions import TO_CONTROLLER, TO_NODE
+from protocol.messages.nodes import NodeUpdate
 
 CONTROLLER_REQUESTS = frozenset({
     MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.REQUEST_JOB_WILL_RUN, MessageType.REQUEST_UPDATE_JOB,
@@ -22,3 +23,10 @@ CONTROLLER_REQUESTS = frozenset({
 CONTROLLER_EXTENSIONS = {address: row for address, row in TO_CONTROLLER.items() if row.is_relayed}
 NODE_EXTENSIONS = {address: row for address, row in TO_NODE.items() if row.is_relayed}
 ACCOUNTING_QUERIES = frozenset({Dbd.DBD_GET_JOBS_COND, Dbd.DBD_GET_TRES, Dbd.DBD_GET_QOS, Dbd.DBD_GET_FEDERATIONS})
+
+
+def only_resumes(update: object) -> bool:
+    """Return whether the body of a REQUEST_UPDATE_NODE returns nodes to service and changes nothing else."""
+    if not isinstance(update, NodeUpdate):
+        return False
+    return update == NodeUpdate(node_names=update.node_names, node_state=int(NodeStateFlag.RESUME))

@@ -35,7 +35,7 @@ async def to_controller(request: Request, caller: Caller) -> Response:
     if not _REQUEST_ID.fullmatch(request_id := request.headers.get(REQUEST_ID_HEADER, "")):
         raise HttpError(400, f"expected a header {REQUEST_ID_HEADER} of 16 to 64 letters and digits")
     frame = await _read_frame(request, MAX_REQUEST_BYTES)
-    if frame.msg_type not in allowed.CONTROLLER_REQUESTS and not _is_relayed_extension(frame):
+    if not _is_relayed_to_controller(frame):
         raise _not_relayed(frame)
     relayed = on_behalf.Relayed(
         unsigned_frame(frame.msg_type, frame.version, frame.body),
@@ -108,9 +108,13 @@ def _decode(frame: Frame, max_bytes: int = MAX_QUERY_BYTES) -> Record | None:
         raise HttpError(400, f"the request is malformed: {error}") from None
 
 
-def _is_relayed_extension(frame: Frame) -> bool:
-    record = _decode(frame) if frame.msg_type == MessageType.REQUEST_FORWARD_DATA else None
-    return find_extension(allowed.CONTROLLER_EXTENSIONS, record) is not None
+def _is_relayed_to_controller(frame: Frame) -> bool:
+    match frame.msg_type:
+        case MessageType.REQUEST_FORWARD_DATA:
+            return find_extension(allowed.CONTROLLER_EXTENSIONS, _decode(frame)) is not None
+        case MessageType.REQUEST_UPDATE_NODE:
+            return allowed.only_resumes(_decode(frame))
+    return frame.msg_type in allowed.CONTROLLER_REQUESTS
 
 
 def _not_relayed(frame: Frame) -> HttpError:

@@ -38,6 +38,13 @@ def test_series_keeps_files_variables_and_first_id_and_leaves_earlier_jobs_alone
     assert f"`flurm continue {first}` starts with them" in project.run(f"flurm retry {first}").stderr
 
 
+def test_continuation_returns_to_the_node_that_has_the_files(lab, project):
+    lab.first.check("flurm drain 'gpu[1-2]'")
+    first = finish(project, "submit hostname")
+    lab.first.check("flurm resume 'gpu[1-2]'")
+    assert output_of(project, finish(project, f"continue {first}")) == ["gpu3"]
+
+
 def test_sync_brings_new_code_but_keeps_what_the_job_wrote_and_deleted(project):
     project.check("for name in code edited deleted dropped; do echo old > $name; done; mkdir gone; touch gone/file")
     first = finish(project, "submit 'echo job > edited; rm deleted; touch code; ln -s /etc/hostname link'")

@@ -63,7 +63,7 @@ def test_other_users_can_neither_pause_nor_drain(lab, project):
     job, node = start_counting(project, "")
     assert "belongs to another user" in lab.first.run(f"flurm pause {job}", "bob").stderr
     assert "permission denied" in lab.first.run(f"flurm drain {node} --move", "alice").stderr
-    assert "not available from outside" in project.run(f"flurm drain {node}").stderr
+    assert "permission denied" in project.run(f"flurm drain {node}").stderr
     assert project.check(f"flurm squeue -h -j {job} -o %T; flurm cancel {job}") == "RUNNING\n"
 
 
@@ -80,17 +80,40 @@ def test_drain_lists_the_job_that_it_may_not_move(lab, project):
     project.check(f"flurm cancel {job}")
 
 
+def test_only_an_administrator_drains_and_resumes_from_a_laptop(lab, project):
+    def set_level(level):
+        lab.first.check(f"flurm sacctmgr -i modify user alice set AdminLevel={level}")
+
+    project.check(f"flurm cancel {project.submit('--hold true')}")  # The first job makes alice known to accounting.
+    lab.first.check("flurm drain gpu2")
+    set_level("Operator")
+    for command in ("drain gpu3", "resume gpu2"):
+        assert "permission denied" in project.run(f"flurm {command}").stderr
+    set_level("Admin")
+    project.check("flurm drain gpu3; flurm resume gpu2")
+    assert project.check("flurm sinfo -h -t drain -o %N") == "gpu3\n"
+    other_change = project.run("flurm scontrol update node=gpu3 state=resume weight=7")
+    assert "not available from outside" in other_change.stderr
+    project.check("""python -c 'import flurm; flurm.resume("gpu3")'""")
+    assert project.check("flurm sinfo -h -t drain -o %N") == ""
+    set_level("None")
+
+
 def test_name_means_the_latest_job_unless_that_could_destroy_the_wrong_one(project):
     first, second = (project.submit(f"-J twin --hold echo {word}") for word in ("first", "second"))
     assert json.loads(project.check("flurm show --json twin"))[0]["job_id"] == int(second)
     for command in ("cancel", "pause", "clean"):
         assert f"such as {first}, {second}" in project.run(f"flurm {command} twin").stderr
+    assert "ValueError: several" in project.run("""python -c 'import flurm; flurm.cancel("twin")'""").stderr
     assert "`flurm scontrol release" in json.loads(project.check("flurm why --json twin"))[0]["explanation"]
     assert project.run("flurm wait --timeout 1s twin").exit == 124
     project.check(f"flurm cancel {first}; flurm scontrol release {second}; flurm wait twin; flurm cp twin:train.py got")
     assert project.check("flurm logs twin") == "second\n"
     listed = json.loads(project.check("flurm history --json --name twin"))
     assert [job["job_id"] for job in listed] == [int(first), int(second)]
+    code = 'import flurm; job = flurm.job("twin"); print(job, *(f"{f.name} {f.kind}" for f in job.ls("*.py")))'
+    assert project.check(f"python -c '{code}'") == f"{second} train.py file\n"
+    assert "ValueError: you have no job" in project.run("""python -c 'import flurm; flurm.job("twim")'""").stderr
     assert "no job named 'twim'" in project.run("flurm logs twim").stderr
 
 

@@ -147,7 +147,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache batch fulldisks damageddisks pause continue curves events"
+    names += " data cache batch fulldisks damageddisks pause continue drain curves events"
     assert {row.name for row in relayed} == set(names.split())
 
 

@@ -6,10 +6,12 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState
+from flurm.core.records.storage import JobInput
 from flurm.sched.avoidance import RETRY_WAIT_S
 from flurm.sched.diagnostics.explain import explain_job
 from flurm.sched.incremental.planner import IncrementalPlanner
 from flurm.sched.queue import queue_order
+from protocol import earlier_nodes
 from tests.support.core.quarantine import EXIT_3, TWO_RETRIES, QuarantineWorld
 from tests.support.core.world import ALICE, BOB, ROOT
 
@@ -125,3 +127,30 @@ def test_long_queue_uses_a_node_as_soon_as_avoidance_ends(is_resumed):
         world.tick(wake_s - world.now_s)
     settle(world, planner)
     assert world.node("n1").jobs == (jobs[1],)
+
+
+def submit_continuation(world, entry, **options):
+    for name, node in world.cluster.nodes.items():
+        world.do(c.RecordInputSupport(name, node.facts.daemon_start_s, now_s=world.now_s))
+    inputs = (JobInput(".", "1", first_job_id=1),)
+    return world.submit(inputs=inputs, spank_environment=(entry,), **options)
+
+
+def test_continuation_prefers_the_node_with_its_files_but_does_not_wait_for_it():
+    world, entry = QuarantineWorld(nodes=3), earlier_nodes.format_entry({"n2": ""})
+    first, second = (submit_continuation(world, entry) for _ in range(2))
+    world.schedule()
+    assert [world.job(job).node_names for job in (first, second)] == [("n2",), ("n1",)]
+
+
+def test_each_continued_task_prefers_its_own_node():
+    world = QuarantineWorld(nodes=3)
+    submit_continuation(world, earlier_nodes.format_entry({"n3": "1,5-6", "n2": "2"}), array="1-2")
+    world.schedule()
+    assert {job.array.task_id: job.node_names for job in world.cluster.active_jobs()} == {1: ("n3",), 2: ("n2",)}
+
+
+@pytest.mark.parametrize("text", ["", "gone", "n[1-999999999]", ":: n2:9-1", "x" * 5000 + " n2"], ids=len)
+def test_malformed_earlier_nodes_are_ignored(text):
+    job = submit_continuation(world := QuarantineWorld(nodes=3), earlier_nodes.PREFIX + text)
+    assert world.schedule() == [job] and world.job(job).node_names == ("n1",)
