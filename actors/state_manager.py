@@ -302,6 +302,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         if state.index >= self._published_index():
             self.system.env.published.cluster, self.system.env.published.cluster_index = state.cluster, state.index
             self.system.env.published.applied = state.applied
+            for watcher in self.system.env.published.watchers.copy():
+                watcher.set()
 
     def _published_index(self) -> int:
         """Return the Raft log index of the cluster state that readers currently see."""

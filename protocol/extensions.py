@@ -23,6 +23,7 @@ from protocol.gpu_samples import GpuInfo, GpuReport
 from protocol.host_accounts import MAX_REPORT_BYTES, AccountReport
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
+from protocol.job_waits import AwaitJob, AwaitOutput
 from protocol.leases import LeaseRequest
 from protocol.messages.job_info import BatchScript, JobInfoResponse
 from protocol.messages.launch import ForwardData
@@ -205,6 +206,8 @@ class Extension(NamedTuple):
     """Whether the gateway accepts it from outside the cluster."""
     is_slow: bool = False
     """Whether it may take `SLOW_TIMEOUT_S`."""
+    is_waiting: bool = False
+    """Whether it mostly waits for a change, and so must not take the place of the caller's other requests."""
     max_json_bytes: int = 1 << 20
 
     @property
@@ -233,6 +236,8 @@ TO_CONTROLLER = _by_address(
         (_JOB_ID, Argument("whole_array", "array", bool)), is_relayed=True),
     Extension(GetRetainedJob, "retained", Callers.JOB_VIEWERS, "Get the records of a purged job",
         (_JOB_ID,), is_relayed=True),
+    Extension(AwaitJob, "await", Callers.JOB_VIEWERS, "Get a job's records once it has started or ended",
+        is_relayed=True, is_waiting=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(pauses.Pause, "pause", Callers.OWNER, "Stop a job after a grace time, and hold it", is_relayed=True),
     Extension(pauses.Continue, "continue", Callers.OWNER, "Let a paused job run again", is_relayed=True),
     Extension(pauses.Drain, "drain", Callers.ADMINISTRATORS, "Drain nodes, move their jobs and reboot them",
@@ -284,6 +289,9 @@ TO_NODE = _by_address(
         (_JOB_ID, Argument("stream", "stdout|stderr|usage|pulls", str), Argument("offset", "[0-9]{1,18}"),
             Argument("for_third_party", "third-party", bool), Argument("for_status", "status", bool)),
         is_relayed=True),
+    # Its handler checks the owner, because the job may reach the node during the wait.
+    Extension(AwaitOutput, "awaitoutput", Callers.ANY_USER, "Read the output of the caller's job once there is more",
+        is_relayed=True, is_waiting=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     # Its handler checks the owner, because root is no exception.
     Extension(OpenTunnel, "tunnel", Callers.ANY_USER, "Open a tunnel into the caller's job",
         (_JOB_ID, Argument("has_script", "batch", bool))),

@@ -138,6 +138,8 @@ class Handler(GenServer[NodeEnvironment]):
         response = rc_response(Errno.ESLURMD_TOO_MANY_RPCS) if is_slow else _serve_or_error(exchange, system)
         if isinstance(response, DeferredResponse):
             deferred = response
+            if deferred.is_waiting:
+                client.slow_pool = system.env.waiting_requests
             if client.run_in_background(lambda: client.reply(frame, deferred.wait())):
                 return
             response = deferred.fallback()

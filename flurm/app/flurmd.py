@@ -39,7 +39,13 @@ from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon.health_and_reboot import NodeMaintenance
 from flurm.node.daemon.job_user import translate_sender
 from flurm.node.daemon.settings import RESTART_ONLY_SETTINGS, FlurmdSettings, build_flurmd_settings
-from flurm.node.daemon.slow_requests import MAX_LAUNCHES, MAX_LAUNCHES_PER_USER, SlowRequestPool
+from flurm.node.daemon.slow_requests import (
+    MAX_LAUNCHES,
+    MAX_LAUNCHES_PER_USER,
+    MAX_WAITS,
+    MAX_WAITS_PER_USER,
+    SlowRequestPool,
+)
 from flurm.node.daemon.spank import check_plugins, load_plugins
 from flurm.node.daemon.step_completion_tree import StepCompletionTree
 from flurm.node.daemon.x11 import X11Displays
@@ -343,7 +349,8 @@ class NodeDaemon:
         self._uses_client_ids = config.use_client_ids
         self.system.env.settings = settings
         self.system.env.controllers.reconfigure(settings.controllers, settings.message_timeout_s, settings.connect_s)
-        for pool in (self.system.env.slow_requests, self.system.env.srun_launches, self.system.env.job_requests):
+        env = self.system.env
+        for pool in (env.slow_requests, env.waiting_requests, env.srun_launches, env.job_requests):
             pool.trusted_uids = settings.trusted_uids
         self.system.cast(m.REGISTRAR, m.REGISTER)
         log.info("node daemon reconfigured")
@@ -390,6 +397,7 @@ class NodeDaemon:
             authority=authority,
             listener=listener,
             slow_requests=SlowRequestPool(settings.trusted_uids),
+            waiting_requests=SlowRequestPool(settings.trusted_uids, MAX_WAITS, MAX_WAITS_PER_USER),
             srun_launches=SlowRequestPool(settings.trusted_uids, MAX_LAUNCHES, MAX_LAUNCHES_PER_USER),
             job_requests=SlowRequestPool(settings.trusted_uids),
             job_request_slots=threading.Semaphore(HANDLERS - 1),

@@ -19,7 +19,7 @@ from flurm.bridge import (
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.jobs import copies, retained_jobs, run_history
+from flurm.bridge.jobs import copies, retained_jobs, run_history, waits
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from flurm.core.compat.capabilities import supports_file_conversions
@@ -29,6 +29,7 @@ from protocol.data_sets import DataRequest, ListDamagedDisks, ListFullDisks, Sto
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
+from protocol.job_waits import AwaitJob
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData, ReturnCodeText
 from protocol.node_health import HealthReport
@@ -56,6 +57,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     RunReport: run_reports.handle_run_message,
     extensions.GetJobRuns: run_history.job_runs,
     extensions.GetRetainedJob: retained_jobs.handle_request,
+    AwaitJob: waits.handle_request,
     Pause: pauses.pause_or_continue,
     Continue: pauses.pause_or_continue,
     Drain: pauses.drain,

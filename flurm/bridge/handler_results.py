@@ -9,6 +9,7 @@ from flurm.core.effects import Done, Rejected
 from protocol.chunked_body import Body
 from protocol.constants import MessageType
 from protocol.extensions import LookAtOwnDirectory
+from protocol.job_waits import AwaitJob
 from protocol.leases import LeaseRequest
 from protocol.schema import Record
 
@@ -31,7 +32,7 @@ class RetainedJobQuery:
     wants_submission: bool
 
 
-Action = ManagerCall | AdminRequest | LeaseRequest | LookAtOwnDirectory | RetainedJobQuery | Rejected | Done
+Action = ManagerCall | AdminRequest | AwaitJob | LeaseRequest | LookAtOwnDirectory | RetainedJobQuery | Rejected | Done
 """The action that a request maps to. `Done` acknowledges the request without doing anything."""
 
 RpcResponse = tuple[MessageType, Record | Body | None]

@@ -37,6 +37,9 @@ class Caller:
     def commit(self) -> None:
         pass
 
+    def receive_interrupts(self) -> None:
+        pass
+
     def require_own_process(self) -> None:
         pass
 
@@ -72,6 +75,11 @@ def begin_input() -> None:
 def commit() -> None:
     """Make sure that the command will not be run again."""
     current.commit()
+
+
+def receive_interrupts() -> None:
+    """Make Ctrl-C raise KeyboardInterrupt. Otherwise it kills a warm process's command at once."""
+    current.receive_interrupts()
 
 
 def require_own_process() -> None:

@@ -5,7 +5,7 @@ from functools import partial
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.places import ClientNodes, Place
+from flurm.client.cp.places import ClientNodes, FoundCopy, Place
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.extensions import ask
 from flurm.client.formatting import format_time
@@ -40,10 +40,18 @@ def _describe_output_copy(job: JobInfo, controller: ControllerClient) -> list[st
 
 
 def _describe_directory_copies(job: JobInfo, directory_name: str, controller: ControllerClient) -> list[str]:
+    def find_copies(rank: int, node: str) -> list[FoundCopy]:
+        return Place(ClientNodes(controller), job.job_id, node, directory_name, rank=rank).find_copies()
+
+    # The first directory is nearly always on the batch host, so its copy is looked for meanwhile.
+    first = 0, job.batch_host or ""
+    find_first = start_query(controller, lambda: find_copies(*first) if job.batch_host else [])
     try:
         places = {place.rank: place for place in ask(controller.request, GetJobCopies(job.job_id)).directories}
     except CommandError, RpcError:  # The job is another user's, or the controller makes no copies.
         return []
+    finally:
+        known = {first: find_first()} if controller.is_remote_login else {}
     nodes = list(dict.fromkeys(filter(None, [job.batch_host, *expand(job.nodes or "")])))
     origins = {rank: place.node for rank, place in places.items()} or dict(enumerate(nodes))
     lines = []
@@ -51,7 +59,7 @@ def _describe_directory_copies(job: JobInfo, directory_name: str, controller: Co
         place = places.get(rank)
         if place and place.is_shared:
             continue
-        found = Place(ClientNodes(controller), job.job_id, node, directory_name, rank=rank).find_copies()[:1]
+        found = known[rank, node] if (rank, node) in known else find_copies(rank, node)
         holder, made = (found[0].holder, format_time(int(found[0].head.updated_s))) if found else ("None", "None")
         if place and place.holder and not found:
             holder, made = f"{place.holder}(unreachable)", format_time(place.made_s)

@@ -96,6 +96,8 @@ def check_support(job: wire.JobDescription, controller: ControllerClient) -> Non
 
 def require_support(controller: ControllerClient, feature: str) -> None:
     """Raise an RpcError that names `feature` unless all controllers support fault tolerance."""
+    if controller.is_remote_login:  # Every release with a gateway does.
+        return
     request = wire.JobIdRequest(job_id=0, show_flags=int(ShowFlag.FAULT_TOLERANCE))
     try:
         if controller.fetch(wire.BatchScript, MessageType.REQUEST_BATCH_SCRIPT, request).data == DIRECTIVE:

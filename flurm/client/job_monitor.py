@@ -8,7 +8,8 @@ import math
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, BinaryIO
 
 from flurm.client import federation, jobs
@@ -25,15 +26,22 @@ from protocol.constants import NO_VAL, JobState, JobStateFlag, MessageType, Show
 from protocol.errno import Errno
 
 if TYPE_CHECKING:
+    from flurm.client.job_waits import JobWaits, Reply
     from flurm.client.output.reader import OutputReader
     from flurm.client.read_ahead import ReadAhead
     from flurm.slurm.run_records import JobRuns
 
 
 INITIAL_POLL_DELAY_S, MAX_POLL_DELAY_S = 0.02, 1.0
+MIN_OUTPUT_INTERVAL_S = 0.2
+"""A job that keeps writing is soon asked only this often."""
 RECORDS_POLLED_PER_S, MAX_ARRAY_POLL_DELAY_S = 1000, 30.0
 PENDING_NOTICE_DELAY_S = 1.0
 """How long to wait before printing why a job is pending."""
+
+type _Records = dict[str, list[wire.JobInfo]]
+type _Pause = Callable[[JobWaits, _Records, float, float], list[wire.JobInfo] | None]
+"""Pauses after a poll, given the delay of a client that polls and the time left. Returns what `JobWaits.pause` does."""
 
 
 class WaitTimeoutError(CommandError):
@@ -121,7 +129,7 @@ def wait_for_jobs(
     All jobs are polled together, because one that ends early may be purged before the others end.
     """
     reported: set[tuple[str, str]] = set()
-    for records_by_name in _poll_jobs(names, controller, log, timeout_s):
+    for records_by_name in _poll_jobs(names, controller, log, timeout_s, _pause_until_end):
         for name, records in list(records_by_name.items()):
             for job in filter(jobs.is_pending, records):
                 if (reason := jobs.reason_name(job.state_reason)) in _STUCK_REASONS and (name, reason) not in reported:
@@ -188,22 +196,27 @@ def show_output(
     tail: int | None = None,
     record: wire.JobInfo | None = None,
     ahead: ReadAhead | None = None,
+    list_hints: Callable[[wire.JobInfo], Iterable[str]] | None = None,
 ) -> wire.JobInfo:
     """Print a job's output so far, or until it ends if `follow` is set, and return its latest record.
 
     With `tail`, only that many lines of the existing output are printed. A `record` that the caller has just fetched
-    saves a request. Raises RpcError or CommandError.
+    saves a request. `list_hints` is for a job that has just been submitted, and gets its first record. Raises RpcError
+    or CommandError.
     """
     follow = follow and not (record and jobs.is_finished(record))
     reader = reader or open_output(controller, log, tail=tail, follows=follow, ahead=ahead)
     last_reason, start_s = "", time.monotonic()
     for records_by_name in (
-        _poll_jobs([name], controller, log)
+        _poll_jobs([name], controller, log, pause=_OutputPause(name, reader), is_new=list_hints is not None)
         if follow
         else [{name: [record] if record else fetch_with_history(name, controller)}]
     ):
         job = single_batch_record(name, records_by_name[name])
         is_last = jobs.is_finished(job) or not follow
+        is_first, hints, list_hints = list_hints is not None, list_hints(job) if list_hints else (), None
+        for hint in hints:
+            log(hint)
         is_preparing = jobs.is_preparing_nodes(job)
         if (is_preparing or jobs.is_pending(job)) and (is_last or time.monotonic() > start_s + PENDING_NOTICE_DELAY_S):
             reason = "its nodes are being prepared" if is_preparing else _describe_reason(job)
@@ -213,11 +226,10 @@ def show_output(
                 status_text = "will not start without intervention" if is_stuck else "is pending"
                 last_reason = reason
                 log(f"job {name} {status_text}: {reason}" if has_reason else f"job {name} {status_text}")
+        if is_first and not is_last:  # It has hardly written anything yet, and the pause waits for its first output.
+            continue
         try:
-            for stream, chunk in reader.read_new(job, is_last=is_last):
-                sink: BinaryIO = getattr(sys, stream).buffer
-                sink.write(chunk)
-                sink.flush()
+            _print_new(reader, job, is_last=is_last)
         except RpcError as error:
             if not (follow and error.is_transient):
                 raise
@@ -225,6 +237,46 @@ def show_output(
         if is_last:
             break
     return job
+
+
+def _print_new(reader: OutputReader, job: wire.JobInfo, *, is_last: bool) -> None:
+    for stream, chunk in reader.read_new(job, is_last=is_last):
+        sink: BinaryIO = getattr(sys, stream).buffer
+        sink.write(chunk)
+        sink.flush()
+
+
+class _OutputPause:
+    """The `_Pause` of a job whose output is followed. While the job runs, it prints what the job writes."""
+
+    def __init__(self, name: str, reader: OutputReader) -> None:
+        self._name, self._reader, self._delays_s = name, reader, poll_delays()
+
+    def __call__(self, waits: JobWaits, records: _Records, delay_s: float, left_s: float) -> list[wire.JobInfo] | None:
+        job = single_batch_record(self._name, records[self._name])
+        if jobs.is_pending(job) or jobs.is_preparing_nodes(job):
+            wait_s = max(PENDING_NOTICE_DELAY_S, 10 * delay_s)
+            return waits.pause(self._name, "start", wait_s=wait_s, delay_s=delay_s, run=job.restart_cnt)
+        print_output = partial(self._print_until, job)
+        return waits.pause(
+            self._name, "end", wait_s=left_s, delay_s=delay_s, run=job.restart_cnt, meanwhile=print_output
+        )
+
+    def _print_until(self, job: wire.JobInfo, reply: Reply, due_s: float) -> None:
+        from concurrent import futures
+
+        from flurm.client.output.sources import News
+
+        try:
+            while not reply.done() and (start_s := time.monotonic()) < due_s:
+                if (news := self._reader.await_new(job, due_s - start_s)) is News.NONE:
+                    return
+                _print_new(self._reader, job, is_last=False)
+                delay_s = min(next(self._delays_s), MIN_OUTPUT_INTERVAL_S if news is News.CHANGED else math.inf)
+                futures.wait([reply], max(0.0, start_s + delay_s - time.monotonic()))
+        except RpcError as error:
+            if not error.is_transient:
+                raise
 
 
 def open_output(
@@ -390,36 +442,64 @@ def _fetch_from_accounting(job_id: int, controller: ControllerClient) -> list[wi
     return fetch_finished_history(job_id, controller)
 
 
+def _pause_until_end(waits: JobWaits, records: _Records, delay_s: float, left_s: float) -> list[wire.JobInfo] | None:
+    # Only the first job is awaited. The others are polled meanwhile, as are the reasons why a job is pending.
+    wait_s = delay_s if len(records) > 1 else max(PENDING_NOTICE_DELAY_S, 10 * delay_s)
+    return waits.pause(next(iter(records)), "end", wait_s=min(wait_s, left_s), delay_s=delay_s)
+
+
 def _poll_jobs(
-    names: list[str], controller: ControllerClient, log: Callable[[str], None], timeout_s: float = math.inf
-) -> Iterator[dict[str, list[wire.JobInfo]]]:
-    """Poll the job IDs in `names` at growing intervals and yield their records by ID.
+    names: list[str],
+    controller: ControllerClient,
+    log: Callable[[str], None],
+    timeout_s: float = math.inf,
+    pause: _Pause | None = None,
+    *,
+    is_new: bool = False,
+) -> Iterator[_Records]:
+    """Poll the job IDs in `names` and yield their records by ID. Without a `pause`, the intervals grow.
+
+    If the job `is_new`, the first poll waits a moment for its start.
 
     The caller deletes an entry from the yielded dict to stop polling that job, and the iteration ends when none is
     left. Polling continues through controller outages. A failure of the first poll is logged, since the cluster may not
     be running at all.
     """
-    trackers = {name: ArrayTaskTracker() for name in names}
-    records_by_name: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
+    from flurm.client.job_waits import JobWaits  # Most commands that use this module do not wait.
+
+    trackers, waits = {name: ArrayTaskTracker() for name in names}, JobWaits(controller)
+    records_by_name: _Records = {name: [] for name in names}
     is_first, deadline_s = True, time.monotonic() + timeout_s
+    pushed = waits.pause(names[0], "start", wait_s=PENDING_NOTICE_DELAY_S, delay_s=0) if is_new else None
     for delay_s in poll_delays():
+        fetchers = [fetch_with_history] * len(records_by_name)
+        if pushed is not None:
+            fetchers[0] = partial(fetch_with_history, live=pushed)
         try:
             records_by_name = {
-                name: trackers[name].poll(name, controller, fetch_with_history) for name in records_by_name
+                name: trackers[name].poll(name, controller, fetch)
+                for name, fetch in zip(records_by_name, fetchers, strict=True)
             }
         except RpcError as error:
             if not error.is_transient:
                 raise
             if is_first:
                 log(f"{error}; retrying until a controller responds")
+            is_answered = False
         else:
+            is_answered = True
             yield records_by_name
         if not records_by_name:
             return
-        is_first = False
+        is_first, pushed = False, None
         if (left_s := deadline_s - time.monotonic()) <= 0:
             raise WaitTimeoutError(f"timed out while waiting for {', '.join(records_by_name)}")
-        time.sleep(min(left_s, max(delay_s, min_poll_delay_s(sum(map(len, records_by_name.values())), controller))))
+        min_delay_s = min_poll_delay_s(sum(map(len, records_by_name.values())), controller)
+        delay_s = min(left_s, max(delay_s, min_delay_s))
+        if pause is not None and is_answered:
+            pushed = pause(waits, records_by_name, delay_s, left_s)
+        else:
+            time.sleep(delay_s)
 
 
 _STUCK_REASONS = (

@@ -38,7 +38,7 @@
 #endif
 
 enum { PYTHON, FLAGS, CODE, PROGRAM, COMMAND, SETTINGS };
-enum { WRITE_STDOUT = 1, WRITE_STDERR, ACCEPT, READ_STDIN, COMMIT, EXIT };
+enum { WRITE_STDOUT = 1, WRITE_STDERR, ACCEPT, READ_STDIN, COMMIT, EXIT, FORWARD_INTERRUPTS };
 enum { LISTENER_FD = 3, SLOT_FD = 4 };
 enum { MAX_WARM_PROCESSES = 8, ACCEPT_TIMEOUT_S = 2, MIN_CPU_LIMIT_S = 600, MAX_ANCESTORS = 64 };
 enum { MAX_STDIN = 1 << 30 };
@@ -71,11 +71,13 @@ static const char *const STATUS_LINES[] = {"Uid:", "Gid:", "Groups:", "Cap", "No
 struct text { char *data; size_t size; };
 
 static char **words; /* The settings, followed by the command's arguments. */
-static int word_count, is_committed, saved_input = -1;
+static int word_count, is_committed, saved_input = -1, lifeline[2];
+static volatile sig_atomic_t is_interrupted; /* After a forwarded SIGINT, standard output is discarded. */
 static struct text input;
 
 static int write_all(int fd, const char *data, size_t size) {
     while (size) {
+        if (is_interrupted && fd == 1) return EINTR; /* A full pipe must not hold up Ctrl-C. */
         ssize_t count = write(fd, data, size);
         if (count >= 0) data += count, size -= count;
         else if (errno == EAGAIN && fd <= 2) poll(&(struct pollfd){fd, POLLOUT, 0}, 1, -1);
@@ -86,6 +88,7 @@ static int write_all(int fd, const char *data, size_t size) {
 
 /* Run the command in a fresh process, or fail if it may already have had an effect. */
 _Noreturn static void fall_back(void) {
+    if (is_interrupted) _exit(128 + SIGINT);
     if (is_committed) {
         dprintf(2, "%s: fatal: the warm process ended during the command%s\n", words[COMMAND],
                 strcmp(words[COMMAND], "sbatch") ? "; check whether it took effect before you repeat it"
@@ -315,7 +318,6 @@ static void send_request(int fd) {
     umask(mask);
     uint32_t header[] = {body.size, word_count - PROGRAM, mask, isatty(0) | isatty(1) << 1 | isatty(2) << 2};
     /* The write end of the lifeline stays open until this process exits or execs. The kernel then kills the worker. */
-    int lifeline[2];
     require(!pipe2(lifeline, O_CLOEXEC));
     int fds[] = {open(".", O_PATH | O_CLOEXEC), lifeline[0]};
     union { struct cmsghdr header; char space[CMSG_SPACE(sizeof fds)]; } control = {
@@ -366,6 +368,20 @@ static int32_t read_input(void) {
     return -EFBIG;
 }
 
+static void forward_interrupt(int number) {
+    int saved_errno = errno;
+    is_interrupted = 1;
+    if (write(lifeline[1], "i", 1) < 0 && errno != EAGAIN) _exit(128 + number);
+    errno = saved_errno;
+}
+
+/* From now on, let the worker handle SIGINT, unless it is ignored. */
+static void forward_interrupts(void) {
+    struct sigaction old, new = {.sa_handler = forward_interrupt}; /* Without SA_RESTART, it interrupts a write. */
+    require(!fcntl(lifeline[1], F_SETFL, O_NONBLOCK) && !sigaction(SIGINT, NULL, &old));
+    if (old.sa_handler != SIG_IGN) sigaction(SIGINT, &new, NULL);
+}
+
 /* Perform the worker's calls until it reports the exit status. */
 _Noreturn static void serve_calls(int fd) {
     for (;;) {
@@ -376,6 +392,7 @@ _Noreturn static void serve_calls(int fd) {
         case ACCEPT: set_timeout(fd, 0); continue;
         case EXIT: _exit(call.value);
         case COMMIT: is_committed = 1; break;
+        case FORWARD_INTERRUPTS: forward_interrupts(); break;
         case READ_STDIN: result = read_input(); break;
         case WRITE_STDOUT:
         case WRITE_STDERR: result = copy_output(fd, call.kind, call.value); break;

@@ -14,11 +14,11 @@ COMMANDS = (
 )  # fmt: skip
 """The Slurm commands that a warm process runs."""
 FLURM_COMMANDS = (
-    *COMMANDS, "cancel", "gpus", "history", "logs", "plan", "queue", "results", "retry", "show", "stats", "status",
-    "submit", "sweep", "usage", "why", "cluster status", "config show", "data list", "data rm", "nodes list",
-    "notify list", "quota set", "quota show", "quota unset", "users list",
+    *COMMANDS, "cancel", "gpus", "history", "logs", "plan", "queue", "results", "retry", "run", "show", "stats",
+    "status", "submit", "sweep", "usage", "why", "cluster status", "config show", "data list", "data rm",
+    "nodes list", "notify list", "quota set", "quota show", "quota unset", "users list",
 )  # fmt: skip
-"""All commands that a warm process runs. None may handle signals, or need to clean up after Ctrl-C."""
+"""All commands that a warm process runs. One that cleans up after Ctrl-C must call `caller.receive_interrupts`."""
 FRESH_CODE = "import sys; from flurm.cli.main import main; del sys.argv[0]; sys.exit(main())"
 """The launcher's fallback. It works with every release, because a copy outlasts upgrades and rollbacks."""
 _SETTINGS_NAME, _SETTINGS_BYTES = b"flurm.cli.warm\0\0", 2048

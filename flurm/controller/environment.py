@@ -112,7 +112,7 @@ class ControllerEnvironment(BaseEnvironment):
     @cached_property
     def service(self) -> RpcService:
         """The request service that all connection handlers share."""
-        return RpcService(self)
+        return RpcService(self, is_draining=lambda: self.listener.is_draining)
 
     @cached_property
     def webhooks(self) -> Webhooks:

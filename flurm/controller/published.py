@@ -4,6 +4,7 @@ Reading needs no message. A value is replaced as a whole, so a reader's referenc
 of its actor until the restarted actor replaces it.
 """
 
+import threading
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
@@ -122,6 +123,8 @@ class Published:
     """The index of the last log entry applied to `cluster`."""
     applied: PublishedState = PublishedState(Cluster())
     """`cluster` and `cluster_index` in one value, for readers that need the two to match exactly."""
+    watchers: set[threading.Event]
+    """The events that the state manager sets after it has published a state. Each waiting request adds its own."""
     comparison: Comparison = Comparison()
     """The latest comparison of the state with that of the other controllers (`actors.replica_checker`)."""
     is_active_leader: bool = True
@@ -202,6 +205,7 @@ class Published:
 
         The cluster state, the decoder and the response cache stay unset until their actors start.
         """
+        self.watchers = set()
         self.written = WriterStats()
         self.job_counts = JobCountCache()
         self.jobs_ended = {}

@@ -49,7 +49,7 @@ def read_tree(root: Path) -> dict[str, bytes]:
 
 def snapshot_of(root: Path, files: Mapping[str, str | bytes]) -> Snapshot:
     """Write files and take a snapshot of their directory."""
-    return Snapshot(scan(write_tree(root, files), LIMITS))
+    return Snapshot(scan(write_tree(root, files), lambda: LIMITS))
 
 
 def store_snapshot(state_dir: Path, uid: int, snapshot: Snapshot, now_s: int = 0, **options) -> None:

@@ -36,14 +36,23 @@ def explain_rejection(error: RpcError, controller: ControllerClient) -> None:
 
 
 def after_submission(job_id: int, request: JobDescription, controller: ControllerClient) -> Iterator[str]:
-    """Yield a hint if an accepted job is too large for its partitions or got the default time limit.
+    """Fetch the record of an accepted job, and yield its hints."""
+    try:
+        job = job_monitor.fetch_job_records(str(job_id), controller)[0]
+    except RpcError:  # The job is submitted, so a missing hint must not make the command fail.
+        return
+    yield from list_hints(job, request, controller)
+
+
+def list_hints(job: JobInfo, request: JobDescription, controller: ControllerClient) -> Iterator[str]:
+    """Yield a hint if a new job is too large for its partitions or got the default time limit.
 
     The time limit is only mentioned at a terminal, not to scripts.
     """
+    job_id = job.array_job_id or job.job_id
     try:
-        job = job_monitor.fetch_job_records(str(job_id), controller)[0]
         is_too_large = jobs.is_pending(job) and _exceeds_partitions(job, controller)
-    except RpcError:  # The job is submitted, so a missing hint must not make the command fail.
+    except RpcError:
         return
     if is_too_large:
         problem = f"job {job_id} cannot start because it needs more CPUs or nodes than partition {job.partition} has."

@@ -1,6 +1,7 @@
 """`flurm run`: run a batch job as if it were a local command."""
 
 import os
+from functools import partial
 from pathlib import Path
 
 import click
@@ -8,9 +9,10 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.group import config_option
 from flurm.cli.jobs import job_hints
-from flurm.client import job_monitor, jobs
+from flurm.client import caller, job_monitor, jobs
 from flurm.client.errors import NotConfiguredError
 from flurm.client.output.errors import OutputMissingError
+from flurm.util.deferred_imports import load_deferred_modules
 from flurm.util.output_errors import INTERRUPTED
 from protocol.constants import JobState
 from protocol.job_directory import find_job_directory
@@ -33,6 +35,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
       flurm run hostname
       flurm run --gpus 1 --time 2h python train.py
     """
+    caller.receive_interrupts()
     with job_commands.connect(job_commands.resolve_config_option(words, config_path)) as controller:
         reader = job_monitor.open_output(controller, job_commands.print_notice, follows=True)
         number, request = job_commands.submit_command(
@@ -40,9 +43,15 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
         )
         job_id = str(number)
         try:
-            for hint in job_hints.after_submission(number, request, controller):
-                job_commands.print_notice(hint)
-            job = job_monitor.show_output(job_id, controller, job_commands.print_notice, follow=True, reader=reader)
+            load_deferred_modules()  # The job may outlast the installed release.
+            job = job_monitor.show_output(
+                job_id,
+                controller,
+                job_commands.print_notice,
+                follow=True,
+                reader=reader,
+                list_hints=partial(job_hints.list_hints, request=request, controller=controller),
+            )
         except OutputMissingError as error:
             job_commands.print_notice(str(error))
             job = error.job

@@ -8,15 +8,20 @@ for its working directory and its lifeline. The worker then makes calls, each a 
     READ_STDIN                  The reply is a negated errno, or the size of all input, which follows.
     COMMIT                      The reply is 0.
     EXIT                        The value is the exit status. No reply.
+    FORWARD_INTERRUPTS          The reply is 0. On SIGINT, the launcher then writes to the lifeline instead of exiting.
 
 If the connection ends before a write or a COMMIT, the launcher runs the command in a fresh process. The worker waits
 for the reply to COMMIT, so a change is made only after the launcher has given up that option. Installed launchers
-outlast a release: any change to these messages needs a new `PROTOCOL`, here and in launcher.c.
+outlast a release: any change to these messages needs a new `PROTOCOL`, here and in launcher.c. They run only Slurm's
+commands, which never call FORWARD_INTERRUPTS.
 """
 
+import contextlib
+import errno
 import fcntl
 import io
 import os
+import signal
 import socket
 import struct
 import sys
@@ -27,7 +32,7 @@ from typing import Any, TextIO
 from flurm.client.caller import Caller
 
 PROTOCOL = "1"
-WRITE_STDOUT, WRITE_STDERR, ACCEPT, READ_STDIN, COMMIT, EXIT = range(1, 7)
+WRITE_STDOUT, WRITE_STDERR, ACCEPT, READ_STDIN, COMMIT, EXIT, FORWARD_INTERRUPTS = range(1, 8)
 MAX_REQUEST_BYTES = 8 << 20
 MAX_WRITE_BYTES = 1 << 20
 MAX_HELD_BYTES = 1 << 16
@@ -50,6 +55,7 @@ class Channel(Caller):
         self._terminals = 0
         self._held_errors = b""
         self._is_committed = self._is_declined = False
+        self._is_calling = self._has_interrupt = self._forwards_interrupts = False
         self._lock = threading.RLock()
 
     def accept(self) -> tuple[list[bytes], list[bytes]]:
@@ -103,6 +109,26 @@ class Channel(Caller):
                 self._is_declined = True
                 raise Declined
 
+    def receive_interrupts(self) -> None:
+        with self._lock:
+            signal.signal(signal.SIGIO, self._read_lifeline)
+            self._forwards_interrupts = True
+            fcntl.fcntl(self._fds[-1], fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+            self._call(FORWARD_INTERRUPTS)
+
+    def _read_lifeline(self, *_: object) -> None:
+        with contextlib.suppress(BlockingIOError):
+            while os.read(self._fds[-1], 1):
+                self._has_interrupt = True
+            os._exit(0)  # The launcher has ended.
+        if not self._is_calling:  # An exception would leave half of a message on the connection.
+            self._deliver_interrupt()
+
+    def _deliver_interrupt(self) -> None:
+        if self._has_interrupt:
+            self._has_interrupt = False
+            signal.raise_signal(signal.SIGINT)
+
     def read_input(self) -> bytes:
         """Return all of the launcher's stdin. Raises OSError."""
         with self._lock:
@@ -127,6 +153,8 @@ class Channel(Caller):
 
     def detach(self) -> None:
         """Leave the launcher's directory, and stop depending on its life."""
+        if self._forwards_interrupts:
+            signal.signal(signal.SIGIO, signal.SIG_DFL)
         os.chdir("/")
         if self._is_watching:
             fcntl.fcntl(self._fds[-1], fcntl.F_SETFL, 0)  # The launcher may still share this end of the lifeline.
@@ -142,9 +170,17 @@ class Channel(Caller):
     def _call(self, kind: int, data: bytes = b"") -> int:
         if self._is_declined:  # Neither another thread nor a `finally` block may go on with the command.
             raise Declined
-        self._send(_CALL.pack(kind, len(data)) + data)
-        result: int = _REPLY.unpack(self._receive(_REPLY.size))[0]
-        self._is_committed |= kind != READ_STDIN  # Only now, because another thread may be about to send a change.
+        self._is_calling = True
+        try:
+            self._send(_CALL.pack(kind, len(data)) + data)
+            result: int = _REPLY.unpack(self._receive(_REPLY.size))[0]
+            # Only now, because another thread may be about to send a change.
+            self._is_committed |= kind not in (READ_STDIN, FORWARD_INTERRUPTS)
+        finally:
+            self._is_calling = False
+        self._deliver_interrupt()
+        if result == -errno.EINTR:  # The command has just got the signal, or ignores it.
+            return 0
         if result < 0:
             raise OSError(-result, os.strerror(-result))
         return result

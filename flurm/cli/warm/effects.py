@@ -29,8 +29,8 @@ CONNECTING_MODULES = frozenset((
 """The modules that announce their requests, and those that only probe, or fetch a configuration or a credential."""
 WRITING_MODULES = frozenset(("flurm.client.configless", "flurm.client.remote.session", "importlib._bootstrap_external"))
 """The modules that write only caches."""
-SPAWNING_MODULES = frozenset(("flurm.client.output.client_sources", "flurm.client.sync.git"))
-"""The modules whose programs only read, and use none of the caller's streams."""
+SPAWNING_MODULES = frozenset(("flurm.client.output.client_sources", "flurm.client.sync.git", "flurm.client.sync.uv"))
+"""The modules whose programs write at most a cache, and use none of the caller's streams."""
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _FILE_CHANGES = ("chmod", "chown", "link", "mkdir", "remove", "rename", "rmdir", "symlink", "truncate", "utime")
 _PROCESS_EVENTS = (

@@ -3,6 +3,8 @@
 A command may be run again in a fresh process as long as it has sent nothing but these (see `effects`).
 """
 
+import re
+
 from protocol import admin_requests as admin
 from protocol import code_snapshots, data_sets, extensions, job_copies, notifications
 from protocol.codec import decode_body
@@ -12,6 +14,7 @@ from protocol.errors import ProtocolError
 from protocol.frame import decode_frame
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
+from protocol.job_waits import AwaitJob, AwaitOutput
 from protocol.messages.launch import ForwardData
 from protocol.read_batch import ReadBatch
 
@@ -29,12 +32,15 @@ EXTENSIONS = (
     extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, data_sets.ListFullDisks,
     data_sets.ListDamagedDisks,
     job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
+    AwaitJob, AwaitOutput,
     JobOutputRequest, ReadJobFiles, ReadBatch, ReadCurves,
     extensions.CopiedOutput, extensions.StoredCopy,  # Only daemons write with these.
 )  # fmt: skip
 ADMIN_REQUESTS = (admin.GetClusterStatus, admin.GetConfig, admin.GetForecast, admin.ListNodes, admin.ListUsers)
 _ADMIN_PATHS = frozenset(admin.PATH + request.call_name() for request in ADMIN_REQUESTS)
 _GET_PATHS = ("/api/status", "/v1/users", code_snapshots.LIMITS_PATH)
+_COMMIT_PATH = re.compile(code_snapshots.COMMIT_PATH.format(digest=code_snapshots.DIGEST_PATTERN))
+"""Committing a stored snapshot only spreads and keeps it, so it may be repeated like a query."""
 
 
 def is_query_frame(data: bytes) -> bool:
@@ -61,4 +67,4 @@ def is_query_http(method: str, path: str, body: bytes | None) -> bool:
         return decode_frame(body or b"").msg_type in ACCOUNTING_RPCS
     if path == "/v1/controller" or path.startswith("/v1/nodes/"):
         return is_query_frame(body or b"")
-    return path in _ADMIN_PATHS
+    return path in _ADMIN_PATHS or bool(_COMMIT_PATH.fullmatch(path))

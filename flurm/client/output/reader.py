@@ -23,7 +23,7 @@ from flurm.client.output.client_sources import ENDED_RUN_TIMEOUT_S, client_sourc
 from flurm.client.output.parts import Part, batch_hosts, find_parts, later_starts
 from flurm.client.output.paths import STREAMS, expand_job_path, job_streams, stream_path
 from flurm.client.output.run_marks import Mark, describe_run_start, find_marks, split_at_marks
-from flurm.client.output.sources import SourceError, Sources
+from flurm.client.output.sources import News, SourceError, Sources
 from flurm.client.output.spans import OVERLAP_BYTES, Position, Span, keep_last_lines
 from flurm.client.read_ahead import ReadAhead
 from flurm.config.discovery import has_lab_defaults
@@ -110,6 +110,15 @@ class OutputReader:
                 return
             except _OutdatedRecordError as error:
                 job = error.job
+
+    def await_new(self, job: JobInfo, wait_s: float) -> News:
+        """Wait until a running job writes more. If it has, `read_new` must follow. Raises RpcError."""
+        with suppress(_OutdatedRecordError):
+            is_planned = _has_started(job) and self._plan(job, lambda: self._confirm_run(job))
+            # A wait for one of two files would delay the other.
+            if is_planned and not self._backlog and len(self._latest) == 1:
+                return next(iter(self._latest.values())).await_new(wait_s)
+        return News.UNKNOWN
 
     def _read_as_of(self, job: JobInfo, *, is_last: bool) -> Chunks:
         def confirm() -> None:

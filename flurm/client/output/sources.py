@@ -5,13 +5,14 @@ returns uses the first that answers, or else raises the first one's error. Calle
 source is added in `Sources.open`.
 """
 
+import enum
 import errno
 import re
 import time
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from flurm.client.output.copy_source import AskHolder, OutputCopy, find_copy, read_copy
 from flurm.client.output.parts import Part
@@ -20,6 +21,7 @@ from protocol.errno import Errno
 from protocol.extensions import CopiedOutput, encode_request
 from protocol.job_copies import Holders
 from protocol.job_output import FileStatus, JobOutputRequest, parse_file_status
+from protocol.job_waits import AwaitOutput
 from protocol.messages.launch import ForwardData
 from protocol.schema import Record
 
@@ -27,6 +29,8 @@ NODE_UNREACHABLE = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
 _SLOW_ERRORS = (NODE_UNREACHABLE, Errno.ESLURMD_TOO_MANY_RPCS, errno.ETIMEDOUT)
 _LOST_ERRORS = (NODE_UNREACHABLE, Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_INVALID_NODE_NAME)
 HOLDERS_TTL_S = 2.0
+WAIT_RETRY_DELAY_S = 30.0
+"""How long a file is polled after its node has refused to wait."""
 
 CallNode = Callable[[str, MessageType, Record], Record | int]
 """A function that sends a request to the named node, and returns the reply or an error number."""
@@ -46,6 +50,17 @@ class Chunk(NamedTuple):
 
     data: bytes
     path: Path
+
+
+class News(enum.Enum):
+    """The result of waiting for a file's node."""
+
+    CHANGED = enum.auto()
+    """The next read gets the new chunk without a request."""
+    NONE = enum.auto()
+    """Nothing was written until the time was up or the script ended."""
+    UNKNOWN = enum.auto()
+    """The node cannot wait, so the file has to be polled."""
 
 
 class Source(Protocol):
@@ -92,6 +107,13 @@ class OutputFile:
             return chunk
 
         return self._ask_sources(read_from, final_errors)
+
+    def await_change(self, offset: int, known_bytes: int, wait_s: float) -> News:
+        """Wait until the chunk at `offset` has another length, if the run's node is the source."""
+        first = self._sources[0]
+        if self.is_host_unreachable or not isinstance(first, _NodeSource):
+            return News.UNKNOWN
+        return first.await_change(self.part, offset, known_bytes, wait_s)
 
     def size(self) -> int | None:
         """Return the size of the file, or None if the run has not opened it yet. Raises SourceError."""
@@ -142,10 +164,10 @@ class Sources:
 
     def open(self, part: Part) -> OutputFile:
         """Return the file of a run, without any request yet."""
-        own_node = _NodeSource(part.host, self._ask_node)
+        own_node = _NodeSource(part.host, self._ask_node, self._call_node)
         substitutes: list[Source] = []
         if part.last_host not in (None, part.host):  # It shares a file system with the run's node.
-            substitutes.append(_NodeSource(part.last_host, self._ask_node))
+            substitutes.append(_NodeSource(part.last_host, self._ask_node, self._call_node))
         if self._local is not None:
             substitutes.append(self._local)
         is_host_suspect = part.has_lost_host and not part.is_latest
@@ -155,7 +177,7 @@ class Sources:
     def status_on_host(self, part: Part) -> FileStatus | None:
         """Return the status of a run's file on its own node, or None if neither that nor a copy provides it."""
         try:
-            return _NodeSource(part.host, self._ask_node).status(part)
+            return _NodeSource(part.host, self._ask_node, self._call_node).status(part)
         except SourceError:
             copy = find_copy(self._ask_holder, self._stand_ins(part), part)
             return copy and FileStatus(copy.header.mtime_ns, copy.header.size)
@@ -207,11 +229,31 @@ class Sources:
 class _NodeSource:
     """A node's flurmd, which serves the file of the job's latest run on that node."""
 
-    def __init__(self, name: str, ask_node: Callable[[str, JobOutputRequest], ForwardData]) -> None:
-        self._name, self._ask_node = name, ask_node
+    def __init__(
+        self, name: str, ask_node: Callable[[str, JobOutputRequest], ForwardData], call_node: CallNode
+    ) -> None:
+        self._name, self._ask_node, self._call_node = name, ask_node, call_node
+        self._awaited: dict[int, ForwardData] = {}
+        """The reply that a wait has just brought, by its offset."""
+        self._polls_until_s = 0.0
+
+    def await_change(self, part: Part, offset: int, known_bytes: int, wait_s: float) -> News:
+        if time.monotonic() < self._polls_until_s:
+            return News.UNKNOWN
+        stream: Literal["stdout", "stderr"] = "stderr" if part.stream == "stderr" else "stdout"
+        request = AwaitOutput(part.job.job_id, part.run, stream, offset, known_bytes, int(1000 * wait_s))
+        reply = self._call_node(self._name, MessageType.REQUEST_FORWARD_DATA, encode_request(request))
+        if isinstance(reply, ForwardData):
+            self._awaited = {offset: reply}
+            return News.CHANGED
+        if reply in (errno.ETIMEDOUT, Errno.ESLURM_ALREADY_DONE):
+            return News.NONE
+        self._polls_until_s = time.monotonic() + WAIT_RETRY_DELAY_S
+        return News.UNKNOWN
 
     def read(self, part: Part, offset: int) -> Chunk:
-        reply = self._ask_node(self._name, JobOutputRequest(part.job.job_id, part.stream, offset))
+        awaited, self._awaited = self._awaited.get(offset), {}
+        reply = awaited or self._ask_node(self._name, JobOutputRequest(part.job.job_id, part.stream, offset))
         return Chunk(reply.data, _path_of_run(part, reply.address, self._name))
 
     def size(self, part: Part) -> int | None:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from flurm.client.output.sources import OutputFile, SourceError
+from flurm.client.output.sources import News, OutputFile, SourceError
 from flurm.client.output.tail import find_last_lines
 from protocol.job_output import CHUNK_BYTES
 
@@ -52,6 +52,11 @@ class Span:
                 yield new
             if len(chunk) < CHUNK_BYTES:
                 return
+
+    def await_new(self, wait_s: float) -> News:
+        """Wait until `read_new` has something to do."""
+        overlap = min(self.position.offset, OVERLAP_BYTES)
+        return self.file.await_change(self.position.offset - overlap, overlap, wait_s)
 
     def _is_truncated(self, unexpected_chunk: bytes) -> bool:
         if self.file.may_lag:

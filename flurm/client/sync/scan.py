@@ -7,7 +7,7 @@ import errno
 import hashlib
 import os
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import islice
@@ -24,6 +24,8 @@ from protocol.code_snapshots import CHUNK_BYTES, Limits
 from protocol.sizes import format_size
 
 MAX_LISTED = 5
+SMALL_TREE_FILES, SMALL_TREE_BYTES = 2000, 16 << 20
+"""A tree up to this size is quicker to hash than its limits are to fetch. The gateway checks them anyway."""
 
 
 class FileChangedError(CommandError):
@@ -104,17 +106,21 @@ class Snapshot:
         return entry._replace(size=size, blobs=names)
 
 
-def scan(root: Path, limits: Limits, left_out: Container[str] = ()) -> Tree:
-    """List what a snapshot of a directory contains. Raises CommandError, also if it exceeds a limit."""
+def scan(root: Path, get_limits: Callable[[], Limits], left_out: Container[str] = ()) -> Tree:
+    """List what a snapshot of a directory contains. Raises CommandError, also if a large one exceeds a limit."""
     tree, prefix_length = Tree(root), len(str(root).rstrip("/")) + 1
-    # A little more than the limit is read, so that the error can say where the files are.
-    selected = {
-        entry.path[prefix_length:] for entry in islice(select_entries(root, left_out), 2 * limits.max_files + 1)
-    }
+    paths = (entry.path[prefix_length:] for entry in select_entries(root, left_out))
+    selected = set(islice(paths, SMALL_TREE_FILES + 1))
+    limits = get_limits() if len(selected) > SMALL_TREE_FILES else None
+    if limits is not None:  # A little more than the limit is read, so that the error can say where the files are.
+        selected.update(islice(paths, max(0, 2 * limits.max_files + 1 - len(selected))))
     for entry in walking.Tree(str(root), lambda path: bool(path) and path not in selected, crosses_mounts=True).walk():
         if entry.path and entry.kind != SKIPPED:
             _add_entry(tree, entry)
-    _check_limits(tree, limits, is_partial=len(selected) > 2 * limits.max_files)
+    if limits is not None:
+        check_limits(tree, limits, is_partial=len(selected) > 2 * limits.max_files)
+    elif sum(tree.sizes.values()) > SMALL_TREE_BYTES:
+        check_limits(tree, get_limits())
     return tree
 
 
@@ -133,7 +139,8 @@ def _add_entry(tree: Tree, entry: Entry) -> None:
         tree.outside_links.append(entry.path)
 
 
-def _check_limits(tree: Tree, limits: Limits, *, is_partial: bool) -> None:
+def check_limits(tree: Tree, limits: Limits, *, is_partial: bool = False) -> None:
+    """Raise a CommandError that says where the files are, if a tree exceeds a limit."""
     at_least = "at least " if is_partial else ""
     size = sum(tree.sizes.values())
     if len(tree.entries) > limits.max_files:

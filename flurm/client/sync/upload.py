@@ -3,6 +3,8 @@
 import os
 import time
 from collections.abc import Callable, Container, Iterable, Mapping
+from contextlib import suppress
+from functools import cache, partial
 from itertools import pairwise
 from pathlib import Path
 
@@ -11,7 +13,7 @@ import msgspec
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.progress import ProgressLine
-from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, Tree, describe_largest, scan
+from flurm.client.sync.scan import MAX_LISTED, FileChangedError, Snapshot, Tree, check_limits, describe_largest, scan
 from flurm.net.code_transfer import Progress, send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError
 from flurm.util.terminal_text import inflect
@@ -55,7 +57,7 @@ def attach_snapshot(
         if options.get("chdir"):
             raise CommandError(f"--chdir {work_dir} is outside {root}, which --sync sends; use --no-sync to run there")
         work_dir = root
-    snapshot = _upload(root, controller.gateway(), log, warn, {str(work_dir / path) for path in inputs})
+    snapshot = _upload(root, controller, log, warn, {str(work_dir / path) for path in inputs})
     job.spank_job_env.append(f"{wire.SPANK_PREFIX}{snapshot.digest}/{'/'.join(work_dir.relative_to(root).parts)}")
     for option, name in _STREAMS.items():
         if (path := options.get(option)) and path.lower() != "none":
@@ -74,13 +76,19 @@ def fetch_limits(gateway: GatewayClient) -> wire.Limits:
     return msgspec.json.decode(gateway.request("GET", wire.LIMITS_PATH), type=wire.Limits)
 
 
-def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log, left_out: Container[str]) -> Snapshot:
+def _upload(root: Path, controller: ControllerClient, log: Log, warn: Log, left_out: Container[str]) -> Snapshot:
     """Store a snapshot on a majority of the controllers, and return it. Raises CommandError or RpcError."""
     snapshot, progress, attempt, sent = None, ProgressLine("uploading changed files", log), 0, 0
+    gateway = controller.gateway()
+    get_limits = cache(partial(fetch_limits, gateway))
     while True:
         attempt += 1
         try:
-            snapshot = snapshot or Snapshot(scan(root, fetch_limits(gateway), left_out))
+            if not controller.is_remote_login:
+                get_limits()  # This also finds out whether the nodes can reach a gateway that has no port.
+            snapshot = snapshot or Snapshot(scan(root, get_limits, left_out))
+            if attempt == 1 and _commit_if_stored(gateway, snapshot.digest):
+                break
             sizes = snapshot.manifest.chunk_sizes()
             sent += store_snapshot(
                 gateway, snapshot.digest, snapshot.packed_manifest, sizes, snapshot.read_chunks, progress.show
@@ -95,8 +103,11 @@ def _upload(root: Path, gateway: GatewayClient, log: Log, warn: Log, left_out: C
                 text = f"--sync: cannot store a snapshot of {root}: {error}"
                 if error.status == 503:
                     raise RpcError(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, text) from None
-                largest = f"\n{describe_largest(snapshot.tree)}" if snapshot and error.status == 413 else ""
-                raise CommandError(text + largest) from None
+                if snapshot and error.status == 413:
+                    with suppress(GatewayError):
+                        check_limits(snapshot.tree, get_limits())  # Its message has advice.
+                    text += f"\n{describe_largest(snapshot.tree)}"
+                raise CommandError(text) from None
             time.sleep(RETRY_DELAY_S * attempt)
         finally:
             progress.close()
@@ -122,6 +133,17 @@ def store_snapshot(
     sent = send_snapshot(gateway, digest, packed_manifest, chunk_sizes, read_chunks, progress=progress)
     _commit_upload(gateway, digest)
     return sent
+
+
+def _commit_if_stored(gateway: GatewayClient, digest: str) -> bool:
+    """Commit a snapshot in one request, if the gateway has all of it. Raises GatewayError."""
+    try:
+        _commit(gateway, digest)
+    except GatewayError as error:
+        if error.status != 404:
+            raise
+        return False
+    return True
 
 
 def _commit_upload(gateway: GatewayClient, digest: str) -> None:

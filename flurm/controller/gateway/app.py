@@ -18,7 +18,7 @@ from starlette.websockets import WebSocket
 from flurm.bridge.personal_credentials import REMOTE_ACCESS_OFF
 from flurm.config.records import Config
 from flurm.controller.gateway import callers
-from flurm.controller.gateway.handling import config_of, in_controller, json_response
+from flurm.controller.gateway.handling import BEGIN_WAITING, config_of, in_controller, json_response
 from flurm.controller.gateway.messages import Caller, HttpError
 from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access, GatewayRoute
 from flurm.net.server.http_callers import ACCOUNT, caller_of
@@ -28,6 +28,8 @@ from protocol.personal_credentials import digest_of
 
 USER_LIMITS, DAEMON_LIMITS, VISITOR_LIMITS = (8, 64), (64, 1024), (2, 8)
 """How many requests of one caller may run, and how many more may wait. A visitor is anonymous."""
+WAIT_LIMITS = 32, 64
+"""The same for the requests that wait for a change. Controllers and nodes let fewer wait, and refuse the others."""
 MAX_VERIFICATIONS = 8
 """How many credentials the controller verifies at a time."""
 VERIFICATION_LIMITS, REFUSAL_DELAY_S = (2, 256), 0.02
@@ -114,6 +116,12 @@ class _Endpoint:
             raise HttpError(403, "only the cluster's daemons may make this request")
         limits = DAEMON_LIMITS if caller.is_daemon else USER_LIMITS
         await turn.enter_async_context(state.turns.take((caller.uid, caller.is_daemon), limits))
+
+        async def begin_waiting() -> None:
+            await turn.aclose()
+            await turn.enter_async_context(state.turns.take((caller.uid, "waiting"), WAIT_LIMITS))
+
+        request.scope[BEGIN_WAITING] = begin_waiting
         return (caller,)
 
 

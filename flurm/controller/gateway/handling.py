@@ -17,8 +17,10 @@ from flurm.net.gateway_client import GatewayClient, GatewayError, gateway_endpoi
 from flurm.otp import OtpError
 
 __all__ = [
+    "BEGIN_WAITING",
     "Caller",
     "HttpError",
+    "begin_waiting",
     "config_of",
     "in_controller",
     "in_thread",
@@ -32,12 +34,19 @@ MAX_JSON_BYTES = 64 << 10
 SILENCE_TIMEOUT_S = 30.0
 """How long a client may pause while it sends a body."""
 CALL_TIMEOUT_S = 120.0
+BEGIN_WAITING = "flurm.begin_waiting"
+"""The key in a request's scope under which the application provides `begin_waiting`."""
 
 
 def config_of(request: HTTPConnection) -> Config:
     """Return the controller's configuration, which may be a second old."""
     config: Config = request.app.state.config
     return config
+
+
+async def begin_waiting(request: HTTPConnection) -> None:
+    """Count a request among its caller's waiting ones, so that it delays none of the others. Raises HttpError."""
+    await request.scope[BEGIN_WAITING]()
 
 
 async def in_thread[T](function: Callable[..., T], *args: Any) -> T:

@@ -12,7 +12,7 @@ from starlette.requests import HTTPConnection, Request
 from starlette.responses import Response
 
 from flurm.controller.gateway import allowed, on_behalf
-from flurm.controller.gateway.handling import Caller, HttpError, in_controller, in_thread, read_body
+from flurm.controller.gateway.handling import Caller, HttpError, begin_waiting, in_controller, in_thread, read_body
 from flurm.net import rpc
 from protocol.auth.k12 import body_digest
 from protocol.codec import decode_body, message_name
@@ -27,6 +27,7 @@ from protocol.versions import is_supported
 MAX_REQUEST_BYTES, MAX_QUERY_BYTES, MAX_NODE_RESPONSE_BYTES = 8 << 20, 64 << 10, 16 << 20
 NODE_TIMEOUT_S = 5.0
 MIN_COMPRESSED_BYTES, COMPRESSION_LEVEL = 8 << 10, 2
+_RELAYED_BY_CONTENT = (MessageType.REQUEST_FORWARD_DATA, MessageType.REQUEST_UPDATE_NODE)
 _REQUEST_ID = re.compile(r"[A-Za-z0-9_-]{16,64}")
 
 
@@ -35,8 +36,12 @@ async def to_controller(request: Request, caller: Caller) -> Response:
     if not _REQUEST_ID.fullmatch(request_id := request.headers.get(REQUEST_ID_HEADER, "")):
         raise HttpError(400, f"expected a header {REQUEST_ID_HEADER} of 16 to 64 letters and digits")
     frame = await _read_frame(request, MAX_REQUEST_BYTES)
-    if not _is_relayed_to_controller(frame):
+    record = _decode(frame) if frame.msg_type in _RELAYED_BY_CONTENT else None
+    extension = find_extension(allowed.CONTROLLER_EXTENSIONS, record)
+    if not (frame.msg_type in allowed.CONTROLLER_REQUESTS or extension or allowed.only_resumes(record)):
         raise _not_relayed(frame)
+    if extension and extension.is_waiting:
+        await begin_waiting(request)
     relayed = on_behalf.Relayed(
         unsigned_frame(frame.msg_type, frame.version, frame.body),
         message_name(frame.msg_type),
@@ -54,6 +59,8 @@ async def to_node(request: Request, caller: Caller) -> Response:
     record = _decode(frame, MAX_REQUEST_BYTES) if frame.msg_type == MessageType.REQUEST_FORWARD_DATA else None
     if (extension := find_extension(allowed.NODE_EXTENSIONS, record)) is None:
         raise _not_relayed(frame)
+    if extension.is_waiting:
+        await begin_waiting(request)
     digest = await in_thread(body_digest, frame.msg_type, frame.body)
     address, signed, is_up = await in_controller(request, on_behalf.sign_digest_for_node, caller, name, digest)
     signed.body = frame.body
@@ -106,15 +113,6 @@ def _decode(frame: Frame, max_bytes: int = MAX_QUERY_BYTES) -> Record | None:
         return decode_body(frame.msg_type, frame.body, frame.version)
     except ProtocolError as error:
         raise HttpError(400, f"the request is malformed: {error}") from None
-
-
-def _is_relayed_to_controller(frame: Frame) -> bool:
-    match frame.msg_type:
-        case MessageType.REQUEST_FORWARD_DATA:
-            return find_extension(allowed.CONTROLLER_EXTENSIONS, _decode(frame)) is not None
-        case MessageType.REQUEST_UPDATE_NODE:
-            return allowed.only_resumes(_decode(frame))
-    return frame.msg_type in allowed.CONTROLLER_REQUESTS
 
 
 def _not_relayed(frame: Frame) -> HttpError:

@@ -7,6 +7,7 @@ retry.
 """
 
 import errno
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any
@@ -20,7 +21,7 @@ from flurm.bridge.admin_requests import AdminRequest, Notify, ReadAccounts
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import reroute_request
 from flurm.bridge.handler_results import ManagerCall, RetainedJobQuery
-from flurm.bridge.jobs import allocations, owner, steps
+from flurm.bridge.jobs import allocations, owner, steps, waits
 from flurm.bridge.jobs.architecture_warning import architecture_warnings
 from flurm.bridge.jobs.fair_sharing import submission_warnings
 from flurm.bridge.jobs.job_submit_fields import PluginResult
@@ -51,6 +52,7 @@ from flurm.controller.rpc.forwarding import (
     RequestTooLargeError,
 )
 from flurm.controller.rpc.handler_pool import HandlerPool
+from flurm.controller.rpc.job_waits import JobWaits
 from flurm.controller.rpc.manager_calls import (
     RESTART_POLL_S,
     ManagerCoroutine,
@@ -81,6 +83,7 @@ from protocol.constants import AUTH_PLUGIN_JWT, MessageType
 from protocol.errno import Errno
 from protocol.extensions import LookAtOwnDirectory, encode_node_reply, encode_reply
 from protocol.frame import Frame, decode_frame
+from protocol.job_waits import AwaitJob
 from protocol.messages import ReturnCodeText, TokenResponse, WillRunResponse
 from protocol.versions import Version, describe_unsupported, is_supported
 
@@ -122,11 +125,13 @@ class LeadershipLostError(Exception):
 class RpcService:
     """The request-processing logic and state shared by all of the controller's connection handlers."""
 
-    def __init__(self, env: BaseEnvironment, *, handlers: int = 8, handlers_max: int = 64) -> None:
+    def __init__(
+        self, env: BaseEnvironment, *, handlers: int = 8, handlers_max: int = 64, is_draining: Callable[[], bool] = bool
+    ) -> None:
         """Set up the controller's request limits, reply encoding, job submit plugins and forwarding.
 
         `handlers` is the number of permanent connection handlers, and `handlers_max` the number that users' requests
-        share. No handler is started here.
+        share. No handler is started here. Requests stop waiting for jobs when the controller `is_draining`.
         """
         self.env = env
         self.published = env.published
@@ -146,6 +151,7 @@ class RpcService:
         self.submit_plugins = SubmitPluginChain()
         self._buffer_script = BurstBufferScript()
         self._directories = DirectoryBinder(env)
+        self._job_waits = JobWaits(env.published, is_draining, handlers_max // 4)
 
     def decode_request(
         self, data: bytes, peer: tuple[str, int], forwarded: ForwardedRequest | None = None
@@ -374,6 +380,11 @@ class RpcService:
             with self._waiting(system):
                 found = look_here(call.look, context.uid)
             call = replies.rc_response(found) if isinstance(found, int) else encode_reply(found)
+        if isinstance(call, AwaitJob):
+            with self._waiting(system):
+                has_waited = self._job_waits.wait(call, context.uid)
+            context = self._request_context(rpc_request)
+            call = waits.build_reply(call, context) if has_waited else replies.rc_response(errno.EBUSY)
         if isinstance(call, _FINAL_REPLIES):
             return self._encode_reply(call, rpc_request, context)
         if isinstance(call, leases.LeaseRequest):

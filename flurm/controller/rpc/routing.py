@@ -4,8 +4,9 @@ from flurm.bridge.requests import ServedBy, lookup_rpc
 from flurm.core.records.cluster import Cluster
 from flurm.raft.effects import RejectReason
 from protocol.constants import NO_VAL, MessageType
-from protocol.extensions import TO_CONTROLLER, LookAtOwnDirectory, find_extension
-from protocol.messages import JobIdRequest, JobStateRequest, StepInfoRequest
+from protocol.extensions import TO_CONTROLLER, LookAtOwnDirectory, decode_request, find_extension
+from protocol.job_waits import AwaitJob
+from protocol.messages import ForwardData, JobIdRequest, JobStateRequest, StepInfoRequest
 from protocol.schema import Record
 
 LEADER_CHANGE_REASONS = frozenset({RejectReason.NOT_LEADER, RejectReason.LEADERSHIP_LOST, RejectReason.TRANSFERRING})
@@ -23,6 +24,9 @@ def route_for(msg_type: int, record: Record | None, cluster: Cluster, *, is_stal
     if (extension := find_extension(TO_CONTROLLER, record)) and extension.request is LookAtOwnDirectory:
         return ServedBy.RECEIVER
     route = lookup_rpc(msg_type).served_by
+    if extension and extension.request is AwaitJob and isinstance(record, ForwardData):
+        request = decode_request(extension, record)
+        route, record = ServedBy.UP_TO_DATE, JobIdRequest(job_id=request.job_id) if request else None
     if route is ServedBy.UP_TO_DATE and (is_stale or _refers_to_unknown_job(record, cluster)):
         return ServedBy.CONFIRMED_LEADER
     return route

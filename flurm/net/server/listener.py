@@ -153,6 +153,11 @@ class Listener:
         """Whether the listener is serving clients."""
         return self._open.is_set()
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether the daemon is about to stop, and waits for its last replies."""
+        return self._draining
+
     def refuse(self) -> bool:
         """Make the kernel refuse new connections until `open`, so that clients fail over immediately.
 

@@ -27,6 +27,8 @@ class NodeEnvironment(Environment):
     """Accepts connections from controllers and users."""
     slow_requests: SlowRequestPool
     """The pool for slow requests, which must not occupy a handler."""
+    waiting_requests: SlowRequestPool
+    """A separate pool for requests that wait for a job's output."""
     srun_launches: SlowRequestPool
     """A separate pool for srun's task launches."""
     job_requests: SlowRequestPool

@@ -76,6 +76,7 @@ from protocol.extensions import (
 from protocol.job_copies import FindFiles, SendAgain
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
+from protocol.job_waits import AwaitOutput
 from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
 from protocol.messages.launch import ForwardData
@@ -357,6 +358,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     PromptRenewal: _renew_leases,
     TimeLeft: time_limits.serve_update,
     JobOutputRequest: lambda request, exchange, system: job_output.read_output(request, system),
+    AwaitOutput: job_output.await_output,
     UseDataCopy: data_service.serve_copy,
     CacheData: data_service.serve_cache,
     LookAtDirectory: work_directory.serve,

@@ -47,6 +47,8 @@ class DeferredResponse(NamedTuple):
 
     wait: Callable[[], Response]
     fallback: Callable[[], Response]
+    is_waiting: bool = False
+    """Whether it mostly waits for a change. Such requests have a quota of their own."""
 
 
 def rc_response(return_code: int) -> Response:

@@ -16,6 +16,7 @@ MAX_CONTROLLER_REQUESTS = 32
 """slurmctld has about twenty multi-node requests in progress at once."""
 MAX_USER_REQUESTS = 16
 MAX_REQUESTS_PER_USER = 4
+MAX_WAITS, MAX_WAITS_PER_USER = 32, 4
 MAX_LAUNCHES = 256
 MAX_LAUNCHES_PER_USER = 64
 """Generous, because srun does not retry a refused launch and a controller has already authorized the step."""

@@ -28,7 +28,7 @@ CHANGES = (
     "sweep --hold --no-sync --grid x=1,2 echo {x}", f"retry {FAILED}", "sbatch -H --wrap true",
     f"scontrol release {ENDED}", f"scontrol hold {HELD}", f"scontrol update job={HELD} comment=x", "cancel 999",
     "scancel -n none", "data rm none", "quota set --per-user gpus=2", "quota unset --per-user gpus",
-    "sacctmgr -i modify qos normal set priority=0",
+    "sacctmgr -i modify qos normal set priority=0", "run echo hello",
 )  # fmt: skip
 
 
@@ -117,3 +117,28 @@ def test_endless_command_gets_its_own_process(lab, line):
     process.send_signal(signal.SIGINT)
     process.communicate()
     assert process.returncode == 130
+
+
+def start_run(lab, command):
+    """Start `flurm run` with a job that prints its ID first, and return the process and that ID."""
+    process = lab.spawn(f"exec flurm run 'echo $SLURM_JOB_ID; {command}'")
+    return process, process.stdout.readline().strip()
+
+
+@pytest.mark.parametrize("command", ["sleep 100", "seq 1000000; sleep 100"], ids=["quiet", "full pipe"])
+def test_interrupt_cancels_the_job_of_run(lab, command):
+    before, (process, job) = lab.fallbacks, start_run(lab, command)
+    with process:
+        process.send_signal(signal.SIGINT)
+        assert (process.stderr.read(), process.wait()) == (f"flurm: cancelling job {job}\n", 130)
+    assert "CANCELLED" in lab.run(f"flurm wait {job}")[0] and lab.fallbacks == before + 1
+
+
+@thorough_only
+def test_closed_terminal_ends_the_worker_of_run_but_not_its_job(lab):
+    process, job = start_run(lab, "sleep 100")
+    workers = len(lab.workers())
+    with process:
+        process.send_signal(signal.SIGHUP)
+    wait_until(lambda: len(lab.workers()) < workers)
+    assert lab.check(f"squeue -h -o %T -j {job}; scancel {job}") == "RUNNING\n"

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import os
 import socket
 from pathlib import Path
@@ -14,8 +15,10 @@ from flurm.client import users
 from flurm.client.connection import client_for_login
 from flurm.client.cp.places import ClientNodes, Place
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.extensions import ask
 from flurm.client.job_monitor import kill_job
 from flurm.client.purged_jobs import fetch_job_history
+from flurm.client.steps.node_client import NodeClient
 from flurm.client.tunnels import websocket
 from flurm.controller.gateway.routes import ROUTES, WEBSOCKET, Access
 from flurm.net.gateway_client import GatewayError
@@ -25,7 +28,10 @@ from protocol import code_snapshots as code
 from protocol import messages as wire
 from protocol import tunnels
 from protocol.constants import NO_VAL, MessageType
+from protocol.errno import Errno
+from protocol.extensions import encode_request
 from protocol.gateway import UI_PATH
+from protocol.job_waits import MAX_WAIT_MS, AwaitJob, AwaitOutput
 from tests.support.code_snapshots import snapshot_of, upload
 from tests.support.controller.gateway import USERS, controller_with_remote_access, log_in_as
 from tests.support.waiting import wait_until
@@ -162,6 +168,18 @@ def test_route_serves_only_the_owner(application, hers, route, monkeypatch):
     bob = client_for_login(log_in_as(application, "bob"))
     with contextlib.suppress(CommandError, GatewayError, RpcError):
         assert not ATTEMPTS[route](bob, hers)
+
+
+@thorough_only
+def test_only_the_owner_waits_for_a_job_or_its_output(application, hers, monkeypatch):
+    monkeypatch.setattr(users, "remote", None)
+    alice, bob = client_for_login(hers.login), client_for_login(log_in_as(application, "bob"))
+    assert ask(alice.request, AwaitJob(hers.job_id, None, "end", 0)).jobs[0].job_id == hers.job_id
+    with pytest.raises(RpcError, match="Invalid job id"):
+        ask(bob.request, AwaitJob(hers.job_id, None, "end", MAX_WAIT_MS))
+    request = MessageType.REQUEST_FORWARD_DATA, encode_request(AwaitOutput(hers.job_id, 0, "stdout", 0, 0, 0))
+    replies = [NodeClient(client, [hers.node]).request(hers.node, *request).number for client in (alice, bob)]
+    assert replies == [errno.ETIMEDOUT, Errno.ESLURM_USER_ID_MISSING]
 
 
 @thorough_only

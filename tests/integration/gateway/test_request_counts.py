@@ -60,6 +60,18 @@ def test_show_fetches_a_job_once_for_its_details_and_once_for_its_origin(sent):
     assert sent == [MessageType.REQUEST_JOB_INFO_SINGLE] * 2
 
 
+def test_unchanged_snapshot_takes_one_request(sent, monkeypatch, tmp_path):
+    (tmp_path / "train.py").write_text("pass")
+    monkeypatch.chdir(tmp_path)
+    run(submit, "--hold", "true")
+    paths, request = [], gateway_client.GatewayClient.request
+    monkeypatch.setattr(
+        gateway_client.GatewayClient, "request", lambda *args, **more: paths.append(args[2]) or request(*args, **more)
+    )
+    run(submit, "--hold", "--retries", "1", "true")
+    assert [path.rpartition("/")[2] for path in paths] == ["commit", "controller", "controller"]
+
+
 def test_long_listing_travels_compressed(sent, monkeypatch):
     submitted, sizes, decompress = {int(submit_held()) for _ in range(20)}, [], gateway_client._decompress
 

@@ -6,6 +6,7 @@ import flurm
 from flurm.bridge.context import Context
 from flurm.client import job_monitor, purged_jobs
 from flurm.client.errors import RpcError
+from flurm.client.job_waits import JobWaits
 from flurm.config import Config
 from protocol import messages as wire
 from protocol.constants import JobState, MessageType, ShowFlag
@@ -56,8 +57,8 @@ def test_private_data_hides_cancelled_task_from_other_users(uid, is_visible):
 
 
 def test_task_cancelled_during_wait_is_reported_under_its_own_id(controller, monkeypatch):
-    targets = iter([f"{controller.id}_2", controller.id])
-    monkeypatch.setattr(job_monitor.time, "sleep", lambda _: controller.world.kill(next(targets)))
+    targets, controller.is_remote_login = iter([f"{controller.id}_2", controller.id]), False
+    monkeypatch.setattr(JobWaits, "pause", lambda *_, **__: controller.world.kill(next(targets)) and None)
     ended = job_monitor.wait_for_jobs([f"{controller.id}_2", f"{controller.id}_3"], controller, print)
     assert [*map(job_monitor.format_job_summary, ended)] == [
         f"{controller.id}_2 CANCELLED 1",

@@ -71,7 +71,7 @@ def test_wait_polls_a_large_array_less_often(scripted_controller, monkeypatch, t
     controller = scripted_controller([RUNNING] * tasks, COMPLETED)
     controller.config = replace(controller.config, min_job_age=min_job_age)
     assert list(job_monitor.wait_for_jobs(["7"], controller, print)) == [COMPLETED]
-    assert delays == [expected_s]
+    assert delays == [pytest.approx(expected_s, abs=0.9)]
 
 
 def test_logs_retries_unreachable_controller_only_when_following(scripted_controller):

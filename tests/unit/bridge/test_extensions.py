@@ -27,6 +27,7 @@ from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
 from protocol.job_copies import CopyReport, CountSingleCopies, FindFiles, FindHolders, GetJobCopies, JobFiles, SendAgain
 from protocol.job_output import JobOutputRequest
+from protocol.job_waits import AwaitJob, AwaitOutput
 from protocol.leases import LeaseRequest
 from protocol.messages import ForwardData
 from protocol.node_health import HealthChecks, HealthReport
@@ -51,6 +52,9 @@ ON_THE_WIRE = [
     (table.GetJobRuns(7), "runs/7", b""),
     (table.GetJobRuns(7, whole_array=True), "runs/7/array", b""),
     (table.GetRetainedJob(7), "retained/7", b""),
+    (AwaitJob(7, 1, "end", 9), "await", b'{"job_id":7,"task_id":1,"until":"end","wait_ms":9,"run":null}'),
+    (AwaitOutput(7, 0, "stdout", 1, 2, 9), "awaitoutput",
+        b'{"job_id":7,"run":0,"stream":"stdout","offset":1,"known_bytes":2,"wait_ms":9}'),
     (pauses.Pause("7_1"), "pause", b'{"job":"7_1"}'),
     (pauses.Continue("7"), "continue", b'{"job":"7"}'),
     (pauses.Drain("n1"), "drain", b'{"nodes":"n1","reason":"drained","moves":false,"reboots":false,"is_forced":false}'),
@@ -147,7 +151,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies"
-    names += " data cache batch fulldisks damageddisks pause continue drain curves events"
+    names += " data cache batch fulldisks damageddisks pause continue drain curves events await awaitoutput"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -156,6 +160,7 @@ def test_only_the_expected_extensions_are_open_to_users():
     assert open_to_users == {
         "/dev/null/flurm-data",
         "/dev/null/flurm-gateway",
+        "/dev/null/flurm-await",
         "/dev/null/flurm-pause",
         "/dev/null/flurm-continue",
         "/dev/null/flurm-look",
@@ -236,6 +241,7 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
 
 
 CHECKED_BY_HANDLER = ("look", "tunnel", "gather", "curves", "events", "copy", "copiedoutput", "data", "cache", "batch")
+CHECKED_BY_HANDLER += ("awaitoutput",)
 
 
 @pytest.mark.parametrize(

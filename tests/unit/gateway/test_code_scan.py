@@ -26,20 +26,26 @@ def test_links_are_kept_only_if_they_stay_inside(tmp_path):
     assert wire.decode_manifest(snapshot.digest, snapshot.packed_manifest).files == [File(b"lib/a.py", 0, False, ())]
 
 
-def test_size_error_names_the_largest_files(tmp_path):
+def test_small_tree_needs_no_limits(tmp_path):
+    assert scan(write_tree(tmp_path, {"a.py": "x"}), pytest.fail).sizes == {"a.py": 1}
+
+
+def test_size_error_names_the_largest_files(tmp_path, monkeypatch):
+    monkeypatch.setattr("flurm.client.sync.scan.SMALL_TREE_BYTES", 1024)
     write_tree(tmp_path, {"a.py": "x", "runs/last.ckpt": "x" * 3072, "runs/best.ckpt": "x" * 2048})
     with pytest.raises(CommandError) as error:
-        scan(tmp_path, Limits(4096, 10, 0))
+        scan(tmp_path, lambda: Limits(4096, 10, 0))
     assert " ".join(str(error.value).split()).startswith(
         f"--sync: {tmp_path} has 5 KiB, and the limit is 4 KiB (sync_max_size). The largest files are: "
         "3 KiB runs/last.ckpt 2 KiB runs/best.ckpt 1 bytes a.py The largest directories are: 5 KiB runs/ List"
     )
 
 
-def test_count_error_names_the_fullest_directories(tmp_path):
+def test_count_error_names_the_fullest_directories(tmp_path, monkeypatch):
+    monkeypatch.setattr("flurm.client.sync.scan.SMALL_TREE_FILES", 4)
     write_tree(tmp_path, {f"venv/{number}": "" for number in range(12)})
     with pytest.raises(CommandError, match=r"13 files, and the limit is 10 .*\nMost files are in:\n +12  venv/"):
-        scan(tmp_path, Limits(4096, 10, 0))
+        scan(tmp_path, lambda: Limits(4096, 10, 0))
 
 
 def test_file_may_grow_but_not_change_before_its_upload(tmp_path):

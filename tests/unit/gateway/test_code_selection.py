@@ -33,7 +33,7 @@ def home(tmp_path_factory, monkeypatch):
 
 
 def files_of(root):
-    return {path for path in scan(root, LIMITS).sizes if not path.endswith("ignore")}
+    return {path for path in scan(root, lambda: LIMITS).sizes if not path.endswith("ignore")}
 
 
 def listed_by_git(root):
@@ -117,7 +117,7 @@ def test_uninitialized_submodule_is_an_empty_directory(tmp_path):
     root = repository(tmp_path / "project")
     git(root, "submodule", "add", repository(tmp_path / "library", ["a.py"]), "library")
     git(root, "submodule", "deinit", "-f", "library")
-    assert files_of(root) == {".gitmodules"} and scan(root, LIMITS).directories == ["library"]
+    assert files_of(root) == {".gitmodules"} and scan(root, lambda: LIMITS).directories == ["library"]
 
 
 @needs_git
@@ -145,7 +145,7 @@ def test_variables_of_a_hook_do_not_select_another_repository(tmp_path, monkeypa
 def test_directory_is_sent_without_files_unless_it_is_ignored(tmp_path):
     touch(repository(tmp_path, ignored="*.log\ncache/"), "logs/a.log", "cache/a")
     (tmp_path / "out/new").mkdir(parents=True)
-    assert sorted(scan(tmp_path, LIMITS).directories) == ["logs", "out", "out/new"]
+    assert sorted(scan(tmp_path, lambda: LIMITS).directories) == ["logs", "out", "out/new"]
 
 
 @needs_git
@@ -211,7 +211,7 @@ def test_repository_is_refused_without_git(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     assert files_of(touch(tmp_path, "a.py")) == {"a.py"}
     with pytest.raises(CommandError, match=r"cannot run git: .*\nInstall git, or use --no-sync"):
-        scan(touch(tmp_path, ".git/HEAD"), LIMITS)
+        scan(touch(tmp_path, ".git/HEAD"), lambda: LIMITS)
 
 
 @needs_git
@@ -220,7 +220,7 @@ def test_repository_that_git_cannot_read_is_refused(tmp_path, path, reason):
     with pytest.raises(
         CommandError, match=rf"(?s)cannot ask git for the files of the repository {tmp_path}: .*{reason}"
     ):
-        scan(write_tree(repository(tmp_path), {path: "damaged"}), LIMITS)
+        scan(write_tree(repository(tmp_path), {path: "damaged"}), lambda: LIMITS)
 
 
 @needs_git
@@ -228,14 +228,14 @@ def test_repository_that_git_cannot_read_is_refused(tmp_path, path, reason):
 def test_repository_of_another_user_is_refused_with_gits_advice(tmp_path):
     os.chown(repository(tmp_path), 41001, 41001)
     with pytest.raises(CommandError, match=r"safe\.directory"):
-        scan(tmp_path, LIMITS)
+        scan(tmp_path, lambda: LIMITS)
 
 
 @needs_git
 def test_ignore_file_that_git_cannot_read_is_refused(tmp_path):
     (touch(repository(tmp_path), "sub/a.key") / "sub/.gitignore").symlink_to(".gitignore")
     with pytest.raises(CommandError, match=r"unable to access 'sub/\.gitignore'"):
-        scan(tmp_path, LIMITS)
+        scan(tmp_path, lambda: LIMITS)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
@@ -257,7 +257,7 @@ def test_pattern_matches_in_an_ascii_locale(tmp_path):
 def test_ignore_file_in_another_encoding_is_refused(tmp_path, encoding):
     write_tree(tmp_path, {".flurmignore": ("*.key" if encoding == "utf-16-le" else "données/").encode(encoding)})
     with pytest.raises(CommandError, match=r"\.flurmignore .*; save it as UTF-8"):
-        scan(tmp_path, LIMITS)
+        scan(tmp_path, lambda: LIMITS)
 
 
 @pytest.mark.parametrize("chdir", [None, "project"])
