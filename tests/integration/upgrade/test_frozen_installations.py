@@ -14,7 +14,7 @@ from tests.support.upgrade.frozen.installation import (
     UNREPORTED_JOB,
     ReopenedInstallation,
 )
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 pytestmark = [
     pytest.mark.slurm,
@@ -33,7 +33,9 @@ def assert_nothing_is_lost(site):
     assert site.check_output("cat slurm-4.out", "alice") == "from the old release\n"
 
 
-@pytest.mark.parametrize("database", BACKENDS)
+@pytest.mark.parametrize(
+    "database", [name if name == "sqlite" else pytest.param(name, marks=thorough_only) for name in BACKENDS]
+)
 def test_daemons_continue_with_the_files_of_the_release(version, database):
     with ReopenedInstallation(directory_of(version), database) as site:
         site.wait_until(f"sacct -nPX -j {UNREPORTED_JOB} -o state,exitcode | grep -qx 'FAILED|7:0'")

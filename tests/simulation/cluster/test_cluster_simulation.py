@@ -17,7 +17,9 @@ SEEDS = 2
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("options", ["--basic --minutes 1", "--minutes 0.4"], ids=["basic", "site"])
+@pytest.mark.parametrize(
+    "options", [pytest.param("--basic --minutes 1", marks=thorough_only), "--minutes 0.4"], ids=["basic", "site"]
+)
 def test_invariants_hold_under_random_faults(options):
     """Runs in a subprocess with fixed string hashing, so that a failing seed fails everywhere."""
     args = ["simulate", "--seed", "1", "--seeds", str(SEEDS), *options.split()]

@@ -113,6 +113,7 @@ def test_leader_that_skips_every_prolog_result_hands_over(tmp_path):
     assert len(world.checker.leaders) == 2 and world.started_late > 0
 
 
+@thorough_only
 def test_leader_hands_over_after_its_cooldown_although_no_more_results_arrive(tmp_path, monkeypatch):
     monkeypatch.setattr(failure_tracker, "FailureStreak", lambda: FailureStreak(cooldown_until_s=FAULT_END_S + 60))
     monkeypatch.setattr(FaultyLeaderSimulation, "_end_raising", lambda self: None)
