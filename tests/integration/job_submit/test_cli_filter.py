@@ -1,6 +1,5 @@
 """cli_filter.lua in FLURM's sbatch, salloc and srun, with values observed from Slurm 26.05."""
 
-import re
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from tests.support.spank.spank_cluster import SpankCluster
 from tests.support.steps.two_node_cluster import TwoNodeCluster
 from tests.thorough import thorough_only
 
-MANUAL = Path(__file__).parents[3] / "docs/administration/site-scripts.md"
+EXAMPLE = Path(__file__).parents[3] / "examples/site/cli_filter.lua"
 
 
 def make_script(defaults="", pre="", post=""):
@@ -45,7 +44,7 @@ def run_filter(tmp_path):
 
 @pytest.mark.keys("CliFilterParameters.cli_filter_lua_path")
 def test_example_in_manual_works_as_saved_on_windows(run_filter):
-    script = "\ufeff" + re.search(r"```lua\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1].replace("\n", "\r\n")
+    script = "\ufeff" + EXAMPLE.read_text().replace("\n", "\r\n")
     assert run_filter(script) == {"time": "30"}
     with pytest.raises(CommandError, match="cli_filter plugin terminated with error"):
         run_filter(script, "--exclusive")

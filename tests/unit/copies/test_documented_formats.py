@@ -23,7 +23,7 @@ def test_documented_program_recovers_a_copy(tree, holder, tmp_path):
     send(tree, holder.call)
     write(tree, {"a/b": b"changed", "log": b"line\n" * (BLOB_BYTES // 4)})
     send(tree, holder.call)
-    program = PAGE.read_text().partition("```python\n")[2].partition("```")[0]
+    program = (PAGE.parents[2] / "examples/recover_copy.py").read_text()
 
     copy, recovered = holder.store.root / holder.name, tmp_path / "recovered"
     subprocess.run([sys.executable, "-I", "-S", "-c", program, copy, recovered], check=True)
