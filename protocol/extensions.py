@@ -312,6 +312,8 @@ TO_NODE = _by_address(
         (Argument("name", "[a-z][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True, is_slow=True),
     Extension(CopiedOutput, "copiedoutput", Callers.ANY_USER, "Read the caller's copy of output; a daemon extends one",
         (Argument("origin", "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}", str),), is_relayed=True),
+    Extension(job_copies.PinFiles, "pin", Callers.ANY_USER, "Keep an instant of the files of one of the caller's jobs",
+        is_relayed=True, is_slow=True),
     Extension(job_copies.SendAgain, "sendagain", Callers.DAEMONS, "Make the node send a damaged copy again"),
     Extension(job_copies.FindFiles, "hasfiles", Callers.DAEMONS, "Ask which jobs' files the node has", is_slow=True),
     Extension(CleanDirectories, "clean", Callers.OWNER, "List or delete a user's job directories",

@@ -127,6 +127,29 @@ class SendAgain(msgspec.Struct, Request[bytes]):
     holder: _Text
 
 
+class Pinned(msgspec.Struct, omit_defaults=True):
+    """The name of a pin in the node's store, or why there is none. All fields are empty if there is nothing to pin."""
+
+    name: str = ""
+    is_pending: bool = False
+    error: str = ""
+
+
+class PinFiles(msgspec.Struct, Request[Pinned], frozen=True):
+    """A request for the caller's pin with a key, which lasts as long as the job or array `job_id`.
+
+    If there is none, it is made of a `path` in the `directory_name` of a `run` or a later one, or else of `copy_name`.
+    """
+
+    key: _Text
+    job_id: _Count
+    directory_name: Annotated[str, msgspec.Meta(pattern=r"^(job-[0-9a-f_-]{1,40})?\Z")] = ""
+    rank: _Count = 0
+    run: _Count = 0
+    path: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    copy_name: _Text = ""
+
+
 class JobFiles(msgspec.Struct, frozen=True, array_like=True):
     """The copy of a directory with this name, or with an `origin`, this stream of a job's output on that node."""
 

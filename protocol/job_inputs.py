@@ -11,7 +11,7 @@ NAME_RULE = "a name has up to 64 letters, digits, dots, dashes and underscores, 
 MAX_INPUTS, MAX_PATH_CHARS, MAX_SOURCE_TASKS = 32, 1024, 1000
 FIRST_JOB_VARIABLE = "FLURM_FIRST_JOB_ID"
 NOW_ADVICE = "--now takes its files as they are"
-NOT_ENDED = "has not ended, and --now takes only the files of a job that has"
+NOT_STARTED = "has not started, so --now finds no files"
 VERSIONS_PREFIX, IDS_PREFIX = "_FLURM_VERSIONS=", "_FLURM_VERSION_IDS="
 """The starts of the `spank_job_env` entries with the data sets of the job that is being submitted again."""
 

@@ -3,7 +3,7 @@
 Casts    StepLaunched and JobStopped, from the steps actor; SendAgain, from a holder; HeldAlone, from the scrubber
 Infos    "tick" and "expire", its own timers; Contact, RoundsDone and Synced, from its threads
 Effects  asks the controller for holders and reports to it; runs rounds of `flurm.node.copies`; syncs the directories of
-         ended jobs; deletes expired copies
+         ended jobs; deletes expired copies and pins
 
 The decisions are in `flurm.node.copies.ledger`. A directory, or a `Group`, has one round at a time.
 """
@@ -21,7 +21,7 @@ import msgspec
 import structlog
 
 from flurm.node import job_directory, spool
-from flurm.node.copies import durability, outputs, peers, service, short_jobs
+from flurm.node.copies import durability, outputs, peers, pins, service, short_jobs
 from flurm.node.copies.directories import DirectorySender
 from flurm.node.copies.ledger import Ledger, OutputCopy, Round
 from flurm.node.copies.states import DirectoryCopy, Effect, Ending, Failed, Postponed, Stage
@@ -150,6 +150,7 @@ class Copier(GenServer[NodeEnvironment]):
             case Synced():
                 self._on_synced(message, state)
             case "expire":
+                state.contacts.submit(pins.remove_unused, self.system)
                 if keep_s := self.system.env.settings.job_directory_s:
                     state.contacts.submit(service.open_cleaner(self.system).remove_expired, keep_s, time.time())
                 self.send_after(EXPIRY_S, "expire")

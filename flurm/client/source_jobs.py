@@ -10,7 +10,7 @@ from flurm.client.sync.expiry import directory_of
 from flurm.slurm.state_names import format_job_state
 from protocol.constants import JobState
 from protocol.errno import Errno
-from protocol.job_inputs import MAX_SOURCE_TASKS, NOT_ENDED, NOW_ADVICE, JobPath
+from protocol.job_inputs import MAX_SOURCE_TASKS, NOT_STARTED, NOW_ADVICE, JobPath
 from protocol.job_options import reported_inputs
 from protocol.messages import JobInfo
 
@@ -59,8 +59,10 @@ def _find_problem(job: JobInfo, source: JobPath, controller: ControllerClient) -
     state = jobs.base_state(job)
     if job.user_id != controller.uid and controller.uid != 0:
         return "belongs to another user"
-    if not jobs.has_ended(job):
-        return "" if source.needs_success else NOT_ENDED
+    if not jobs.has_ended(job) and source.needs_success:
+        return ""
+    if jobs.is_pending(job) and not job.restart_cnt:
+        return NOT_STARTED
     if source.needs_success and state != JobState.COMPLETE:
         return f"has not succeeded: it is {format_job_state(state)}; {NOW_ADVICE}"
     return "" if directory_of(job) else "has no directory of its own, because it had no --sync or never started"

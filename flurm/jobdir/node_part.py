@@ -2,6 +2,7 @@
 
 import json
 import posixpath
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
 
@@ -32,33 +33,14 @@ class UnreachableError(CommandError):
     """Neither a job's node nor a final copy of its directory can be reached now."""
 
 
-class NodePart:
-    """One path of an ended job on one of its nodes. Methods raise CommandError, CopyError, OSError or RpcError."""
+class Part(ABC):
+    """One node's part of a path. Methods raise CommandError, CopyError, OSError or RpcError."""
 
-    def __init__(
-        self, source: JobPath, job: JobInfo, node: str, rank: int, own_node: str, controller: ControllerClient
-    ) -> None:
-        """Find the files for a job on `own_node`, and measure them. `size` is 0 if the directory lacks the path."""
-        self.node, self.rank, self._job, self._source, root = node, rank, job, source, directory_of(job) or ""
-        self._selection = Selection.of_file(posixpath.relpath(posixpath.join(job.work_dir or "", source.path), root))
-        place = Place(ClientNodes(controller), job.job_id, node, posixpath.basename(root), root, rank)
-        try:
-            self._located = self._locate(place, own_node)
-            self.size = self._located.source.measure(self._selection) if self._located.found.identity else 0
-        except NoDirectoryError:
-            raise NoPartError(
-                f"--from {source}: the directory of job {source.job} has been deleted on {node}"
-            ) from None
-        except NodeOffError as error:
-            raise UnreachableError(f"--from {source}: the files are only on {error}") from None
-        except CopyError as error:
-            raise UnreachableError(f"--from {source}: {error}") from None
-
-    def identify(self) -> object:
-        """Return what is equal for the parts of two nodes that share the directory."""
-        if self._located.copy:
-            return self.node
-        return self._located.source.find(Selection.of_file(MARKER_NAME)).identity, self._located.found.identity
+    def __init__(self, source: JobPath, located: Located, selection: Selection) -> None:
+        """Measure the files. `size` is 0 if the directory lacks the path."""
+        self.node, self.rank = located.place.node, located.place.rank
+        self._source, self._located, self._selection = source, located, selection
+        self.size = located.source.measure(selection) if located.found.identity else 0
 
     def fetch(self, staging: Path, notify: Callable[[str], None]) -> Path:
         """Create `staging`, and return where the files are in it, if any. `notify` gets what is left out."""
@@ -78,13 +60,48 @@ class NodePart:
             notify(f"--from {self._source}: {text}")
         return fetched
 
+    @abstractmethod
+    def list_originals(self, fetched: Path) -> set[str]:
+        """Return the files in the result of `fetch` that are as the job received them, relative to its parent."""
+
+
+def list_stored_originals(stored: StoredTree, selection: Selection) -> set[str]:
+    """Return the selected files of a copy that are as its job received them."""
+    entries = stored.select(selection)
+    return {each.path for each in entries if each.is_marked(ORIGINAL) or (each.kind, each.target) == (OMITTED, "")}
+
+
+class NodePart(Part):
+    """One path of an ended job on one of its nodes."""
+
+    def __init__(
+        self, source: JobPath, job: JobInfo, node: str, rank: int, own_node: str, controller: ControllerClient
+    ) -> None:
+        """Find the files for a job on `own_node`, and measure them."""
+        self._job, self._source, root = job, source, directory_of(job) or ""
+        self._selection = Selection.of_file(posixpath.relpath(posixpath.join(job.work_dir or "", source.path), root))
+        place = Place(ClientNodes(controller), job.job_id, node, posixpath.basename(root), root, rank)
+        try:
+            super().__init__(source, self._locate(place, own_node), self._selection)
+        except NoDirectoryError:
+            raise NoPartError(
+                f"--from {source}: the directory of job {source.job} has been deleted on {node}"
+            ) from None
+        except NodeOffError as error:
+            raise UnreachableError(f"--from {source}: the files are only on {error}") from None
+        except CopyError as error:
+            raise UnreachableError(f"--from {source}: {error}") from None
+
+    def identify(self) -> object:
+        """Return what is equal for the parts of two nodes that share the directory."""
+        if self._located.copy:
+            return self.node
+        return self._located.source.find(Selection.of_file(MARKER_NAME)).identity, self._located.found.identity
+
     def list_originals(self, fetched: Path) -> set[str]:
         """Return the files in the result of `fetch` that are as the job received them, relative to its parent."""
         if copy := self._located.copy:
-            entries = StoredTree(copy.call, copy.head.pages).select(self._selection)
-            return {
-                each.path for each in entries if each.is_marked(ORIGINAL) or (each.kind, each.target) == (OMITTED, "")
-            }
+            return list_stored_originals(StoredTree(copy.call, copy.head.pages), self._selection)
         try:
             versions = json.loads(read_file(self._located.source, ORIGINALS_NAME, _MAX_ORIGINALS_BYTES)[1])
             parent = self._selection.directory or "."
@@ -105,7 +122,7 @@ class NodePart:
         located = locate(place, self._selection, is_final)
         if located.notice and not located.copy:
             raise UnreachableError(f"--from {self._source}: {located.notice}")
-        return located._replace(source=local) if own_node == self.node and not located.copy else located
+        return located._replace(source=local) if own_node == place.node and not located.copy else located
 
     def _is_visible(self, root: str) -> bool:
         try:

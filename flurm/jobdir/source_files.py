@@ -19,7 +19,9 @@ from flurm.client.cp.node_files import NodeOffError
 from flurm.client.errors import CommandError
 from flurm.client.history.source import ClientSource
 from flurm.client.source_jobs import find_source
-from flurm.jobdir.node_part import NodePart, NoPartError, UnreachableError
+from flurm.jobdir.node_part import NodePart, NoPartError, Part, UnreachableError
+from flurm.jobdir.pinned_parts import Pins
+from flurm.slurm.launch.sections import PinSection
 from flurm.trees import listing
 from flurm.trees.calls import CopyError
 from flurm.trees.source import TEMP_PREFIX
@@ -33,21 +35,20 @@ from protocol.messages import SelectedStep, StepId
 
 
 class JobFiles:
-    """One path of a job that has succeeded. Methods raise CommandError, OSError or RpcError."""
+    """One path of a job. Methods raise CommandError, OSError or RpcError."""
 
-    def __init__(self, source: JobPath, own_node: str, controller: ControllerClient) -> None:
-        """Find the files for a job on `own_node`, and measure them."""
+    def __init__(
+        self, source: JobPath, own_node: str, controller: ControllerClient, pin: PinSection | None = None
+    ) -> None:
+        """Find the files for a job on `own_node`, and measure them. Without a `pin`, the source must have ended."""
         self._source, self._own_node, self._controller = source, own_node, controller
-        self._job = job = find_source(source, controller)
-        if not jobs.is_finished(job):
-            raise CommandError(f"--from {source}: job {source.job} has not ended")
-        nodes = dict.fromkeys(filter(None, [job.batch_host, *expand(job.nodes)]))
-        found = filter(None, (self._find_part(node, rank) for rank, node in enumerate(nodes)))
-        by_identity: dict[object, NodePart] = {}
-        for part in found:
-            by_identity.setdefault(part.identify() if len(nodes) > 1 else None, part)
-        self._first, *self._others = by_identity.values()
-        self.size = sum(part.size for part in by_identity.values())
+        self._job = find_source(source, controller)
+        try:
+            parts = Pins(source, self._job, pin, controller).list_parts(own_node) if pin else self._list_parts()
+        except CopyError as error:
+            raise UnreachableError(f"--from {source}: {error}") from None
+        self._first, *self._others = parts
+        self.size = sum(part.size for part in parts)
         if not self.size:
             raise CommandError(f"--from {source}: job {source.job} has left no {source.path}")
 
@@ -73,6 +74,15 @@ class JobFiles:
             raise UnreachableError(f"--from {self._source}: {error}") from None
         finally:
             shutil.rmtree(staging, ignore_errors=True)
+
+    def _list_parts(self) -> list[Part]:
+        if not jobs.is_finished(self._job):
+            raise CommandError(f"--from {self._source}: job {self._source.job} has not ended")
+        nodes = dict.fromkeys(filter(None, [self._job.batch_host, *expand(self._job.nodes)]))
+        by_identity: dict[object, Part] = {}
+        for part in filter(None, (self._find_part(node, rank) for rank, node in enumerate(nodes))):
+            by_identity.setdefault(part.identify() if len(nodes) > 1 else None, part)
+        return [*by_identity.values()]
 
     def _find_part(self, node: str, rank: int) -> NodePart | None:
         """Return a node's part, or None if it never had the directory. Only the first has it without a step."""

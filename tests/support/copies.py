@@ -50,8 +50,8 @@ class Holder:
 class OneHolder:
     """The `Nodes` of a cluster in which a job's node is off, and "n2" has its copy."""
 
-    def __init__(self, holder: Holder, snapshot=None) -> None:
-        self._holder, self._snapshot = holder, snapshot
+    def __init__(self, holder: Holder, snapshot=None, inputs=()) -> None:
+        self._holder, self._snapshot, self._inputs = holder, snapshot, inputs
 
     def ask(self, node, request):
         if node != "n2":
@@ -63,6 +63,9 @@ class OneHolder:
 
     def open_snapshot(self, digest):
         return self._snapshot
+
+    def open_inputs(self, place):
+        return self._inputs
 
 
 def contents(root: Path) -> dict[str, bytes | str | None]:

@@ -13,14 +13,14 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.jobs.dependencies import FAILED, DependencyEvaluator, mark_whole_arrays
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.storage import JobInput
 from flurm.core.storage import data_sets
 from protocol.job_inputs import (
     IDS_PREFIX,
     MAX_SOURCE_TASKS,
-    NOT_ENDED,
+    NOT_STARTED,
     NOW_ADVICE,
     VERSIONS_PREFIX,
     Continuation,
@@ -111,12 +111,15 @@ def _resolve_job(source: JobPath, spec: JobSpec, context: Context) -> JobInput:
             problem = f"has more than {MAX_SOURCE_TASKS} tasks; name one of them"
         elif source.needs_success and FAILED in evaluator.target_states(dependency):
             problem = f"has not succeeded; {NOW_ADVICE}"
-        elif not (source.needs_success or all(job.state.is_finished for job in jobs)):
-            problem = NOT_ENDED
+        elif not source.needs_success and any(job.state is JobState.PENDING and not job.restarts for job in jobs):
+            problem = NOT_STARTED
     if problem:
         raise ValueError(f"--from {source}: job {source.job} {problem}")
     source_path = source.path if source.place != source.path else ""
-    return JobInput(source.place, source.job, "", source_path, dependency.whole_array, source.needs_success)
+    is_pinned = not (source.needs_success or all(job.state.is_finished for job in jobs))
+    return JobInput(
+        source.place, source.job, "", source_path, dependency.whole_array, source.needs_success, is_pinned=is_pinned
+    )
 
 
 def _find_problem(job: Job | None, dependency: Dependency, spec: JobSpec, cluster: Cluster) -> str:
@@ -139,7 +142,7 @@ def with_source_dependencies(cluster: Cluster, command: SubmitJob) -> SubmitJob 
 
 
 def _list_awaited(cluster: Cluster, item: JobInput, command: SubmitJob) -> list[Dependency]:
-    if item.data_id:
+    if item.data_id or item.is_pinned:
         return []
     if not (item.first_job_id and command.array):
         return [_end_of(item.source, "afterok" if item.needs_success else "afterany")]

@@ -71,6 +71,12 @@ def _describe_input(item: JobInput, job: Job) -> InputSection:
         section["source_path"] = item.source_path
     if not item.needs_success:
         section["needs_success"] = False
+    if item.is_pinned:
+        section["pin"] = {
+            "job_id": job.array.job_id if job.array else job.id,
+            "token": (job.script.job_dir or "").rpartition("-")[2],
+            "first_node": "" if job.array or job.restarts else job.node_names[0],
+        }
     if item.first_job_id:
         section["path"] = posixpath.relpath(job.script.job_dir or "/", job.script.work_dir or "/")
         section["source"] += f"_{job.array.task_id}" if job.array else ""

@@ -1,8 +1,8 @@
-"""The one way to a job's files: from its node, or else from a copy, and from the snapshot what an old copy lacks."""
+"""The one way to a job's files: from its node, or else from a copy, with what a copy of release 0.4.0 lacks."""
 
 import errno
 import posixpath
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -15,7 +15,7 @@ from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.download import Download
 from flurm.trees import snapshots
 from flurm.trees.calls import Call, CopyError, Exchange, direct
-from flurm.trees.listing import FAILED, OMITTED, SKIPPED, Entry, Head, Piece
+from flurm.trees.listing import FAILED, OMITTED, SKIPPED, Entry, Head, Piece, is_within
 from flurm.trees.live import LiveTree
 from flurm.trees.messages import Finish, Found, GetHead, encode
 from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, Source, holds_nothing, read_file
@@ -24,6 +24,7 @@ from flurm.util.threads import create_thread_pool
 from protocol.extensions import CopyFiles, StoredCopy
 from protocol.job_copies import MAX_HOLDERS, Holders, directory_copy_name
 from protocol.job_directory import CACHE_REASON, MARKER_NAME, OWN_NAMES, digest_in_marker
+from protocol.job_options import reported_inputs
 from protocol.request import Request
 
 _FINISH = encode(Finish("", "", "", "", [])).partition(b",")[0]
@@ -40,6 +41,9 @@ class Nodes(Protocol):
 
     def open_snapshot(self, digest: str) -> Download | None:
         """Return the way to a snapshot, if there is one."""
+
+    def open_inputs(self, place: Place) -> Iterable[tuple[str, Source, Selection]]:
+        """Yield the absolute path and the source of each `--from` of a place's job, as far as they can be found."""
 
 
 class ClientNodes:
@@ -63,6 +67,17 @@ class ClientNodes:
     def open_snapshot(self, digest: str) -> Download:
         """Return the way to a snapshot."""
         return Download(self._controller.gateway, digest)
+
+    def open_inputs(self, place: Place) -> Iterator[tuple[str, Source, Selection]]:
+        """Yield the absolute path and the source of each `--from` of a place's job. Raises CommandError or RpcError."""
+        from flurm.client.cp.job_directories import JobDirectory, fetch_jobs  # That module builds on this one.
+
+        records = fetch_jobs(str(place.job_id), self._controller)[0]
+        job = next((each for each in records if each.job_id == place.job_id), records[0])
+        for earlier in reported_inputs(job.system_comment).from_jobs:
+            directory = JobDirectory(fetch_jobs(earlier.job, self._controller)[0][0], self._controller, None)
+            source = directory.find(earlier.path, lambda notice: None).source
+            yield posixpath.join(job.work_dir or "", earlier.place), source, directory.select(earlier.path)
 
 
 class FoundCopy(NamedTuple):
@@ -172,7 +187,7 @@ def locate_previous(place: Place, selection: Selection) -> Located:
     """Choose the generation before the latest of a job's copy. Raises CommandError or CopyError."""
     for copy in place.find_copies():
         if previous := copy.head.previous:
-            source = _CopySource(place, StoredTree(copy.call, previous.pages, place.root, OWN_NAMES))
+            source = CopySource(place, StoredTree(copy.call, previous.pages, place.root, OWN_NAMES))
             notice = f"this is the previous copy on {copy.holder}, made {describe_age(previous.made_s)}"
             return Located(place, source, source.find(selection), copy, notice)
     raise CommandError(
@@ -184,23 +199,25 @@ def _locate_copy(place: Place, selection: Selection, accepts: Callable[[Head], b
     if (copy := next((copy for copy in place.find_copies() if accepts(copy.head)), None)) is None:
         return None
     head, labels = copy.head, copy.head.labels
-    source = _CopySource(place, StoredTree(copy.call, head.latest_pages, place.root, OWN_NAMES))
+    source = CopySource(place, StoredTree(copy.call, head.latest_pages, place.root, OWN_NAMES))
     of = f" of run {labels['run'] + 1} on {labels['node']}" if labels["node"] != place.node else ""
     state = "when the job had stopped" if labels.get("is_final") else "while the job was running"
     notice = f"{reason}, so this is the copy{of} on {copy.holder}, made {describe_age(head.updated_s)} {state}"
     return Located(place, source, source.find(selection), copy, notice)
 
 
-class _CopySource:
-    """A copy as a `Source`, which explains the entries that it omits or takes them from the snapshot."""
+class CopySource:
+    """A copy as a `Source`, which explains the entries that it omits or takes them from where its job got them."""
 
     def __init__(self, place: Place, stored: StoredTree) -> None:
+        """Prepare to read a generation of a place's copy."""
         self._place, self._stored = place, stored
         self.find, self.measure = stored.find, stored.measure
 
     def read(
         self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
     ) -> Iterator[Piece]:
+        """Yield the selected entries and what is in them."""
         originals: dict[str, Entry] = {}
         for piece in self._stored.read(selection, is_held=is_held):
             if (entry := piece[0]).kind != OMITTED:
@@ -213,6 +230,8 @@ class _CopySource:
                 originals[posixpath.relpath(absolute, self._place.root)] = entry
         if originals:
             yield from self._read_snapshot(originals)
+        if originals:
+            yield from self._read_inputs(originals)
         lacking = partial(Entry, FAILED, target=f"the job has not changed it, so it is only on {self._place.node}")
         yield from ((lacking(entry.path), 0, b"") for entry in originals.values())
 
@@ -226,3 +245,16 @@ class _CopySource:
                 return
             files = [each._replace(path=originals.pop(each.path).path) for each in entries if each.path in originals]
             yield from snapshots.to_pieces(files, snapshot.chunks(files))
+
+    def _read_inputs(self, originals: dict[str, Entry]) -> Iterator[Piece]:
+        """Yield the originals that the job's inputs still have, and remove them from the dictionary."""
+        for location, source, selection in self._place.nodes.open_inputs(self._place):
+            top = posixpath.relpath(location, self._place.root)
+            if not any(is_within(path, top) for path in originals):
+                continue
+            for entry, offset, data in source.read(selection):
+                wanted = originals.get(path := top + entry.path.removeprefix(selection.pattern))
+                if wanted and entry.has_content and wanted.mtime_ns in (0, entry.mtime_ns):
+                    yield entry._replace(path=wanted.path), offset, data
+                    if offset + len(data) == entry.size:
+                        del originals[path]

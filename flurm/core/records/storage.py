@@ -46,6 +46,8 @@ class JobInput(Record, frozen=True):
     needs_success: bool = True
     first_job_id: int = 0
     """If the job continues `source`, and so starts with its whole directory, the first job of their series."""
+    is_pinned: bool = False
+    """Whether `source` had not ended at the submission, so that the job gets an instant of its files."""
 
     @property
     def needs_current_daemon(self) -> bool:

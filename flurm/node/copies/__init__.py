@@ -2,7 +2,8 @@
 
     states        the state of a directory's copy, as a pure function of events
     ledger        what this node has to copy, and the decisions when and where to
-    directories   one round of copying a job's directory, through the process of `watcher`
+    directories   one round of copying a job's directory, through the `watcher_link` to a `watcher`
+    pins          the instants that `--from --now` takes, each through a watcher of its own
     short_jobs    one round of copying the directories of a user's short jobs, read by `small_trees`
     outputs       one round of copying the output of a user's jobs, read by `output_changes`
     durability    whether a directory's files are on this node's disk

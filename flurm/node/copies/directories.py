@@ -1,70 +1,42 @@
 """One round of copying a job's directory. It runs on a thread of flurmd, and `watcher` reads the files."""
 
 import contextlib
-import errno
-import json
 import os
 import posixpath
-import socket
 import time
-from collections.abc import Callable
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
-from flurm.node import job_directory, output_records, processes, spool
+from flurm.node import job_directory, output_records, spool
 from flurm.node.copies import durability, peers, states, watcher
 from flurm.node.copies.ledger import RETRY_DELAY_S, Round
-from flurm.node.copies.states import DirectoryCopy, Ending
-from flurm.node.copies.watcher import Outcome, receive_frame, send_frame
-from flurm.node.daemon import messages as m
+from flurm.node.copies.states import DirectoryCopy
+from flurm.node.copies.watcher_link import WatcherLink
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S
-from flurm.node.stepd.instant_freeze import FrozenSteps, notify_step
-from flurm.node.user_file_ops import WATCH_OP
+from flurm.node.stepd.instant_freeze import notify_step
 from flurm.otp import OtpError
-from flurm.trees import messages as operations
 from flurm.trees.calls import CopyError, Pipeline
 from flurm.trees.instants.capture import TOO_LARGE
-from flurm.trees.messages import Commit, Open, decode, encode
+from flurm.trees.messages import Commit, Open
 from flurm.util.terminal_text import sanitize_text
 from protocol.job_copies import Holder, directory_copy_name
 from protocol.job_directory import marker_text
 
 LOOK_INTERVAL_S, UNFILLED_DELAY_S, ERROR_DELAY_S = 1.0, 0.3, 10.0
 MAX_NAMED = 3
-_ForHolder = (
-    operations.StoreRead | operations.Missing | operations.Reserve | operations.Put | operations.Discard | Commit
-)
-_FromWatcher = _ForHolder | watcher.ListProcesses | watcher.Freeze | watcher.Thaw | Outcome
 
 
 class DirectorySender:
-    """The connection to the watcher of one run's directory. Any thread may call all methods but `run_round`."""
+    """The sender of one run's directory. Any thread may call all methods but `run_round`."""
 
     def __init__(self, system: NodeSystem, copy: DirectoryCopy) -> None:
         """Prepare to start the watcher at the first round."""
         self._system, self._spool_dir, self._job_id = system, Path(system.env.settings.spool_dir), copy.job_id
-        self._channels: tuple[socket.socket, socket.socket] | None = None
-        """The connections for rounds and for the run's ending."""
-        self._ending, self._is_closed, self._last_holder = copy.ending, False, ""
-        self._frozen: FrozenSteps | None = None
+        self._watcher, self._last_holder = WatcherLink(system, copy.job_id, copy.ending), ""
+        self.close, self.conclude = self._watcher.close, self._watcher.conclude
         self._named: set[str] = set()
         """The files that the job's output has named as left out."""
-
-    def close(self) -> None:
-        """End the watcher and the round in progress."""
-        self._is_closed = True
-        self._disconnect()
-
-    def conclude(self, ending: Ending) -> None:
-        """Tell the watcher how the run has ended."""
-        self._ending = ending
-        if channels := self._channels:
-            with contextlib.suppress(OSError):  # The next round starts another watcher.
-                send_frame(channels[1], msgspec.json.encode(ending))
 
     def forget_holder(self) -> None:
         """Make a generation even if the directory has not changed. The holder repeats its request until it has one."""
@@ -80,15 +52,15 @@ class DirectorySender:
             assert holder is not None
             return failed_round(copy, holder, error)
         except (OSError, OtpError, ValueError) as error:
-            self._disconnect()
+            self._watcher.disconnect()
             return Round(copy, states.Failed(getattr(error, "strerror", None) or str(error)), ERROR_DELAY_S)
-        finally:
-            self._thaw()
 
     def _run_round(self, copy: DirectoryCopy, record: dict[str, Any], holder: Holder | None) -> Round:
-        outputs = output_paths(self._spool_dir, copy, record["path"])
-        if self._channels is None:
-            self._connect(watcher_request(copy, record, outputs))
+        outputs = output_paths(self._spool_dir, copy.job_id, record["path"])
+        if not self._watcher.is_connected:
+            durability.secure(self._spool_dir)
+            self._last_holder = ""
+            self._watcher.start(watcher_request(copy, record, outputs))
         # The first run starts with an empty generation, so that the next can start elsewhere even if it gets no other.
         is_beginning = not (copy.is_filled or copy.run or (copy.ending and copy.ending.is_clean))
         labels = describe_run(copy, self._system.env.settings.node_name, outputs)
@@ -104,7 +76,7 @@ class DirectorySender:
         )
         with contextlib.ExitStack() as stack:
             connect = cache(partial(self._open_copy, stack, copy, holder, Open(record["user"], copy.run, labels)))
-            outcome = self._ask(look, connect)
+            outcome = self._watcher.ask(look, connect)
             if outcome.state != "filled":
                 return unfilled_round(copy, is_shared=outcome.state == "shared")
             if holder and is_beginning:
@@ -132,78 +104,26 @@ class DirectorySender:
     def _open_copy(
         self, stack: contextlib.ExitStack, copy: DirectoryCopy, holder: Holder | None, request: Open
     ) -> Pipeline:
-        if holder is None or self._is_closed:
+        if holder is None or self._watcher.is_closed:
             raise ConnectionAbortedError
         name, signer = directory_copy_name(copy.name, copy.rank), self._system.env.authority.signer
         call = stack.enter_context(Pipeline(peers.exchange_with((holder.host, holder.port), signer, name)))
         call(request)
         return call
 
-    def _ask(self, look: watcher.Look, connect: Callable[[], Pipeline]) -> Outcome:
-        """Have the watcher perform a round, and serve its requests. Raises OSError or ValueError."""
-        if (channels := self._channels) is None:
-            raise ConnectionResetError
-        send_frame(channels[0], encode(look))
-        while not isinstance(request := decode(receive_frame(channels[0]), _FromWatcher), Outcome):
-            if self._is_closed:
-                raise ConnectionAbortedError
-            try:
-                reply = encode(connect()(request) if isinstance(request, _ForHolder) else self._control(request))
-            except CopyError as error:
-                reply = error.encode()
-            send_frame(channels[0], reply)
-        return request
-
-    def _control(self, request: watcher.ListProcesses | watcher.Freeze | watcher.Thaw) -> object:
-        if isinstance(request, watcher.Thaw):
-            return watcher.Answer(self._thaw())
-        steps = spool.list_running_steps(self._spool_dir, self._job_id)
-        if isinstance(request, watcher.ListProcesses):
-            return watcher.Pids(
-                [int(pid) for started in steps.values() for pid in processes.descendants(started["manager_pid"])]
-            )
-        # A stepd of release 0.4.0 would report the unknown command in the job's output.
-        if self._frozen is None and all(started.get("can_freeze") for started in steps.values()):
-            self._frozen = FrozenSteps(steps)
-        return watcher.Answer(self._frozen is not None)
-
-    def _thaw(self) -> bool:
-        frozen, self._frozen = self._frozen, None
-        return frozen is not None and frozen.thaw()
-
     def _name_in_output(self, omitted: dict[str, str]) -> None:
-        if new := [path for path, reason in omitted.items() if reason == TOO_LARGE and path not in self._named][
-            :MAX_NAMED
-        ]:
+        if new := [path for path, reason in omitted.items() if reason == TOO_LARGE and path not in self._named]:
             self._named.update(omitted)
-            text = sanitize_text(f"the second copy of the job's directory lacks {', '.join(new)}: {TOO_LARGE}")
+            text = sanitize_text(
+                f"the second copy of the job's directory lacks {', '.join(new[:MAX_NAMED])}: {TOO_LARGE}"
+            )
             for directory in list(spool.list_running_steps(self._spool_dir, self._job_id))[:1]:
                 notify_step(directory, text)
 
-    def _connect(self, request: dict[str, Any]) -> None:
-        durability.secure(self._spool_dir)
-        (channel, child_channel), (endings, child_endings) = socket.socketpair(), socket.socketpair()
-        self._channels, self._last_holder = (channel, endings), ""
-        with child_channel, child_endings:
-            start = m.SendToZygote(
-                json.dumps(request | {"do": WATCH_OP}), (child_endings.fileno(), child_channel.fileno())
-            )
-            if self._is_closed or not self._system.call(m.STEPS, start, CALL_TIMEOUT_S):
-                raise OSError(errno.EAGAIN, "cannot start the process that reads the directory")
-        if self._ending:
-            self.conclude(self._ending)
 
-    def _disconnect(self) -> None:
-        channels, self._channels = self._channels, None
-        for channel in channels or ():
-            with contextlib.suppress(OSError):
-                channel.shutdown(socket.SHUT_RDWR)
-            channel.close()
-
-
-def output_paths(spool_dir: Path, copy: DirectoryCopy, root: str) -> list[str]:
+def output_paths(spool_dir: Path, job_id: int, root: str) -> list[str]:
     """Return the paths in the directory to which the job's script writes its output."""
-    if (paths := output_records.load_paths(spool_dir, copy.job_id)) is None:
+    if (paths := output_records.load_paths(spool_dir, job_id)) is None:
         return []
     absolute = {posixpath.join(paths["work_dir"], paths[name] or os.devnull) for name in ("stdout", "stderr")}
     relative = (posixpath.relpath(path, root) for path in absolute)

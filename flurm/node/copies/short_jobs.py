@@ -53,7 +53,7 @@ def _run_round(system: NodeSystem, copies: Sequence[DirectoryCopy], holder: Hold
         if (record := job_directory.load_record(spool_dir, copy.name)) is None:
             yield Round(copy, states.Deleted())
         elif not jobs or _identity(record) == _identity(jobs[0].request):
-            jobs.append(_Job(copy, watcher_request(copy, record, output_paths(spool_dir, copy, record["path"]))))
+            jobs.append(_Job(copy, watcher_request(copy, record, output_paths(spool_dir, copy.job_id, record["path"]))))
     if not jobs:
         return
     started_s, block = time.time(), json.dumps([job.request for job in jobs]).encode()

@@ -28,7 +28,7 @@ from flurm.portable.sockets import receive_exactly
 from flurm.trees.calls import MAX_MESSAGE_BYTES, Call, CopyError, direct
 from flurm.trees.instants.follower import Follower
 from flurm.trees.instants.saves import Stop
-from flurm.trees.listing import OMITTED
+from flurm.trees.listing import OMITTED, is_within
 from flurm.trees.live import is_venv_link
 from flurm.trees.messages import Commit, Operation, decode, encode
 from flurm.trees.source import TEMP_PREFIX
@@ -120,7 +120,8 @@ def run_watcher(request: dict[str, Any], ending_fd: int, channel: socket.socket)
         send_frame(channel, message)
         return receive_frame(channel)
 
-    watcher = Watcher(request, direct(exchange), socket.socket(fileno=ending_fd))
+    kind = PinWatcher if "pinned" in request else Watcher
+    watcher = kind(request, direct(exchange), socket.socket(fileno=ending_fd))
     with contextlib.suppress(ConnectionError):
         while True:
             send_frame(channel, encode(watcher.look(decode(receive_frame(channel), Look))))
@@ -145,11 +146,10 @@ class Watcher:
     def look(self, command: Look) -> Outcome:
         """Perform one round."""
         try:
-            if not is_filled(self._root, self._request["marker"].encode()):
+            if not self._is_filled():
                 return Outcome("unfilled")
-            if self._follower is None and is_on_network_file_system(str(self._root)):
-                return Outcome("shared")
-            return self._look(self._follower or self._start(command), command)
+            follower = self._follower or self._start(command)
+            return self._look(follower, command) if follower else Outcome("shared")
         except CopyError as error:
             return Outcome(holder_error=(error.number, str(error)))
         except ConnectionError:
@@ -169,7 +169,12 @@ class Watcher:
         """Have them thawed."""
         return self._call(Thaw()).is_true
 
-    def _start(self, command: Look) -> Follower:
+    def _is_filled(self) -> bool:
+        return is_filled(self._root, self._request["marker"].encode())
+
+    def _start(self, command: Look) -> Follower | None:
+        if is_on_network_file_system(str(self._root)):
+            return None
         self._record, self._was_watching = RecordFile(self._root, self._request["run"]), command.ending is None
         scratch, originals = locate(self._root).parent, load_originals(self._root)
         self._follower = Follower(open_tree(self._root), self, scratch, originals, self._request["outputs"])
@@ -218,6 +223,43 @@ class Watcher:
             self._record.unlock()
 
 
+class PinWatcher(Watcher):
+    """A watcher that makes one generation of the path `pinned`, beside the directory's own (`pins`)."""
+
+    def _is_filled(self) -> bool:
+        marker = _read_marker(self._root)
+        is_earlier = (run := names.run_in_marker(marker or b"")) is not None and run < self._request["run"]
+        return not is_earlier and marker not in (b"", names.UNPACKING, names.RESTORING)
+
+    def _start(self, command: Look) -> Follower | None:
+        # Other hosts may write to shared storage unseen. Each of them would get the same files.
+        if (is_shared := is_on_network_file_system(str(self._root))) and self._request["rank"]:
+            return None
+        self._path = path = Path(os.path.realpath(self._root / self._request["pinned"], strict=True))
+
+        def is_left_out(inner: str) -> bool:
+            is_own = inner.rpartition("/")[2] in names.OWN_NAMES or TEMP_PREFIX in inner or is_venv_link(tree, inner)
+            return bool(inner) and (is_own or not is_within(inner, path.name))
+
+        def rename(inner: str) -> str:
+            return f"{real_root}/{inner}".removeprefix(f"{path.parent}/")
+
+        tree, real_root = Tree(str(path.parent), is_left_out, crosses_mounts=True), os.path.realpath(self._root)
+        originals = {rename(inner): version for inner, version in load_originals(self._root).items()}
+        scratch, logs = locate(self._root, creates_parent=True).parent, [*map(rename, self._request["outputs"])]
+        self._follower = Follower(tree, self, scratch, originals, logs)
+        if is_shared:
+            self._follower.activity.watches.close()
+        self._follower.activity.recall_last_change()
+        return self._follower
+
+    def _look(self, follower: Follower, command: Look) -> Outcome:
+        assert command.commit is not None
+        follower.look()
+        head = follower.copy(self._call, replace(command.commit, labels={"top": self._path.name}))
+        return Outcome(generation=head.generation if head else None, saving=next(iter(follower.list_saves()), ""))
+
+
 def _to_stop(ending: Ending) -> Stop:
     offset_s = time.monotonic() - time.time()
     times = {name: time_s + offset_s for name, time_s in ({"exited_s": ending.time_s} | ending.stop_times).items()}
@@ -229,13 +271,18 @@ def _to_stop(ending: Ending) -> Stop:
 
 def is_filled(root: Path, marker: bytes) -> bool:
     """Return whether a directory is that of the run with this marker. The job may have deleted or overwritten it."""
-    try:
-        with open(os.open(root / names.MARKER_NAME, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-            text = file.read(256) or b""
-    except FileNotFoundError:
+    if (text := _read_marker(root)) is None:
         return root.is_dir() and any(root.iterdir())
     is_other = text in (b"", names.UNPACKING, names.RESTORING) or names.run_in_marker(text) is not None
     return text == marker or not is_other
+
+
+def _read_marker(root: Path) -> bytes | None:
+    try:
+        with open(os.open(root / names.MARKER_NAME, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+            return file.read(256) or b""
+    except FileNotFoundError:
+        return None
 
 
 def open_tree(root: Path) -> Tree:

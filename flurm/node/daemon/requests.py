@@ -19,7 +19,7 @@ from flurm.config.debug_levels import from_slurm_level
 from flurm.core.records.registry import GPU_USAGE_TRES, INITIAL_REGISTRY, STANDARD_TRES, Tres
 from flurm.net import rpc
 from flurm.node import inventory
-from flurm.node.copies import healing
+from flurm.node.copies import healing, pins
 from flurm.node.copies import service as copy_service
 from flurm.node.daemon import (
     batch_launch,
@@ -73,7 +73,7 @@ from protocol.extensions import (
     decode_request,
     find_extension,
 )
-from protocol.job_copies import FindFiles, SendAgain
+from protocol.job_copies import FindFiles, PinFiles, SendAgain
 from protocol.job_files import ReadJobFiles
 from protocol.job_output import JobOutputRequest
 from protocol.job_waits import AwaitOutput
@@ -367,6 +367,7 @@ EXTENSION_HANDLERS: dict[type, Callable[[Any, RpcExchange, NodeSystem], Response
     OpenTunnel: tunnels.open_tunnel,
     CopyFiles: job_files.serve,
     StoredCopy: copy_service.serve,
+    PinFiles: pins.serve,
     FindFiles: healing.serve_find,
     SendAgain: copy_service.serve_send_again,
     CopiedOutput: copy_service.serve_output,

@@ -24,6 +24,15 @@ class CodeSection(TypedDict):
     """The run's nodes in the order of their ranks, if their directories are copied and restored."""
 
 
+class PinSection(TypedDict):
+    """What tells apart the pins of a job or array (`flurm.jobdir.pinned_parts`)."""
+
+    job_id: int
+    token: str
+    first_node: str
+    """The node that is certain to be the first to ask for them, or ""."""
+
+
 class InputSection(TypedDict):
     """A `flurm.core.records.storage.JobInput`, whose path is relative to `RunOptions.input_dir`."""
 
@@ -32,6 +41,7 @@ class InputSection(TypedDict):
     data_id: str
     source_path: NotRequired[str]
     needs_success: NotRequired[bool]
+    pin: NotRequired[PinSection]
     continuing_nodes: NotRequired[str]
     """If the job continues `source`, its nodes by rank. `path` then leads to its whole directory."""
 

@@ -49,6 +49,12 @@ class Activity:
         self.changed[path if len(self.changed) < MAX_CHANGED_PATHS else ""] = self.last_event
         self.behind_since_s = self.behind_since_s or time.monotonic()
 
+    def recall_last_change(self) -> None:
+        """Note when the tree last changed before it was watched. The next file of that save may yet be opened."""
+        times_ns = (entry.ctime_ns for entry in self._tree.walk() if entry.path and entry.path not in self._logs)
+        age_s = max(0, time.time_ns() - max(times_ns, default=0)) / 1e9
+        self.saves.note(Event(Kind.CHANGED, ""), time.monotonic() - age_s)
+
     def forget_changes(self, last_event: int, unsent: Iterable[str]) -> None:
         """Note that the changes up to an event have been sent, except those of some paths."""
         later = {path: number for path, number in self.changed.items() if number > last_event}

@@ -87,6 +87,9 @@ class _JobFiles:
     def open_snapshot(self, digest: str) -> None:
         return None
 
+    def open_inputs(self, place: Place) -> tuple[()]:
+        return ()
+
     def ask(self, node: str, request: Request[bytes]) -> bytes:
         reply: object = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
         if is_up(self._env.published.cluster, node):

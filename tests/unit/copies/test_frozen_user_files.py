@@ -1,13 +1,14 @@
 """The snapshots, job directories, copies and data sets that earlier releases stored still open, and get checksums."""
 
 import json
+import os
 import random
 import tarfile
 
 import pytest
 
 from flurm.client.cp.places import Place, locate
-from flurm.client.cp.transfer import Copier
+from flurm.client.cp.transfer import Copier, open_local
 from flurm.jobdir.unpack import unpack
 from flurm.node.copies import scrubbing
 from flurm.node.copies.output_store import OutputStore
@@ -17,6 +18,7 @@ from flurm.storage.code_store import open_store
 from flurm.trees import holders, restoring
 from flurm.trees.calls import CopyError
 from flurm.trees.holders import mirror
+from flurm.trees.listing import OMITTED
 from flurm.trees.messages import GetHead
 from flurm.trees.sending import send_tree
 from flurm.trees.snapshots import sized_chunks
@@ -82,6 +84,21 @@ def test_download_from_a_copy_gets_the_unchanged_files_from_the_snapshot(top, tm
     copier = Copier(print, lambda totals: None)
     copier.download(located.source, selection, str(tmp_path / "got"), is_directory=True)
     assert (read_tree(tmp_path / "got"), copier.totals.failures) == (stored.LEFT, 0)
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_download_from_a_copy_gets_unchanged_inputs_from_the_earlier_job(top, tmp_path, is_changed):
+    holder, earlier = Holder(top / "spool/copies", f"{stored.DIRECTORY}.0"), tmp_path / "earlier"
+    original = next(
+        entry for entry in StoredTree(holder.call, holder.call(GetHead()).pages).entries() if entry.kind == OMITTED
+    )
+    earlier.write_bytes(content := b"x" * original.size)
+    os.utime(earlier, ns=(0, original.mtime_ns + is_changed))
+    inputs = [(f"/jobs/12/{original.path}", open_local(tmp_path), Selection("", "earlier"))]
+    place = Place(OneHolder(holder, inputs=inputs), 12, "gpu1", stored.DIRECTORY, "/jobs/12")
+    copier, selection, got = Copier(print, lambda totals: None), Selection.of_file(original.path), tmp_path / "got"
+    copier.download(locate(place, selection).source, selection, str(got), is_directory=False)
+    assert (got.exists() and got.read_bytes(), copier.totals.failures) == ((False, 1) if is_changed else (content, 0))
 
 
 def test_next_run_keeps_the_directory_and_continues_its_copy(top):

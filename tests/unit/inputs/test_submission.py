@@ -181,12 +181,16 @@ def test_job_waits_for_all_tasks_of_an_array(world):
     assert world.schedule() == [job_id]
 
 
-def test_now_takes_a_job_that_has_failed_but_none_that_may_still_write(world):
+def test_now_takes_a_job_that_has_failed_or_is_running_but_none_that_is_yet_to_start(world):
     failed = ended_job(world, 256)
     assert "--now takes its files" in world.sbatch(f"#FLURM --from {failed}:a")
     job_id = world.sbatch(f"#FLURM --from {failed}:a --now")
     assert world.schedule() == [job_id]
-    assert "has not ended" in world.sbatch(f"#FLURM --from {job_id}:a --now")
+    assert not world.job(job_id).spec.inputs[0].is_pinned
+    later = world.sbatch(f"#FLURM --from {job_id}:a --now")
+    assert "has not started" in world.sbatch(f"#FLURM --from {later}:a --now")
+    assert world.schedule() == [later]
+    assert world.job(later).spec.inputs[0].is_pinned
 
 
 def test_continuation_starts_when_the_cancelled_job_has_gone(world):
