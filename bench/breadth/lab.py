@@ -52,7 +52,7 @@ class Lab:
         """Start the cluster. `load_program` is the compiled load generator."""
         self.directory, self._load_program = directory, load_program
         self._cluster = SeparateHomes(network, controllers=1, disk=directory, gpus=2)
-        self.controller = self._cluster.controllers[0]
+        self.controller, self.first_node = self._cluster.controllers[0], self._cluster.nodes[0]
         for node in self._cluster.nodes:
             node.check(show_openssh(find_openssh()))
         self.controller.check("flurm remote enable")

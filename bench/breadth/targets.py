@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+from bench.breadth import transfers
 from bench.breadth.idle import IdleCost
 from bench.breadth.lab import Lab
 from bench.breadth.meter import AGENT, CpuCounter, Meter, Session, Variables
@@ -26,7 +27,20 @@ from bench.report import align_columns
 from protocol.gateway import DEFAULT_PORT
 from tests.support.venvs import UV_BUILD, pyproject, write_wheel
 
-GROUPS = ("idle", "history", "everyday", "distance", "srun", "array", "snapshot", "environment", "listing")
+GROUPS = (
+    "idle",
+    "history",
+    "everyday",
+    "distance",
+    "srun",
+    "array",
+    "snapshot",
+    "environment",
+    "large",
+    "many",
+    "quiet",
+    "listing",
+)
 """The groups of rows, in the order in which they must run."""
 RUNS, LISTING_RUNS, SNAPSHOT_RUNS = 5, 3, 2
 HISTORY_JOBS, LISTED_JOBS, ARRAY_TASKS, SNAPSHOT_FILES, SNAPSHOT_BYTES = 10_000, 66_000, 200, 5_000, 50 << 20
@@ -217,6 +231,32 @@ class Targets:
         own_ms, plain_ms = map(median, zip(*pairs, strict=True))
         target = round(1 + MAX_ENVIRONMENT_DELAY_MS / plain_ms, 1)
         yield Row("wall time until a job with an environment starts", own_ms, "--no-venv", plain_ms, target)
+
+    def large(self) -> Iterator[Row]:
+        """Compare the transfers of one large file with rsync."""
+        size = round(transfers.LARGE_BYTES * self._scale)
+        return self._compare_transfers(f"{size >> 20:,} MiB", f"BYTES={size} write_bytes sent")
+
+    def many(self) -> Iterator[Row]:
+        """Compare the transfers of many small files with rsync."""
+        count = _scaled(transfers.MANY_FILES, self._scale)
+        make = f"for part in $(seq 20); do FILES={count // 20} write_files sent/$part; done"
+        return self._compare_transfers(f"{count:,} files", make)
+
+    def _compare_transfers(self, what: str, make: str) -> Iterator[Row]:
+        for command, own, rsync in transfers.compare_transfers(self._lab, make):
+            name, target = f"flurm {command}, {what}", 1.5 if command == "data put" else 1
+            yield Row(name, own.cpu_ms, "rsync over ssh", rsync.cpu_ms, target)
+            yield Row(
+                f"  wall time, with {own.round_trips} round trips", own.wall_ms, "rsync over ssh", rsync.wall_ms, target
+            )
+
+    def quiet(self) -> Iterator[Row]:
+        """Compare a running job whose many files do not change with one that has none."""
+        count = _scaled(transfers.QUIET_FILES, self._scale)
+        (few_ms, few_kb), (many_ms, many_kb) = (transfers.measure_quiet_job(self._lab, files) for files in (1, count))
+        yield Row(f"a job with {count:,} quiet files, CPU ms per s", many_ms, "one file, plus 10", few_ms + 10, 1)
+        yield Row("  kB sent per s", many_kb, "one file, plus 10", few_kb + 10, 1)
 
     def _write_project(self) -> Path:
         """Write a tree of new files that compress to about half their size."""
