@@ -17,6 +17,7 @@ from flurm.config.records import Config
 from flurm.controller.gateway.messages import Serve
 from flurm.net import transport
 from flurm.otp import GenServer, NoReply, Ok, Stop
+from flurm.portable.kernel import trim_heap
 from protocol.gateway import KEEP_ALIVE_S, SERVER_NAME
 from protocol.tunnels import CHUNK_BYTES
 
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
 TICK: Literal["tick"] = "tick"
 TICK_INTERVAL_S = 1.0
 IDLE_TIMEOUT_S = 600.0
+TRIM_WITHIN_S = 4 * TICK_INTERVAL_S
+"""The buffers of a transfer are given back so soon after the last request."""
 
 
 class State:
@@ -70,7 +73,9 @@ class Gateway(GenServer[Any]):
         from flurm.net.server.fd_budget import raise_fd_limit
         from flurm.net.server.http_servers import LimitedHttpConnection, start_http_server
         from flurm.net.server.web_certificate import WebCertificate
+        from flurm.trees.calls import reuse_buffers
 
+        reuse_buffers()
         transport.set_default(config)
         raise_fd_limit(2 * MAX_TUNNELS)
         certificate = WebCertificate(_with_cluster_certificate(config)) if config.gateway_port else None
@@ -87,6 +92,8 @@ class Gateway(GenServer[Any]):
         is_idle = state.app is not None and time.monotonic() > state.app.state.turns.used_s + IDLE_TIMEOUT_S
         if state.is_copy or (is_idle and not state.count_connections()):
             return Stop("normal", state)
+        if state.app is not None and TICK_INTERVAL_S < time.monotonic() - state.app.state.turns.used_s < TRIM_WITHIN_S:
+            trim_heap()
         self.send_after(TICK_INTERVAL_S, TICK)
         return NoReply(state)
 

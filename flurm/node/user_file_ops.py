@@ -74,6 +74,10 @@ def run_file_op(request: dict[str, Any], block_fd: int, reply_socket: socket.soc
     operations = load_agent() if request["do"] in AGENT_OPS else {request["do"]: _find_operation(request["do"])}
 
     try:
+        if request["do"] in AGENT_OPS:
+            from flurm.trees.calls import reuse_buffers
+
+            reuse_buffers()
         if request.get("is_packed"):
             import cramjam  # noqa: F401  # The user may be unable to read the library.
         if request.get("private"):

@@ -10,11 +10,13 @@ The holder records a checksum for each blob of the last kind (`flurm.trees.blob_
 import errno
 import hashlib
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import batched
 
-from flurm.trees.calls import Call, CopyError
+from flurm.trees.calls import MAX_IN_FLIGHT, Call, CopyError
 from flurm.trees.messages import Blob, Get, Missing
+from flurm.util.threads import create_thread_pool
 
 NAME = re.compile(r"[0-9a-f]{24}(\.[0-9]{1,8})?")
 MAX_NAMES = 2000
@@ -50,6 +52,13 @@ def fetch(call: Call, name: str) -> bytes:
         if digest is None or isinstance(blob, CheckedBlob) or digest_of(blob.data) == digest:
             return blob.data
     raise CopyError(DAMAGED, "a stored part does not match its checksum")
+
+
+def fetch_all(call: Call, names: Sequence[str]) -> Iterator[bytes]:
+    """Yield the content of blobs, while the next ones are fetched. `call` must be thread-safe. Raises CopyError."""
+    with create_thread_pool("reads a copy", MAX_IN_FLIGHT) as pool:
+        fetch_one = partial(fetch, call)
+        yield from pool.map(fetch_one, names, buffersize=MAX_IN_FLIGHT) if len(names) > 1 else map(fetch_one, names)
 
 
 def find_missing(call: Call, names: Iterable[str], owner: str = "") -> list[str]:

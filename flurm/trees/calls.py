@@ -62,6 +62,13 @@ def answer(message: bytes, kind: Any, perform: Callable[[Any], object]) -> bytes
         return CopyError(errno.EINVAL, f"the request is invalid: {error}").encode()
 
 
+def reuse_buffers() -> None:
+    """Let this process keep the memory of a few messages, since new pages cost more than copying into them."""
+    from flurm.portable.kernel import tune_malloc  # A process that only makes calls starts faster without.
+
+    tune_malloc(MAX_MESSAGE_BYTES, chunks=12)
+
+
 def direct(exchange: Exchange) -> Call:
     """Return the thread-safe `Call` that waits for each reply."""
 

@@ -13,7 +13,7 @@ from flurm.trees.writing import Writer
 CONTENTS = "."
 """The new name that makes a directory's entries the destination's own."""
 
-Guard = Callable[[Entry, Path, Path], Entry | None]
+Guard = Callable[[Entry, str, str], Entry | None]
 """Gets a file or link that has arrived, its temporary path and its final one. Returns why it is left out, or None."""
 
 
@@ -51,7 +51,7 @@ class Destination(NamedTuple):
         """Store pieces, and return the entries that are left out, each with its reason."""
         left_out: list[Entry] = []
 
-        def may_replace(_: Entry, arrived: Path, final: Path) -> bool:
+        def may_replace(_: Entry, arrived: str, final: str) -> bool:
             refusal = self.guard(entry, arrived, final) if self.guard else None
             left_out.extend(filter(None, [refusal]))
             return refusal is None
@@ -72,9 +72,9 @@ class Destination(NamedTuple):
                     left_out.append(Entry(FAILED, entry.path, target=os.strerror(errno.ENOTDIR)))
         return left_out
 
-    def locate(self, entry: Entry) -> Path:
+    def locate(self, entry: Entry) -> str:
         """Return where an entry goes."""
-        return self.directory / self._rename(entry.path)
+        return f"{self.directory}/{self._rename(entry.path)}"
 
     def finish(self, unfinished: Iterable[str]) -> None:
         """Remove the marker, and what has arrived of the files with these paths."""

@@ -3,11 +3,13 @@
 That end keeps no state, and each request can be repeated, so a copy continues after a lost connection.
 """
 
+import contextlib
 import errno
 import os
 import time
 import zlib
 from collections.abc import Callable, Container, Iterator
+from concurrent.futures import Future
 from itertools import chain, islice, takewhile
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -16,19 +18,20 @@ from msgspec.structs import replace
 
 from flurm.trees import messages as m
 from flurm.trees import rows
-from flurm.trees.calls import Call, CopyError
+from flurm.trees.calls import MAX_IN_FLIGHT, Call, CopyError
 from flurm.trees.destination import CONTENTS, Destination
 from flurm.trees.listing import FAILED, FILE, HELD, LINKED, SKIPPED, Entry, Piece, sort_key
 from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, holds_nothing
-from flurm.trees.walking import Tree, describe, read_at
+from flurm.trees.walking import Tree, describe, read_at, settled_ns
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES
+from flurm.util.threads import create_thread_pool
 from protocol.job_directory import SUBMISSION_NAME
 
 MEASURE_TIME_S, OVERLAP_BYTES = 10.0, 4096
 MAX_SAVE_WAIT_S, SAVE_WAIT_S, SAVE_POLL_S = 600.0, 2.0, 0.02
 """How long a reader waits for a file that is being saved, how long in one request, and how often it looks."""
-CLOCK_TICK_NS = 20_000_000
-"""Two changes of a file within this time can have the same timestamp."""
+UNKNOWN_CRC = -1
+"""The `overlap_crc` of a request that is sent before the previous page has come. The reader then compares them."""
 VENV_NAME = ".venv"
 """A symbolic link with this name leads to a Python environment of its host, and is part of no tree."""
 _UNFINISHED = "it is still being saved"
@@ -46,6 +49,11 @@ class Cursor(NamedTuple):
     overlap_crc: int = 0
     ctime_ns: int = 0
     """0 if the content could change without this changing."""
+
+    @classmethod
+    def of(cls, request: m.Read) -> Cursor:
+        """Return the cursor of a request. Raises TypeError."""
+        return cls(*request.cursor)  # type: ignore[arg-type]
 
 
 class LiveTree(NamedTuple):
@@ -68,51 +76,89 @@ class LiveTree(NamedTuple):
         self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
     ) -> Iterator[Piece]:
         """Yield the selected entries and what is in them. After a page with a held file, the rest is listed first."""
-        request, deadlines_s = self.request_page(selection, marker, name, []), dict[str, float]()
-        while True:
-            page, pieces = self._fetch(request, selection, deadlines_s)
-            held = {entry.path for entry, offset, _ in pieces if not offset and is_held(entry)}
-            wanted, cursor = [], page.cursor
-            for entry, offset, data in pieces:
-                if entry.path in held:
-                    yield Entry(HELD, entry.path), 0, b""
-                elif page.is_listing and entry.kind == FILE:
-                    wanted.append(entry.path)
-                else:
-                    yield entry, offset, data
-            rest: list[str | int] | None = request.cursor if wanted else None
-            while rest is not None:
-                part, content = self._fetch(
-                    replace(request, cursor=rest, lists=False, only=wanted), selection, deadlines_s
-                )
-                yield from content
-                rest = part.cursor
-            if cursor is None:
-                return
-            request = replace(
-                request, cursor=cursor[:1] if cursor[0] in held else cursor, lists=request.lists or bool(held)
-            )
-
-    def _fetch(
-        self, request: m.Read, selection: Selection, deadlines_s: dict[str, float]
-    ) -> tuple[m.Page, list[Piece]]:
-        while path := (page := self.call(request)).waiting_for:
-            if path not in deadlines_s:
-                self.on_wait(path)
-            if time.monotonic() >= deadlines_s.setdefault(path, time.monotonic() + MAX_SAVE_WAIT_S):
-                page = m.Page(rows.PageBuilder([(Entry(FAILED, path, target=_UNFINISHED), 0, b"")]).rows, [path])
-                break
-        if page.cursor in ([], request.cursor):
-            raise CopyError(errno.EBADMSG, "the node sent the same page twice")
-        try:
-            return page, list(rows.parse(page.entries, page.data, selection))
-        except ValueError as error:
-            raise CopyError(errno.EBADMSG, f"the node sent invalid data: {error}") from None
+        with contextlib.closing(_PageReader(self, selection)) as reader:
+            request: m.Read | None = self.request_page(selection, marker, name, [])
+            while (current := request) is not None:
+                page, pieces = reader.fetch(current)
+                held = {entry.path for entry, offset, _ in pieces if not offset and is_held(entry)}
+                request = None
+                if page.cursor is not None:
+                    cursor = page.cursor[:1] if page.cursor[0] in held else page.cursor
+                    reader.expect(request := replace(current, cursor=cursor, lists=current.lists or bool(held)))
+                wanted = []
+                for entry, offset, data in pieces:
+                    if entry.path in held:
+                        yield Entry(HELD, entry.path), 0, b""
+                    elif page.is_listing and entry.kind == FILE:
+                        wanted.append(entry.path)
+                    else:
+                        yield entry, offset, data
+                if wanted:
+                    yield from reader.read_all(replace(current, lists=False, only=wanted))
 
     def request_page(self, selection: Selection, marker: str, name: str, cursor: list[str | int]) -> m.Read:
         """Return the request for the page after a cursor."""
         name = CONTENTS if selection.is_contents else name
         return m.Read(selection.directory, selection.pattern, cursor, marker, name, self.is_submission)
+
+
+class _PageReader:
+    """The pages of one selection. The next page, and several of a large file, are on their way while one is used."""
+
+    def __init__(self, tree: LiveTree, selection: Selection) -> None:
+        self._tree, self._selection, self._deadlines_s = tree, selection, dict[str, float]()
+        self._pool = create_thread_pool("reads a directory", MAX_IN_FLIGHT)
+        self._expected: dict[object, tuple[m.Read, Future[m.Page]]] = {}
+        self._guesses = True
+
+    def close(self) -> None:
+        self._pool.shutdown(wait=False, cancel_futures=True)
+
+    def read_all(self, request: m.Read) -> Iterator[Piece]:
+        while True:
+            page, pieces = self.fetch(request)
+            if page.cursor is not None:
+                self.expect(request := replace(request, cursor=page.cursor))
+            yield from pieces
+            if page.cursor is None:
+                return
+
+    def expect(self, request: m.Read) -> None:
+        at = Cursor.of(request)
+        offsets = range(at.offset, at.size, rows.PAGE_BYTES)[1:MAX_IN_FLIGHT] if self._guesses else ()
+        later = (replace(request, cursor=[*at._replace(offset=each, overlap_crc=UNKNOWN_CRC)]) for each in offsets)
+        for each in (request, *later):
+            if _key_of(each) not in self._expected:
+                self._expected[_key_of(each)] = each, self._pool.submit(self._tree.call, each)
+
+    def fetch(self, request: m.Read) -> tuple[m.Page, list[Piece]]:
+        page = self._take_expected(request) or self._tree.call(request)
+        while path := page.waiting_for:
+            if path not in self._deadlines_s:
+                self._tree.on_wait(path)
+            if time.monotonic() < self._deadlines_s.setdefault(path, time.monotonic() + MAX_SAVE_WAIT_S):
+                page = self._tree.call(request)
+            else:
+                page = m.Page(rows.PageBuilder([(Entry(FAILED, path, target=_UNFINISHED), 0, b"")]).rows, [path])
+        if page.cursor in ([], request.cursor):
+            raise CopyError(errno.EBADMSG, "the node sent the same page twice")
+        try:
+            return page, list(rows.parse(page.entries, page.data, self._selection))
+        except ValueError as error:
+            raise CopyError(errno.EBADMSG, f"the node sent invalid data: {error}") from None
+
+    def _take_expected(self, request: m.Read) -> m.Page | None:
+        if (expected := self._expected.pop(_key_of(request), None)) is None:
+            return None
+        sent, page = expected[0], expected[1].result()
+        if sent == request or page.overlap_crc == Cursor.of(request).overlap_crc:
+            return page
+        self._guesses, self._expected = False, {}  # The file is changing, or the node runs release 0.4.0.
+        return None
+
+
+def _key_of(request: m.Read) -> object:
+    return request.only is None, *request.cursor[:2]
 
 
 class Directory(NamedTuple):
@@ -152,6 +198,8 @@ def _perform(directory: Path, served: Directory, request: m.DirectoryRequest) ->
                 if time.monotonic() > deadline_s:
                     break
             return m.Size(size)
+        case m.Read() if Cursor.of(request).overlap_crc == UNKNOWN_CRC:
+            return _read_guessed_page(directory, selection, served, request)
         case m.Read():
             return _read_page(directory, selection, served, request)
         case m.Write(marker=marker, name=name):
@@ -202,11 +250,23 @@ def is_venv_link(tree: Tree, path: str) -> bool:
     return f"/{path}".endswith(f"/{VENV_NAME}") and Path(tree.locate(path)).is_symlink()
 
 
+def _read_guessed_page(directory: Path, selection: Selection, served: Directory, request: m.Read) -> m.Page:
+    at, tree = Cursor.of(request), open_sources(directory, selection)[0]
+    with contextlib.suppress(OSError), open(tree.open(at.path), "rb", buffering=0) as file:  # The page reports it.
+        at = at._replace(overlap_crc=zlib.crc32(_read_overlap(file.fileno(), at.offset)))
+    page = _read_page(directory, selection, served, replace(request, cursor=[*at]))
+    return replace(page, overlap_crc=at.overlap_crc)
+
+
+def _read_overlap(fd: int, offset: int) -> bytes:
+    return read_at(fd, max(0, offset - OVERLAP_BYTES), min(offset, OVERLAP_BYTES)) if offset else b""
+
+
 def _read_page(directory: Path, selection: Selection, served: Directory, request: m.Read) -> m.Page:
     # Replacing a file with its own copy would cut off a job that is writing to it.
     if request.name in ("", selection.pattern) and (directory / request.marker).exists():
         raise CopyError(errno.EINVAL, "the source and the destination are the same file")
-    cursor, page = Cursor(*request.cursor), rows.PageBuilder()  # type: ignore[arg-type]
+    cursor, page = Cursor.of(request), rows.PageBuilder()
     tree, entries = open_sources(directory, selection, served.hidden, request.marker, cursor.path)
     if request.lists and not cursor.offset:
         page = rows.PageBuilder((entry, 0, b"") for entry in islice(entries, rows.MAX_ROWS))
@@ -254,10 +314,9 @@ def _read_piece(served: Directory, fd: int, at: Cursor, max_bytes: int) -> tuple
     """Read the next piece of a file. One that only grows, such as a log, is copied up to its size at the start."""
     if not at.offset:
         status = os.fstat(fd)
-        tick_ns = CLOCK_TICK_NS if status.st_ctime_ns % 10**9 else 2 * 10**9
-        is_settled = time.time_ns() - status.st_ctime_ns > tick_ns and not served.may_have_writer(fd)
+        is_settled = time.time_ns() > settled_ns(status.st_ctime_ns) and not served.may_have_writer(fd)
         at = Cursor(at.path, 0, status.st_size, status.st_ino, status.st_mtime_ns, 0, status.st_ctime_ns * is_settled)
-    overlap = read_at(fd, max(0, at.offset - OVERLAP_BYTES), min(at.offset, OVERLAP_BYTES)) if at.offset else b""
+    overlap = _read_overlap(fd, at.offset)
     data = read_at(fd, at.offset, length := min(max_bytes, at.size - at.offset))
     status = os.fstat(fd)
     is_intact = status.st_size > at.size or (status.st_size, status.st_mtime_ns) == (at.size, at.mtime_ns)

@@ -145,6 +145,8 @@ class Page(msgspec.Struct):
     """The next file, if the page is empty because that is being saved."""
     is_listing: bool = False
     """Whether the files come without their data. Release 0.4.0 sends it even to a `Read` that `lists`."""
+    overlap_crc: int | None = None
+    """The checksum that was found in place of a cursor's `UNKNOWN_CRC`."""
 
 
 class Prepared(msgspec.Struct):

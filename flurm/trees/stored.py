@@ -32,7 +32,7 @@ class StoredTree(NamedTuple):
     def entries(self) -> Iterator[Entry]:
         """Yield the whole listing."""
         try:
-            pages = (listing.decode_page(blobs.fetch(self.call, name)) for name in self.pages)
+            pages = map(listing.decode_page, blobs.fetch_all(self.call, self.pages))
             yield from listing.check_order(entry for page in pages for entry in page)
         except CopyError as error:
             raise _name_damage(error, "the list of files") from None

@@ -105,6 +105,11 @@ def describe(path: str, status: os.stat_result, kind: str = FILE, target: str = 
     )
 
 
+def settled_ns(ctime_ns: int) -> int:
+    """Return the time after which another change of a file gets another timestamp."""
+    return ctime_ns + (20_000_000 if ctime_ns % 10**9 else 2 * 10**9)
+
+
 def read_at(fd: int, offset: int, size: int) -> bytes:
     """Read `size` bytes unless the file ends. A network file system may return less at a time. Raises OSError."""
     data = os.pread(fd, size, offset)

@@ -23,7 +23,7 @@ MIN_SYNCED_BYTES = 1 << 20
 _OPEN_PARENT = getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY
 _ZERO_BLOCK = bytes(4096)
 
-Guard = Callable[[Entry, Path, Path], bool]
+Guard = Callable[[Entry, str, str], bool]
 """Gets a file or link that has arrived, its temporary path and its final one. Returns whether it may go there."""
 
 
@@ -197,7 +197,8 @@ class Writer:
         with contextlib.suppress(FileNotFoundError):
             if stat.S_IFMT(os.lstat(name, dir_fd=parent).st_mode) not in (stat.S_IFREG, stat.S_IFLNK):
                 raise OSError(errno.EEXIST, "it exists and is not a regular file")
-        if not self._guard or self._guard(entry, (path := self._root / entry.path).with_name(temp), path):
+        path = f"{self._root}/{entry.path}"
+        if not self._guard or self._guard(entry, path.removesuffix(name) + temp, path):
             os.replace(temp, name, src_dir_fd=parent, dst_dir_fd=parent)
             if not self._linked_path:  # Renaming a hard link to another of its file leaves both.
                 return

@@ -32,9 +32,9 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, notify_ready: 
     Return 0 for a requested stop and 1 otherwise, so that the daemon gets restarted. Startup errors propagate.
     """
     from flurm.node import upgrade_requests as node_requests
-    from flurm.trees.calls import MAX_MESSAGE_BYTES
+    from flurm.trees.calls import reuse_buffers
 
-    tune_malloc(MAX_MESSAGE_BYTES, chunks=12)
+    reuse_buffers()
     guard_timed_waits()
     started = threading.Event()
 

@@ -17,6 +17,7 @@ from flurm.client.cp.local_edits import EditGuard
 from flurm.client.cp.transfer import Copier, Totals
 from flurm.client.errors import CommandError
 from flurm.client.named_jobs import find_job
+from flurm.trees.calls import reuse_buffers
 from flurm.util.terminal_text import inflect
 from protocol.sizes import format_size
 
@@ -58,6 +59,7 @@ def command(
         raise click.UsageError("either all sources or the destination must be JOB:PATH, as in `flurm cp 12:results .`")
     if previous and target:
         raise click.UsageError("--previous applies only to a download")
+    reuse_buffers()
     copier, is_directory = Copier(_print_notice, _show_progress), len(sources) > 1 or destination.endswith("/")
     fetched = fetched_files.FetchedFiles(fetched_files.default_path(), _print_notice)
     guard = EditGuard(fetched, is_forced=force)

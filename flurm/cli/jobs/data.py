@@ -23,6 +23,7 @@ from flurm.client.data_sets.listing import format_holders, sort_versions
 from flurm.client.data_sets.source import inspect_source
 from flurm.client.extensions import ask
 from flurm.client.progress import ProgressLine
+from flurm.trees.calls import reuse_buffers
 from flurm.util.terminal_text import inflect
 from protocol.data_sets import DataListing, RemoveData, VersionInfo
 from protocol.job_inputs import NAME_PATTERN, NAME_RULE, DataRef, choose_version, parse_data_ref, parse_job_path
@@ -62,7 +63,7 @@ def put(config_path: Path | None, is_shared: bool | None, dereference: bool, nam
 
     Only what has changed since the last upload is sent, so repeating the command resumes an interrupted one.
 
-    If PATH is JOB:PATH of a job that has ended, a short job makes the data set inside the cluster.
+    If PATH is JOB:PATH of a job, a short job makes the data set inside the cluster.
 
     \b
     Examples:
@@ -76,6 +77,7 @@ def put(config_path: Path | None, is_shared: bool | None, dereference: bool, nam
             raise click.UsageError("--dereference does not apply to a job's files")
         _put_from_job(config_path, is_shared, name, path)
         return
+    reuse_buffers()
     signal.signal(signal.SIGIO, signal.SIG_IGN)  # See `walking.is_open_for_writing`.
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if 0 <= soft < MIN_OPEN_FILES:
@@ -151,6 +153,7 @@ def get(config_path: Path | None, name: str, directory: str | None) -> None:
       flurm data get corpus@2 old-corpus
     """
     ref = _parse(name)
+    reuse_buffers()
     with job_commands.connect(config_path) as controller:
         version, destination = _choose(transfer.list_data(controller), ref), Path(directory or ref.name)
         with contextlib.closing(ProgressLine(f"downloading {ref.name}", job_commands.print_notice)) as line:

@@ -12,7 +12,7 @@ from typing import Any
 
 from flurm.trees.listing import LINKED, Entry
 
-MAX_FILES, MAX_UNSAVED = 1_000_000, 10_000
+MAX_FILES, MAX_UNSAVED, ROWS_PER_QUERY = 1_000_000, 10_000, 100
 _SCHEMA = "CREATE TABLE IF NOT EXISTS files (path BLOB UNIQUE, stamp TEXT)"
 
 
@@ -43,15 +43,16 @@ class FetchedFiles:
         self._path, self._log, self._has_failed = path, log, False
         self._database: sqlite3.Connection | None = None
         self._unsaved: dict[bytes, str] = {}
+        self._loaded: dict[bytes, str] = {}
+        """The rows that follow the last path that was looked up, since files come in about that order."""
 
     def find(self, path: str) -> tuple[str, str]:
         """Return the stamp and the origin with which a file was last fetched, or empty strings."""
         key = os.fsencode(path)
-        if (text := self._unsaved.get(key)) is None:
-            row = self._use(
-                lambda database: database.execute("SELECT stamp FROM files WHERE path = ?", (key,)).fetchall()
-            )
-            text = str(row[0][0]) if row else ""
+        if key not in self._unsaved and key not in self._loaded:
+            query = "SELECT path, stamp FROM files WHERE path >= ? ORDER BY path LIMIT ?", (key, ROWS_PER_QUERY)
+            self._loaded = dict(self._use(lambda database: database.execute(*query).fetchall()) or ())
+        text = self._unsaved.get(key) or str(self._loaded.get(key, ""))
         stamp, _, origin = text.partition("/")
         return stamp, origin
 
@@ -60,7 +61,7 @@ class FetchedFiles:
         self._unsaved[os.fsencode(path)] = f"{stamp_of(status)}/{origin}"
         if len(self._unsaved) >= MAX_UNSAVED:
             self._use(self._save)
-            self._unsaved.clear()
+            self._unsaved, self._loaded = {}, {}
 
     def close(self) -> None:
         """Save the record."""

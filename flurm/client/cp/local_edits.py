@@ -68,25 +68,26 @@ class EditGuard:
         self._fetched, self._is_forced, self._resolve = fetched, is_forced, cache(os.path.realpath)
         self.manifests = OriginalsReader()
 
-    def check(self, origin: Origin, entry: Entry, arrived: Path, local: Path) -> Entry | None:
+    def check(self, origin: Origin, entry: Entry, arrived: str, local: str) -> Entry | None:
         """Return why the `local` file stays, or None if `arrived` takes its place. Raises CommandError or OSError."""
         key = self._key_of(local)
         if os.path.lexists(local) and (refusal := self._refuse(origin, entry, _File(arrived), _File(local), key)):
             return refusal
-        self._fetched.add(key, arrived.lstat(), origin_of(entry))
+        self._fetched.add(key, os.lstat(arrived), origin_of(entry))
         return None
 
-    def is_current(self, entry: Entry, local: Path) -> bool:
+    def is_current(self, entry: Entry, local: str) -> bool:
         """Return whether a file was fetched from this very version of an entry, and has not been edited."""
         try:
-            stamp = stamp_of(local.lstat())
+            stamp = stamp_of(os.lstat(local))
         except OSError:
             return False
         origin = origin_of(entry)
         return bool(origin) and not self._is_forced and self._fetched.find(self._key_of(local)) == (stamp, origin)
 
-    def _key_of(self, local: Path) -> str:
-        return f"{self._resolve(str(local.parent))}/{local.name}"
+    def _key_of(self, local: str) -> str:
+        directory, _, name = local.rpartition("/")
+        return f"{self._resolve(directory)}/{name}"
 
     def _refuse(self, origin: Origin, entry: Entry, theirs: _File, ours: _File, key: str) -> Entry | None:
         original, is_as_fetched = (
@@ -122,8 +123,8 @@ def _find_original(origin: Origin, entry: Entry, theirs: _File) -> Original | No
 class _File:
     """A local file or link, which is read only if its size leaves a doubt."""
 
-    def __init__(self, path: Path) -> None:
-        self.path, self.status, self._content = path, path.lstat(), cache(self._read)
+    def __init__(self, path: str) -> None:
+        self.path, self.status, self._content = Path(path), os.lstat(path), cache(self._read)
 
     def matches(self, version: Version) -> bool:
         return self.status.st_size == version.size and self._content() == version.content

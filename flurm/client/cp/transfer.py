@@ -94,7 +94,7 @@ class Copier:
         is_directory: bool,
         marker: str = "",
         guard: Guard | None = None,
-        is_current: Callable[[Entry, Path], bool] | None = None,
+        is_current: Callable[[Entry, str], bool] | None = None,
     ) -> None:
         """Copy a selection to a path on this host, or into it if it is, or must be, a directory.
 

@@ -24,8 +24,9 @@ from flurm.node.copies.states import Ending
 from flurm.node.event_loop import wait_readable
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
 from flurm.portable.files import is_on_network_file_system, list_mount_points
+from flurm.portable.kernel import trim_heap
 from flurm.portable.sockets import receive_exactly
-from flurm.trees.calls import MAX_MESSAGE_BYTES, Call, CopyError, direct
+from flurm.trees.calls import MAX_MESSAGE_BYTES, Call, CopyError, direct, reuse_buffers
 from flurm.trees.instants.follower import Follower
 from flurm.trees.instants.saves import Stop
 from flurm.trees.listing import OMITTED, is_within
@@ -113,6 +114,7 @@ def run_watcher(request: dict[str, Any], ending_fd: int, channel: socket.socket)
     reset_signals()
     signal.signal(signal.SIGIO, signal.SIG_IGN)
     os.nice(NICENESS)
+    reuse_buffers()
     become_user(cast("UserIdentity", {"umask": 0o077} | request))
     gc.enable()
 
@@ -194,6 +196,8 @@ class Watcher:
             is_due = follower.look()
             self._record.update(exempt=follower.list_exempt())
             head = follower.copy(self._call, request) if request and is_due else None
+        if head:
+            trim_heap()
         since_s = follower.activity.behind_since_s
         return Outcome(
             generation=None if head is None else head.generation if head.remains is None else 0,

@@ -4,6 +4,8 @@ import contextlib
 import mmap
 import os
 import random
+import re
+import threading
 import time
 from functools import partial
 
@@ -29,13 +31,14 @@ class Fetcher:
     def _exchange(self, request):
         if self.is_old_node:
             request = request.replace(b'"lists": true', b'"lists": false')
+            request = re.sub(rb"(, [0-9]+), -1(, [0-9]+\])", rb"\1, -2\2", request)  # It takes this for a checksum.
         served = live.Directory(self.top / "job", may_have_writer=is_open_for_writing)
         reply = answer(request, DirectoryRequest, partial(live.perform, served))
         self.sent += len(decode(reply, dict)["data"])
         return reply
 
     def fetch(self, *, is_forced=False):
-        time.sleep(2 * live.CLOCK_TICK_NS / 1e9)
+        time.sleep(0.04)
         self.sent, copier = 0, Copier(pytest.fail, lambda totals: None)
         with contextlib.closing(FetchedFiles(self.top / "db", pytest.fail)) as fetched:
             guard = EditGuard(fetched, is_forced=is_forced)
@@ -84,3 +87,25 @@ def test_write_through_a_memory_map_is_fetched(job):
         job.fetch()
         count[:] = b"2"  # The page is dirty already, so no timestamp changes.
     assert job.fetch().files == 1
+
+
+def test_pages_that_were_read_ahead_of_a_rewrite_are_not_mixed_with_later_ones(job):
+    write_tree(job.remote, {"model": b"a" * 5000})
+    served, later_ones = live.Directory(job.remote), threading.Semaphore(0)
+
+    def call(request):
+        offset, is_guess = request.cursor[1:2], live.UNKNOWN_CRC in request.cursor
+        if offset == [1000]:  # The requests for the next two pages overtake this one.
+            assert later_ones.acquire(timeout=10) and later_ones.acquire(timeout=10)
+        if offset == [2000] and is_guess:
+            with (job.remote / "model").open("r+b") as file:
+                file.write(b"a" * 1000 + b"b" * 5000)
+            page = live.perform(served, request)
+            write_tree(job.remote, {"model": b"a" * 7000})
+        else:
+            page = live.perform(served, request)
+        later_ones.release(1) if is_guess else None
+        return page
+
+    pieces = list(live.LiveTree(call).read(Selection("", "model")))
+    assert set(b"".join(data for _, _, data in pieces)) == {ord("a")}

@@ -201,13 +201,28 @@ def test_source_above_a_limit_is_refused(node, monkeypatch, limit):
         sources.inspect_source(str(node.tree))
 
 
-def upload(node, **options):
+def upload(node, base=(), **options):
     """Upload the node's tree as `flurm data put` does, and return what a job would read."""
     source = sources.inspect_source(str(node.tree), **options)
     version_id = node.world.begin(size=source.size, files=source.files)
     exchange = lambda data: node.ask(service.serve_copy, wire.UseDataCopy(version_id, data), "alice")  # noqa: E731
-    node.world.ask(wire.PublishUpload(version_id, transfer._send(exchange, source, lambda done: None)))
+    node.world.ask(wire.PublishUpload(version_id, transfer._send(exchange, source, base, lambda done: None)))
     return contents(node.fetch(node.world.ask(wire.FindVersion(version_id), "root")) / "files")
+
+
+def test_later_upload_reads_exactly_the_files_that_have_changed(node, monkeypatch):
+    upload(node)
+    store, read = open_store(node.system.env.settings), []
+    base, status = store.head(store.names()[0]).pages, (node.tree / "a.txt").stat()
+    (node.tree / "a.txt").write_bytes(b"x" * status.st_size)
+    os.utime(node.tree / "a.txt", ns=(status.st_atime_ns, status.st_mtime_ns))
+    monkeypatch.setattr(
+        transfer,
+        "read_closed_file",
+        lambda tree, entry, is_open: read.append(entry.path) or [(node.tree / entry.path).read_bytes()],
+    )
+    assert upload(node, base) == contents(node.tree)
+    assert read == ["a.txt"]
 
 
 def test_links_that_lead_out_are_followed_on_request(node, tmp_path):
