@@ -4,5 +4,4 @@ targets      finds the job that the user means, and says why it cannot be reache
 websocket    opens a tunnel through any gateway, and copies a stream through it
 openssh      the user's key, the jobs' host keys and the settings for ssh
 forwarding   the local port of `flurm forward`
-idle_check   the helper that confirms and records the end of an idle `flurm dev` job
 """

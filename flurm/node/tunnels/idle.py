@@ -1,7 +1,7 @@
 """The idle timeout of `flurm dev`.
 
 Connections and CPU time are measured here. When both have been absent for the whole timeout, a helper asks the
-controller about the job's GPUs, whose samples it has (`flurm.client.tunnels.idle_check`). A job that cannot be measured
+controller about the job's GPUs, whose samples it has (`flurm.idle_check`). A job that cannot be measured
 is never idle.
 """
 
@@ -15,7 +15,7 @@ from flurm.portable import processes as table
 MIN_CPU_SHARE = 0.02
 """The part of one CPU above which a job is active. An unused Jupyter or editor server stays below it."""
 MAX_INTERVAL_S, CHECK_TIMEOUT_S = 30.0, 30.0
-_CHECK_MODULE = "flurm.client.tunnels.idle_check"
+_CHECK_MODULE = "flurm.idle_check"
 _CLUSTER_VARIABLES = ("SLURM_CONF", "FLURM_CONF", "HOME")
 
 
