@@ -5,6 +5,7 @@ Infos: its own timer, which checks the condition of the processes as well as the
 Effects: sets `Published.health` and sweeps `Published.job_counts`.
 """
 
+import time
 from typing import Any
 
 import msgspec
@@ -131,7 +132,9 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             "state_divergence": published.comparison.problem,
             "clocks": published.clocks.warning,
             "unconfined": count_unconfined_nodes(published.known_cluster),
-            "damaged_disks": damaged_disks.describe(published.known_cluster) if published.known_cluster else None,
+            "damaged_disks": damaged_disks.describe(published.known_cluster, time.time())
+            if published.known_cluster
+            else None,
             "single_copies": _single_copies(published.known_cluster),
             "full_disks": full_nodes(published.known_cluster) if published.known_cluster else None,
             "scheduler_failure": cycles.trouble if cycles is not None else None,

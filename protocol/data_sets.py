@@ -14,6 +14,7 @@ MAX_BYTES, MAX_FILES = 16 << 40, 10_000_000
 VersionId = Annotated[str, msgspec.Meta(pattern=rf"\A{ID_PATTERN}\Z")]
 Name = Annotated[str, msgspec.Meta(pattern=rf"\A{NAME_PATTERN}\Z")]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+DAMAGE_SHOWN_S = 7 * 86400
 
 
 class Holder(msgspec.Struct, frozen=True):
@@ -96,6 +97,13 @@ class ListFullDisks(msgspec.Struct, Request[list[str]]):
 
 class ListDamagedDisks(msgspec.Struct, Request[dict[str, str]]):
     """A request for the nodes that have recently found stored files damaged, each with a description."""
+
+
+class ReportDamagedSnapshots(msgspec.Struct, Request[None]):
+    """A controller's report that its disk has damaged code snapshots."""
+
+    controller: Annotated[str, msgspec.Meta(max_length=300)]
+    text: Annotated[str, msgspec.Meta(max_length=5000)]
 
 
 class WatchedDisk(msgspec.Struct, frozen=True):

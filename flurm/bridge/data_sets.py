@@ -6,7 +6,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.core import commands as c
 from flurm.core.compat.capabilities import supports_damaged_disks
-from flurm.core.effects import Rejected
+from flurm.core.effects import Done, Rejected
 from flurm.core.outcome import is_administrator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -134,4 +134,13 @@ def list_full_disks(request: wire.ListFullDisks, context: Context) -> RpcRespons
 
 def list_damaged_disks(request: wire.ListDamagedDisks, context: Context) -> RpcResponse:
     """Answer with the nodes that have found stored files damaged, for `flurm status`."""
-    return encode_reply(damaged_disks.describe(context.cluster))
+    return encode_reply(damaged_disks.describe(context.cluster, context.now_s))
+
+
+def record_damaged_snapshots(request: wire.ReportDamagedSnapshots, context: Context) -> RpcResponse | Action:
+    """Record what a controller has found, unless that is known."""
+    known = damaged_disks.describe(context.cluster, context.now_s).get(f"controller {request.controller}")
+    if known == request.text or not supports_damaged_disks(context.cluster):
+        return Done()
+    until_s = context.now_s + wire.DAMAGE_SHOWN_S
+    return to_job_manager(c.RecordDamagedDisk(request.controller, request.text, until_s, now_s=context.now_s))

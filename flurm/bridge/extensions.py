@@ -25,7 +25,7 @@ from flurm.bridge.replies import rc_response
 from flurm.core.compat.capabilities import supports_file_conversions
 from protocol import extensions, job_copies
 from protocol.constants import MessageType
-from protocol.data_sets import DataRequest, ListDamagedDisks, ListFullDisks, StorageRequest
+from protocol.data_sets import DataRequest, ListDamagedDisks, ListFullDisks, ReportDamagedSnapshots, StorageRequest
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
@@ -72,6 +72,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     DataRequest: data_sets.handle_request,
     ListFullDisks: data_sets.list_full_disks,
     ListDamagedDisks: data_sets.list_damaged_disks,
+    ReportDamagedSnapshots: data_sets.record_damaged_snapshots,
     StorageRequest: data_sets.handle_node_request,
     extensions.MayConvertFiles: lambda _, context: extensions.encode_reply(supports_file_conversions(context.cluster)),
     extensions.LookAtOwnDirectory: lambda request, context: request,  # The dispatcher starts a process for it.

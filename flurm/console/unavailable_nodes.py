@@ -77,7 +77,7 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         names = _format_names(full[:MAX_NAMES], len(full))
         yield "disk full", sanitize_text(f"jobs find no room on {names}; `flurm clean` lists what you can delete")
     for name, text in islice(status.get("damaged_disks", {}).items(), MAX_NAMES):
-        yield "damage", sanitize_text(f"node {name}: {text}")
+        yield "damage", sanitize_text(f"{name}: {text}" if name.startswith("controller ") else f"node {name}: {text}")
     if single := status.get("single_copies"):
         jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
         job_ids = [*map(str, single.get("job_ids", ()))]

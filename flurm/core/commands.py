@@ -488,6 +488,8 @@ class RecordDamagedDisk(Command, frozen=True):
 
     node: str
     text: str
+    until_s: int = 0
+    """If `node` is a controller, which reports only once, how long this is shown."""
 
 
 class EndShortages(Command, frozen=True):

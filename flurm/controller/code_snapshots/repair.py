@@ -24,8 +24,9 @@ _lock = threading.Lock()
 log = structlog.get_logger(__name__)
 
 
-def scrub_if_due(state_dir: Path, peers: Iterable[GatewayClient]) -> None:
-    """Reread and repair the snapshots of each user for whom that is due."""
+def scrub_if_due(state_dir: Path, peers: Iterable[GatewayClient]) -> bool:
+    """Reread and repair the snapshots of each user for whom that is due. Return whether any were damaged."""
+    has_damage = False
     for uid in owners(state_dir):
         record = state_dir / DIRECTORY / f"{uid}.scrubbed"
         try:
@@ -33,10 +34,12 @@ def scrub_if_due(state_dir: Path, peers: Iterable[GatewayClient]) -> None:
                 with open_store(state_dir, uid) as store:
                     if damaged := store.discard_damaged_chunks(scrub_pace.Pacer()):
                         log.error("the disk has damaged code snapshots", uid=uid, chunks=damaged)
+                        has_damage = True
                     if _repair(store, uid, peers):
                         record.touch()
         except (StorageError, OSError) as error:
             log.warning("cannot check code snapshots", uid=uid, reason=str(error))
+    return has_damage
 
 
 def start_repair(state_dir: Path, uid: int, peers: Iterable[GatewayClient]) -> None:

@@ -3,6 +3,7 @@
 Status 404 means that this controller lacks the snapshot, and 409 that it lacks the manifest of uploaded chunks.
 """
 
+import contextlib
 import re
 import time
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from starlette.responses import Response
 
 from flurm.config.records import Config
 from flurm.controller.code_snapshots import references, repair, replication
+from flurm.controller.gateway import on_behalf
 from flurm.controller.gateway.handling import (
     Caller,
     HttpError,
@@ -41,6 +43,7 @@ from flurm.storage.errors import StorageError
 from flurm.util.user_names import is_same_user
 from protocol import code_snapshots as wire
 from protocol.code_snapshots import InvalidSnapshotError
+from protocol.data_sets import ReportDamagedSnapshots
 from protocol.sizes import format_size
 
 _Batch = Annotated[list[bytes], msgspec.Meta(max_length=wire.BATCH_CHUNKS)]
@@ -145,8 +148,17 @@ async def maintain(request: Request, caller: Caller) -> Response:
     needed = await in_controller(request, references.needed_snapshots, None)
     state_dir, peers = Path(config_of(request).state_dir), await _peers(request)
     problems = await in_thread(replication.maintain, state_dir, needed, peers)
-    await in_thread(repair.scrub_if_due, state_dir, peers.values())
+    if await in_thread(repair.scrub_if_due, state_dir, peers.values()):
+        await _report_damage(request)
     return json_response(problems)
+
+
+async def _report_damage(request: Request) -> None:
+    """Have `flurm status` name this controller's disk."""
+    config = config_of(request)
+    text = f"code snapshots in {config.state_dir} were found damaged on {time.strftime('%Y-%m-%d')}; check that disk"
+    with contextlib.suppress(HttpError):  # The log has it too.
+        await in_controller(request, on_behalf.ask_leader, ReportDamagedSnapshots(config.member_name, text))
 
 
 async def _peers(request: Request) -> dict[str, GatewayClient]:
@@ -222,6 +234,7 @@ async def _with_store[T](request: Request, owner: _Owner, work: Callable[[CodeSt
         log.error("cannot use the store of code snapshots", uid=owner.uid, reason=str(error))
         if isinstance(error, CorruptSnapshotError):
             repair.start_repair(state_dir, owner.uid, (await _peers(request)).values())
+            await _report_damage(request)
         raise HttpError(503, str(error)) from None
 
 

@@ -23,6 +23,7 @@ from protocol.extensions import encode_request
 from protocol.frame import Frame, decode_frame_head, encode_frame
 from protocol.gateway import unsigned_frame
 from protocol.personal_credentials import RedeemRequest
+from protocol.request import Request
 from protocol.schema import Record
 from protocol.versions import NEWEST, OLDEST
 
@@ -56,14 +57,19 @@ def ask_controller(system: ControllerSystem, caller: Caller, request: Relayed) -
 
 def redeem_code(system: ControllerSystem, request: RedeemRequest, peer: tuple[str, int]) -> None:
     """Have the leader exchange a code for a credential. Raises HttpError."""
+    reply = ask_leader(system, request, peer)
+    if reply.return_code:
+        text = getattr(reply, "err_msg", None)
+        raise HttpError(403, text) if text else HttpError(503, "the controller is busy")
+
+
+def ask_leader(system: ControllerSystem, request: Request[None], peer: tuple[str, int] = ("127.0.0.1", 0)) -> Any:
+    """Send a request as this controller, and return the reply with its return code. Raises HttpError."""
     signer = system.env.authority.signer
     body = encode_body(MessageType.REQUEST_FORWARD_DATA, encode_request(request), NEWEST)
     relayed = Relayed(unsigned_frame(MessageType.REQUEST_FORWARD_DATA, NEWEST, body), "", "", peer)
     msg_type, version, body = _dispatch(system, Identity(signer.uid, signer.gid), relayed)
-    reply: Any = decode_body(msg_type, body, version)
-    if reply.return_code:
-        text = getattr(reply, "err_msg", None)
-        raise HttpError(403, text) if text else HttpError(503, "the controller is busy")
+    return decode_body(msg_type, body, version)
 
 
 def _dispatch(system: ControllerSystem, user: Identity, request: Relayed) -> tuple[int, int, bytes]:

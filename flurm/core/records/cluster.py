@@ -422,6 +422,8 @@ class Cluster(Record, frozen=True):
     """Each owner's removed data sets with their last version numbers. That of the name "" applies to all."""
     damaged_disks: Map[str, str] = Map()
     """The damage that each node has recently found in its stored files (`flurm.core.storage.damaged_disks`)."""
+    damaged_controllers: Map[str, tuple[str, int]] = Map()
+    """The same for the controllers' code snapshots, each with the time until which it is shown."""
     input_nodes: Map[str, int] = Map()
     """The nodes that can fetch inputs, each with the start time of the daemon that has shown that by a report."""
     shortages: Map[int, tuple[Shortage, ...]] = Map()

@@ -16,13 +16,11 @@ from flurm.slurm.sanitize import restore_text
 from flurm.trees import blob_files
 from flurm.trees.store import Store
 from flurm.util.disk_space import free_bytes
-from protocol.data_sets import WatchedDisk
+from protocol.data_sets import DAMAGE_SHOWN_S, WatchedDisk
 
 SAME_DISK_BYTES = 16 << 20
 
 log = structlog.get_logger(__name__)
-
-DAMAGE_SHOWN_S = 7 * 86400
 
 
 def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> Iterator[tuple[int, str, int]]:

@@ -117,3 +117,14 @@ def test_copies_of_a_directory_and_of_output_are_sent_again(lab, project, rest):
     lab.power_on()
     wait_until(lambda: project.run(f"flurm wait {job} || true; flurm clean {job}").exit == 0, 60)
     await_repair(lab, holder)
+
+
+def test_status_names_a_controller_whose_snapshot_is_damaged(lab, project):
+    project.write("train.py", "print('trained')")
+    job = project.submit("--sync --hold python train.py")
+    update = "UPDATE contents SET data = zeroblob(9)"
+    change = f"import sqlite3, sys; sqlite3.connect(sys.argv[1], autocommit=True).execute({update!r})"
+    lab.controller.check(f'python -c "{change}" /var/lib/flurm/code/$(id -u alice).db')
+    project.run(f"flurm scontrol release {job}; flurm wait {job}")
+    assert "code snapshots in /var/lib/flurm were found damaged" in project.check("flurm status")
+    assert "controller ctl1" in lab.controller.check("flurm status | grep damaged")

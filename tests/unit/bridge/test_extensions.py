@@ -17,7 +17,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.versions import NEWEST_VERSION
 from flurm.node.daemon import requests as node_requests
-from protocol import data_sets, pauses
+from protocol import data_sets, job_copies, pauses
 from protocol import extensions as table
 from protocol.auth import Authenticator, NoneSigner
 from protocol.constants import MessageType
@@ -94,6 +94,9 @@ ON_THE_WIRE = [
     (JobOutputRequest(7, "stderr", 9, True, True), "output/7/stderr/9/third-party/status", b""),
     (table.OpenTunnel(7, True, b"{}"), "tunnel/7/batch", b"{}"),
     (table.StoredCopy("job-7-ab.0", b"x"), "copy/job-7-ab.0", b"x"),
+    (job_copies.PinFiles("k", 7), "pin",
+        b'{"key":"k","job_id":7,"directory_name":"","rank":0,"run":0,"path":"","copy_name":""}'),
+    (data_sets.ReportDamagedSnapshots("c1", "t"), "damagedcode", b'{"controller":"c1","text":"t"}'),
     (table.CopiedOutput("n1", b"x"), "copiedoutput/n1", b"x"),
     (table.CopyFiles(7, "", b"x"), "files/7/", b"x"),
     (table.CopyFiles(7, "job-7-ab", b"x"), "files/7/job-7-ab", b"x"),
@@ -150,7 +153,7 @@ def test_every_request_has_one_handler():
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
-    names += " copy copiedoutput holders copies singlecopies"
+    names += " copy copiedoutput holders copies singlecopies pin"
     names += " data cache batch fulldisks damageddisks pause continue drain curves events await awaitoutput"
     assert {row.name for row in relayed} == set(names.split())
 
