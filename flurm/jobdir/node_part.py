@@ -4,9 +4,11 @@ import json
 import posixpath
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from flurm.client.connection import ControllerClient
+from flurm.client.cp.job_directories import open_inputs
 from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
 from flurm.client.cp.places import ClientNodes, Located, Place, locate
 from flurm.client.cp.transfer import Copier, open_local
@@ -80,7 +82,8 @@ class NodePart(Part):
         """Find the files for a job on `own_node`, and measure them."""
         self._job, self._source, root = job, source, directory_of(job) or ""
         self._selection = Selection.of_file(posixpath.relpath(posixpath.join(job.work_dir or "", source.path), root))
-        place = Place(ClientNodes(controller), job.job_id, node, posixpath.basename(root), root, rank)
+        nodes = ClientNodes(controller, None, partial(open_inputs, job, controller))
+        place = Place(nodes, job.job_id, node, posixpath.basename(root), root, rank)
         try:
             super().__init__(source, self._locate(place, own_node), self._selection)
         except NoDirectoryError:

@@ -64,7 +64,7 @@ class OneHolder:
     def open_snapshot(self, digest):
         return self._snapshot
 
-    def open_inputs(self, place):
+    def open_inputs(self):
         return self._inputs
 
 

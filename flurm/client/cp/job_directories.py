@@ -6,7 +6,7 @@ Files come from the first node that has them, starting with the latest run. They
 import errno
 import os
 import posixpath
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.local_edits import EditGuard, Origin
 from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
-from flurm.client.cp.places import ClientNodes, Located, Place, locate, locate_previous
+from flurm.client.cp.places import ClientNodes, Input, Located, Place, locate, locate_previous
 from flurm.client.cp.transfer import Copier, explaining_errors, new_marker, open_local
 from flurm.client.errors import CommandError
 from flurm.client.history.query import fetch_runs
@@ -28,6 +28,7 @@ from flurm.trees.source import Selection
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
 from protocol import hostlist
+from protocol.job_options import reported_inputs
 from protocol.messages import JobInfo
 
 MAX_CONCURRENT_NODES = 8
@@ -55,7 +56,8 @@ class JobDirectory:
         names = list(dict.fromkeys(name for nodes in runs for name in nodes))
         if node is not None and node not in names:
             raise CommandError(f"job {self._name} has a directory on {hostlist.fold_sorted(names)}, not on {node}")
-        nodes, directory_name = ClientNodes(controller, ahead), posixpath.basename(own or "")
+        nodes = ClientNodes(controller, ahead, partial(open_inputs, job, controller))
+        directory_name = posixpath.basename(own or "")
         ranks = {name: rank for run in reversed(runs) for rank, name in enumerate(run)}
         self.places = [
             Place(nodes, job.job_id, name, directory_name, self.root, ranks[name])
@@ -178,6 +180,14 @@ class JobDirectory:
 
     def _describe(self, error: CommandError, relation: str = "has its directory") -> str:
         return f"job {self._name} {relation} on {error}" if isinstance(error, NodeOffError) else str(error)
+
+
+def open_inputs(job: JobInfo, controller: ControllerClient) -> Iterator[Input]:
+    """Yield each `--from` of a job. Raises CommandError or RpcError."""
+    for earlier in reported_inputs(job.system_comment).from_jobs:
+        directory = JobDirectory(fetch_jobs(earlier.job, controller)[0][0], controller, None)
+        source = directory.find(earlier.path, lambda notice: None).source
+        yield posixpath.join(job.work_dir or "", earlier.place), source, directory.select(earlier.path)
 
 
 def fetch_jobs(name: str, controller: ControllerClient) -> tuple[list[JobInfo], bool]:

@@ -24,10 +24,12 @@ from flurm.util.threads import create_thread_pool
 from protocol.extensions import CopyFiles, StoredCopy
 from protocol.job_copies import MAX_HOLDERS, Holders, directory_copy_name
 from protocol.job_directory import CACHE_REASON, MARKER_NAME, OWN_NAMES, digest_in_marker
-from protocol.job_options import reported_inputs
 from protocol.request import Request
 
 _FINISH = encode(Finish("", "", "", "", [])).partition(b",")[0]
+
+Input = tuple[str, Source, Selection]
+"""The absolute path of a `--from` in a job's directory, and where those files came from."""
 
 
 class Nodes(Protocol):
@@ -42,16 +44,22 @@ class Nodes(Protocol):
     def open_snapshot(self, digest: str) -> Download | None:
         """Return the way to a snapshot, if there is one."""
 
-    def open_inputs(self, place: Place) -> Iterable[tuple[str, Source, Selection]]:
-        """Yield the absolute path and the source of each `--from` of a place's job, as far as they can be found."""
+    def open_inputs(self) -> Iterable[Input]:
+        """Yield the job's inputs, if there is a way to them."""
 
 
 class ClientNodes:
     """The `Nodes` of a command."""
 
-    def __init__(self, controller: ControllerClient, ahead: ReadAhead | None = None) -> None:
+    def __init__(
+        self,
+        controller: ControllerClient,
+        ahead: ReadAhead | None = None,
+        open_inputs: Callable[[], Iterable[Input]] = tuple,
+    ) -> None:
         """Prepare to send requests, unless `ahead` has their replies."""
         self._controller, self._ahead, self._nodes = controller, ahead, dict[str, NodeFiles]()
+        self._open_inputs = open_inputs
 
     def ask(self, node: str, request: Request[bytes]) -> bytes:
         """Return a node's reply. Raises NodeOffError, NoDirectoryError or CommandError."""
@@ -68,16 +76,9 @@ class ClientNodes:
         """Return the way to a snapshot."""
         return Download(self._controller.gateway, digest)
 
-    def open_inputs(self, place: Place) -> Iterator[tuple[str, Source, Selection]]:
-        """Yield the absolute path and the source of each `--from` of a place's job. Raises CommandError or RpcError."""
-        from flurm.client.cp.job_directories import JobDirectory, fetch_jobs  # That module builds on this one.
-
-        records = fetch_jobs(str(place.job_id), self._controller)[0]
-        job = next((each for each in records if each.job_id == place.job_id), records[0])
-        for earlier in reported_inputs(job.system_comment).from_jobs:
-            directory = JobDirectory(fetch_jobs(earlier.job, self._controller)[0][0], self._controller, None)
-            source = directory.find(earlier.path, lambda notice: None).source
-            yield posixpath.join(job.work_dir or "", earlier.place), source, directory.select(earlier.path)
+    def open_inputs(self) -> Iterable[Input]:
+        """Yield the job's inputs."""
+        return self._open_inputs()
 
 
 class FoundCopy(NamedTuple):
@@ -248,7 +249,7 @@ class CopySource:
 
     def _read_inputs(self, originals: dict[str, Entry]) -> Iterator[Piece]:
         """Yield the originals that the job's inputs still have, and remove them from the dictionary."""
-        for location, source, selection in self._place.nodes.open_inputs(self._place):
+        for location, source, selection in self._place.nodes.open_inputs():
             top = posixpath.relpath(location, self._place.root)
             if not any(is_within(path, top) for path in originals):
                 continue

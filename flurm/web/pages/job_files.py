@@ -87,7 +87,7 @@ class _JobFiles:
     def open_snapshot(self, digest: str) -> None:
         return None
 
-    def open_inputs(self, place: Place) -> tuple[()]:
+    def open_inputs(self) -> tuple[()]:
         return ()
 
     def ask(self, node: str, request: Request[bytes]) -> bytes:

@@ -243,8 +243,20 @@ def test_flurmd_opens_a_tunnel_only_for_the_owner(uid):
     assert response == node_requests.rc_response(Errno.ESLURM_USER_ID_MISSING)
 
 
-CHECKED_BY_HANDLER = ("look", "tunnel", "gather", "curves", "events", "copy", "copiedoutput", "data", "cache", "batch")
-CHECKED_BY_HANDLER += ("awaitoutput",)
+CHECKED_BY_HANDLER = [
+    "look",
+    "tunnel",
+    "gather",
+    "curves",
+    "events",
+    "copy",
+    "copiedoutput",
+    "pin",
+    "data",
+    "cache",
+    "batch",
+    "awaitoutput",
+]
 
 
 @pytest.mark.parametrize(
