@@ -1,8 +1,8 @@
 """Time every user-facing operation through each of its interfaces. Run as root: python -m bench.breadth
 
 Each operation runs with a small input and with one a thousand times larger, and the worst ratios come first. The
-operations that have a speed target follow, beside their references. With a --scale above 1, the usual large input is
-compared with one that much larger, and the targets are left out.
+laptop is 20 ms away. The operations that have a speed target follow, beside their references. With a --scale above 1,
+the usual large input is compared with one that much larger, and the targets are left out.
 
 The exit status is 1 if an operation fails or grows faster than its output needs.
 """
@@ -86,7 +86,7 @@ def run_breadth(
 ) -> bool:
     """Print the table of the cases, and return whether all of them succeed and grow no faster than needed."""
     stages = (draw_sizes(seed, LARGE if scale > 1 else 1), draw_sizes(seed, LARGE * scale))
-    with start_lab() as lab:
+    with start_lab() as lab, lab.move_laptop_away():
         if scale > 1:  # The arrays that the operations submit and cancel would exceed one user's share.
             lab.script(f"flurm config set max_job_count={round(100_000 * scale)}", interface=Interface.ADMIN)
         results, failures = measure_cases(lab, cases, stages)

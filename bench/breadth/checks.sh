@@ -16,7 +16,7 @@ state() { flurm squeue -h -t all -j $1 -o '%T %r' | grep -q "$2" || fail "job $1
 queued() { local job; job=$(submitted); state $job PENDING; flurm scancel $job; }
 
 held() { flurm submit --parsable --hold --no-sync "$@" true; }
-waiting() { flurm submit --parsable --no-sync -w node2 true; }
+waiting() { flurm submit --parsable --no-sync -w node2 "$@" true; }
 finished() { local job; job=$(flurm submit --parsable --sync "$@"); flurm wait $job > /dev/null; echo $job; }
 
 # Each writes data that no earlier run has sent.

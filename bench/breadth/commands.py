@@ -16,16 +16,24 @@ QUERIES = [
         Op("flurm queue", "lines $QUEUE", QUEUE),
         Op("flurm show $DONE", "has COMPLETED"),
         Op("flurm show $ARRAY", "has 'COMPLETED|completed'", TASKS),
+        Op("flurm show curves", "has COMPLETED", note="a name"),
+        Op("flurm show --json $ARRAY", "count COMPLETED $TASKS", TASKS),
+        Op("flurm why --json $FAILED", "has 'code 3'"),
         Op("flurm why $PENDING", "has $PENDING"),
         Op("flurm why $FAILED", "has 'code 3'"),
         Op("flurm wait $DONE", ":"),
         Op("flurm wait $ARRAY", ":", TASKS),
         Op("flurm logs $DONE", "has finished"),
         Op("flurm logs $BIG", "bytes $BYTES", BYTES),
+        Op("flurm logs --follow $DONE", "has finished"),
         Op("flurm logs --tail 5 $BIG", "count 'line of output' 4"),
         Op("flurm ls $DONE", "has train.py"),
+        Op("flurm ls $BIG", "has many"),
+        Op("flurm ls $BIG:many", "lines $FILES", FILES),
+        Op("flurm results $CURVES", "has 0.25", note="the last values of its curves"),
         Op("flurm results $ARRAY --sort loss", "count 'COMPLETED +0.5' $TASKS", TASKS),
         Op("flurm history", "lines 10"),
+        Op("flurm history --name curves", "has curves"),
         Op("flurm history --failed", "has FAILED"),
         Op("flurm stats", "has total", HISTORY, note="sums all jobs"),
         Op("flurm usage", "has alice", HISTORY, note="sums all jobs"),
@@ -88,7 +96,9 @@ _SWEEP = "flurm sweep --parsable --hold"
 _WRITE_CSV = "(echo seed; seq $TASKS) > ~/tmp/runs.csv"
 _EDIT = "cd ~/files-$FILES; flurm scancel $(flurm submit --parsable --hold --sync true); echo $RANDOM >> aaaaa"
 _FETCH = "mkdir ~/tmp/back; flurm cp $DONE:$(ls ~/tmp | grep -v back) ~/tmp/back"
-_PAUSE = "job=$(waiting); flurm pause $job > /dev/null; echo $job"
+CONTINUED = "! state $NEW JobHeld || false; flurm scancel $NEW"
+PAUSE = "job=$(waiting); flurm pause $job > /dev/null; echo $job"
+_ALL_PAUSED = "state $NEW JobHeld; flurm scancel $NEW"
 _STORE = "write_files ~/tmp/set; flurm data put new ~/tmp/set"
 _STORED = "has 'Stored new@'; flurm data rm new"
 
@@ -101,7 +111,14 @@ CHANGES = [
         Op("flurm cancel $NEW", "state $NEW CANCELLED", prepare="held"),
         Op("flurm cancel $NEW", "state $NEW CANCELLED", TASKS, "held --array 1-$TASKS", "an array"),
         Op("flurm pause $NEW", "state $NEW JobHeld; flurm scancel $NEW", prepare="waiting"),
-        Op("flurm continue $NEW", "! state $NEW JobHeld || false; flurm scancel $NEW", prepare=_PAUSE),
+        Op("flurm continue $NEW", CONTINUED, prepare=PAUSE),
+        Op("flurm pause $NEW", _ALL_PAUSED, TASKS, "waiting --array 1-$TASKS", "an array"),
+        Op("flurm continue --hold $BIG", "queued"),
+        Op("flurm continue --hold --sync $DONE", "queued"),
+        Op("flurm continue --hold $ARRAY", "queued", TASKS),
+        Op("flurm submit --hold --from $ARRAY:metrics.json:all true", "queued", TASKS),
+        Op("flurm data put new $BIG:many", _STORED, FILES),
+        Op("flurm data put new $BIG:file", _STORED, BYTES),
         Op("flurm retry $FAILED", "flurm scancel $(submitted)"),
         Op("flurm rerun --hold $DONE", "queued"),
         Op("flurm rerun --hold $ARRAY", "queued", TASKS),
@@ -126,6 +143,8 @@ CHANGES = [
         Op("flurm run --data files-$FILES ls files-$FILES/", "lines $FILES", FILES),
         Op("flurm run --from $BIG:many ls many", "lines $FILES", FILES),
         Op("flurm run --from $BIG:file wc -c file", "has $BYTES", BYTES),
+        Op("flurm run --now --from $FAILED:train.py:old.py cat old.py", "has print"),
+        Op("flurm wait $(flurm continue --parsable $BIG -- ls many)", "has COMPLETED", FILES),
         Op("cd ~/model; flurm run tool 6*7", "has 42", note="an environment that the node has"),
         Op(
             "cd ~/tmp; flurm run --requirements list tool 6*7",
@@ -165,6 +184,8 @@ CHANGES = [
         Op("flurm quota set --user bob gpu=1", "flurm quota unset --user bob gpu", QUEUE, note=_RECONSIDERS),
         Op("flurm quota unset --user bob gpu", "has bob", QUEUE, "flurm quota set --user bob gpu=1", _RECONSIDERS),
         Op("flurm config set kill_wait=31", "flurm config unset kill_wait", QUEUE, note=_RECONSIDERS),
+        Op("flurm drain node1", "has 'no new jobs'; flurm resume node1", QUEUE, note=_RECONSIDERS),
+        Op("flurm resume node1", "flurm sinfo -n node1 | grep idle", QUEUE, "flurm drain node1", _RECONSIDERS),
         Op("flurm backup create ~/tmp/backup", "files 1", HISTORY),
     ),
 ]
@@ -174,13 +195,14 @@ FROM_COPIES = through(
     Op("flurm logs $BIG", "bytes $BYTES; has copy", BYTES, note="from a copy"),
     Op("flurm cp $BIG:file ~/tmp", "bytes $BYTES ~/tmp/file; has copy", BYTES, note="from a copy"),
     Op("flurm cp $BIG:many ~/tmp", "files $FILES; has copy", FILES, note="from a copy"),
+    Op("flurm ls $BIG:many", "lines $FILES; has copy", FILES, note="from a copy"),
     Op("flurm results $ARRAY", "count 'COMPLETED +0.5' $TASKS", TASKS, note="from copies"),
 )
 """These run last, after the node with the jobs' directories has lost power."""
 
 UNTIMED = {
     "sets up, changes or stops a host or the cluster, which happens once": (
-        "start", "stop", "init", "join", "leave", "prepare-host", "foreground", "drain", "resume", "cert", "import",
+        "start", "stop", "init", "join", "leave", "prepare-host", "foreground", "cert", "import",
         "install-links", "client-config", "check-config", "completion", "man-pages", "nodes token create",
         "nodes token revoke", "cluster add", "cluster remove", "cluster rotate-keys", "remote enable",
     ),

@@ -7,6 +7,7 @@ and on the laptop. One long job occupies node2, and the queue waits for that nod
 
 import contextlib
 import functools
+import shlex
 import sqlite3
 import tempfile
 import time
@@ -15,6 +16,8 @@ from pathlib import Path
 
 from bench.breadth.meter import Cost, CpuCounter, Meter, Session, Variables
 from bench.breadth.operation import Case, Interface, Size, Sizes
+from bench.breadth.slow_link import Traffic, delay_link
+from protocol.gateway import DEFAULT_PORT
 from tests.support.hosts.laptop import USER, add_laptop, log_in
 from tests.support.hosts.network import TIMEOUT_S, Host, Network
 from tests.support.hosts.separate_homes import SeparateHomes
@@ -41,8 +44,9 @@ for number in range(COUNT):
 print(job.id)
 """
 _WRITE_RESULTS = f". {_CHECKS}; write_files many; write_bytes .; yes a line of output, as a training run prints it"
+_WRITE_CURVES = """seq -f '{"step": %.0f, "loss": 0.5, "accuracy": 0.25}' $((BYTES / 50)) > metrics.jsonl"""
 _SWEEP = """flurm sweep --parsable --mem 100 --grid seed=$(seq -s, $TASKS) \
-    sh -c 'echo seed $0; echo "{\\"loss\\": 0.5}" > metrics.json' {seed}"""
+    sh -c 'echo seed $0; echo "{\\"loss\\": 0.5}" | tee metrics.jsonl > metrics.json' {seed}"""
 
 
 class Lab:
@@ -60,6 +64,7 @@ class Lab:
         log_in(self.laptop, self.controller, "alice")
         self.meter = Meter(counter, network.sandbox)
         self._sessions: dict[tuple[Host, str, str], Session] = {}
+        self._traffic = Traffic()
         self._filled = dict.fromkeys(Size, 0)
         self._variables: dict[str, object] = {}
         for host, user in (*((host, "alice") for host in (self.controller, *self._cluster.nodes)), (self.laptop, USER)):
@@ -76,6 +81,13 @@ class Lab:
             lab = cls(network, counter, directory, load_program)
             stack.callback(lab.close_sessions)
             yield lab
+
+    @contextlib.contextmanager
+    def move_laptop_away(self) -> Iterator[Traffic]:
+        """Put a delay between the laptop and the gateway, and yield the link's totals."""
+        with delay_link(self.laptop, self.controller, DEFAULT_PORT) as self._traffic:
+            self.laptop.run(f"ss --kill dport = {DEFAULT_PORT}")  # A kept connection would avoid the delay.
+            yield self._traffic
 
     def close_sessions(self) -> None:
         """End the shells and interpreters."""
@@ -123,7 +135,9 @@ class Lab:
         is_python = interface in (Interface.PYTHON, Interface.LAPTOP_PYTHON)
         session = self.session(*self._login_of(interface), "python" if is_python else "shell")
         code = _to_curl(interface, operation.code) if interface in _CURL_OPTIONS else operation.code
+        trips_before = self._traffic.round_trips
         cost = self.meter.measure(session, code, variables)
+        cost = cost._replace(round_trips=self._traffic.round_trips - trips_before)
         self.script(operation.check, variables, interface)
         return cost
 
@@ -151,7 +165,8 @@ class Lab:
         Besides the sizes, they are the IDs of alice's jobs:
 
         - RUNNING, PENDING (the last in the queue), DONE and FAILED.
-        - ARRAY, a finished sweep whose tasks each have a line of output and a metrics.json.
+        - ARRAY, a finished sweep whose tasks each have a line of output, a metrics.json and a metrics.jsonl.
+        - CURVES, a finished job named `curves` with a metrics.jsonl of about BYTES.
         - BIG, a finished job with BYTES of output, a `file` of that size, and FILES files in `many`.
 
         The data sets files-$FILES and bytes-$BYTES exist too, and the laptop has the directory ~/files-$FILES.
@@ -162,6 +177,7 @@ class Lab:
             variables["ARRAY"] = int(self.script(script, variables))
         for name, script in {
             "BIG": f"finished bash -c '{_WRITE_RESULTS} | head -c $BYTES'",
+            "CURVES": f"finished -J curves {shlex.quote(_WRITE_CURVES.replace('BYTES', str(sizes[Size.BYTES])))}",
             "DONE": "finished echo finished",
             "FAILED": "job=$(flurm submit --parsable --sync sh -c 'exit 3'); ! flurm wait $job > /dev/null; echo $job",
         }.items():

@@ -37,12 +37,14 @@ class Cost(NamedTuple):
     wall_ms: float
     cpu_ms: float
     memory_mib: float
+    round_trips: int = 0
+    """The longest chain of round trips between the laptop and the gateway."""
 
     @classmethod
     def best_of(cls, runs: Iterable[Cost]) -> Cost:
         """Return the shortest times, and the most memory, because a daemon keeps what an earlier run allocated."""
-        wall_ms, cpu_ms, memory_mib = zip(*runs, strict=True)
-        return cls(min(wall_ms), min(cpu_ms), max(memory_mib))
+        wall_ms, cpu_ms, memory_mib, round_trips = zip(*runs, strict=True)
+        return cls(min(wall_ms), min(cpu_ms), max(memory_mib), min(round_trips))
 
 
 class Reply(NamedTuple):

@@ -4,6 +4,7 @@ Python statements run in a program that has imported `flurm`. A request is a met
 sends it.
 """
 
+from bench.breadth.commands import CONTINUED, PAUSE
 from bench.breadth.operation import Interface, Size, through
 from bench.breadth.operation import Operation as Op
 
@@ -21,6 +22,8 @@ QUERIES = [
         Op("print(flurm.jobs(state='running'))", "has $RUNNING"),
         Op("print(flurm.nodes())", "has node2"),
         Op("print(flurm.job(PENDING).info().state)", "has PENDING"),
+        Op("print(flurm.job('curves').state)", "has COMPLETED"),
+        Op("assert len(flurm.job(BIG).ls('many')) == FILES", ":", FILES),
         Op("print(flurm.job(FAILED).history())", "has 'code 3'"),
         Op("assert flurm.job(ARRAY).wait() == 0", ":", TASKS),
         Op("for line in flurm.job(BIG).follow(): print(line, end='')", "bytes $BYTES", BYTES),
@@ -55,6 +58,7 @@ QUERIES = [
         Op("GET /?sort=-cpus", "has /jobs/", QUEUE),
         Op("GET /jobs/$PENDING", "has $PENDING"),
         Op("GET /jobs/$BIG", "has 'a line of output'"),
+        Op("GET /jobs/$CURVES", "has accuracy", BYTES),
         Op("GET /jobs/$BIG/output", "bytes $BYTES", BYTES),
         Op("GET /jobs/$BIG/files?path=file", "bytes $BYTES", BYTES),
         Op("GET /jobs/$BIG/files?path=many", "bytes $((FILES * 1000))", FILES),
@@ -83,6 +87,9 @@ CHANGES = [
         Op("print(flurm.submit('true', hold=True).id)", "queued"),
         Op("print(flurm.sweep('echo {seed}', {'seed': range(TASKS)}, hold=True).id)", "queued", TASKS),
         Op("flurm.cancel(int(NEW))", "state $NEW CANCELLED", prepare="held"),
+        Op("flurm.job(NEW).pause()", "state $NEW JobHeld; flurm scancel $NEW", prepare="waiting"),
+        Op("flurm.job(NEW).continue_()", CONTINUED, prepare=PAUSE),
+        Op("print(flurm.job(BIG).continue_(hold=True).id)", "queued"),
         Op("job = flurm.submit('echo hello'); job.wait(); print(job.output())", "has hello"),
     ),
     *through(PYTHON, Op("assert flurm.map(abs, range(TASKS), max_workers=2) == list(range(TASKS))", ":", TASKS)),
@@ -95,6 +102,8 @@ CHANGES = [
     *through(
         WEB,
         Op("POST /submit script=%23!/bin/sh%0A%23SBATCH+--hold%0Atrue", "queued"),
+        Op("POST /jobs action=pause&job=$NEW", "state $NEW JobHeld; scancel $NEW", prepare="waiting"),
+        Op("POST /jobs action=continue&job=$NEW", CONTINUED, prepare=PAUSE),
         Op("POST /jobs action=cancel&job=$NEW", "state $NEW CANCELLED", prepare="held"),
     ),
 ]

@@ -25,6 +25,10 @@ NOISE = Cost(wall_ms=1000, cpu_ms=40, memory_mib=48)
 BUFFERED_BYTES = 8 << 20
 """A file of this size fills the buffers of a stream, so a larger one needs no more memory."""
 MAX_NAME_LENGTH = 80
+_HEADER = (
+    "operation", "input", "ratio", "growth", "CPU ms", "", "wall ms", "", "MiB", "", "round trips", "",
+    "grows too fast",
+)  # fmt: skip
 
 
 class Result(NamedTuple):
@@ -42,7 +46,7 @@ def find_excess_growth(result: Result, smaller: Sizes, larger: Sizes) -> list[st
     may_return_file = result.case.interface in (Interface.PYTHON, Interface.LAPTOP_PYTHON)
     is_streamed = grows is Size.BYTES and smaller[grows] >= BUFFERED_BYTES and not may_return_file
     needed = Cost(factor, factor, 1 if is_streamed else factor)
-    measures = zip(("wall", "CPU", "memory"), result.smaller, result.larger, needed, NOISE, strict=True)
+    measures = zip(("wall", "CPU", "memory"), result.smaller, result.larger, needed, NOISE, strict=False)
     return [name for name, before, after, need, noise in measures if after > TOLERANCE * need * before + noise]
 
 
@@ -56,7 +60,7 @@ def format_results(results: list[Result], smaller: Sizes, larger: Sizes) -> str:
             return float("inf")  # The reference has failed.
         return result.larger.cpu_ms / (reference.larger if grows else reference.smaller).cpu_ms
 
-    rows = [("operation", "input", "ratio", "growth", "CPU ms", "", "wall ms", "", "MiB", "", "grows too fast")]
+    rows = [_HEADER]
     flagged = []
     for result in sorted(results, key=ratio_of, reverse=True):
         case, before, after = result
@@ -66,9 +70,10 @@ def format_results(results: list[Result], smaller: Sizes, larger: Sizes) -> str:
         pairs = ((before.cpu_ms, after.cpu_ms), (before.wall_ms, after.wall_ms), (before.memory_mib, after.memory_mib))
         rows.append((
             case.name[:MAX_NAME_LENGTH], grows.name.lower() if grows else "-", f"{ratio_of(result):.1f}",
-            f"{after.cpu_ms / before.cpu_ms:.1f}", *(f"{value:,.0f}" for pair in pairs for value in pair), excess,
+            f"{after.cpu_ms / before.cpu_ms:.1f}", *(f"{value:,.0f}" for pair in pairs for value in pair),
+            str(before.round_trips or ""), str(after.round_trips or ""), excess,
         ))  # fmt: skip
     legend = ["Each pair of columns is the smaller and the larger size. A ratio compares CPU time with, for the input"]
     legend += [f"  {size.name.lower() if size else '-':8} {name}" for size, name in REFERENCES.items()]
     verdict = f"{len(flagged)} of {len(results)} operations grow faster than their output needs"
-    return "\n".join([*align_columns(rows, (0, 1, 10)), "", *legend, "", verdict, *flagged])
+    return "\n".join([*align_columns(rows, (0, 1, 12)), "", *legend, "", verdict, *flagged])

@@ -6,6 +6,7 @@ settings. Figures are CPU times of all processes, and the best of several runs.
 
 import functools
 import random
+import re
 import sys
 import time
 from collections.abc import Iterator
@@ -24,23 +25,13 @@ from bench.breadth.operation import Operation as Op
 from bench.breadth.slow_link import Traffic, delay_link
 from bench.clusters import SLURM_CONF_PATH, SlurmCluster
 from bench.report import align_columns
-from protocol.gateway import DEFAULT_PORT
 from tests.support.venvs import UV_BUILD, pyproject, write_wheel
+from tests.support.waiting import until_loop
 
 GROUPS = (
-    "idle",
-    "history",
-    "everyday",
-    "distance",
-    "srun",
-    "array",
-    "snapshot",
-    "environment",
-    "large",
-    "many",
-    "quiet",
-    "listing",
-)
+    "idle", "history", "everyday", "distance", "edit", "clean", "srun", "array", "snapshot", "environment", "large",
+    "many", "quiet", "listing",
+)  # fmt: skip
 """The groups of rows, in the order in which they must run."""
 RUNS, LISTING_RUNS, SNAPSHOT_RUNS = 5, 3, 2
 HISTORY_JOBS, LISTED_JOBS, ARRAY_TASKS, SNAPSHOT_FILES, SNAPSHOT_BYTES = 10_000, 66_000, 200, 5_000, 50 << 20
@@ -60,6 +51,17 @@ EVERYDAY = {
 ROUND_TRIPS = {"submit --hold true": 3, "status": 3, "why $DONE": 3, "show $DONE": 3, "run echo hello": 6}
 """The target of each command."""
 SSH_ROUND_TRIPS, WAITED_TASKS = 2, 1000
+EDITED_FILES, CLEANED_TASKS, MAX_CLEAN_MS = 2000, 1000, 2000
+_CREATE_PACKAGE = """
+mkdir -p ~/package/src/model; cd ~/package; echo "$TOML" > pyproject.toml; touch src/model/__init__.py
+head -c $((FILES * 4000)) /dev/urandom | base64 | split -n r/$FILES -a 4 - src/model/part
+echo 'import model, time, tool; print(time.time_ns())' > train.py; printf '%s\\n' .venv __pycache__ > .gitignore
+uv lock; git init -q; git add .; git -c user.name=a -c user.email=a commit -qm first"""
+_SSH = "ssh -l alice -i $HOME/key -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o LogLevel=error"
+_KEPT_SSH = f"{_SSH} -o ControlMaster=auto -o ControlPath=$HOME/control -o ControlPersist=30"
+_BY_HAND = """rsync -az -e "{ssh}" --exclude .git --exclude .venv ./ $NODE:package/
+{ssh} $NODE "cd package; $(command -v uv) run -q -p $(command -v python) python train.py"
+"""
 _SUBMIT = "flurm submit --parsable --hold true"
 _ARRAY = "--array 1-$TASKS --mem 200 --output /dev/null"
 _SLURM_ARRAY = f"sbatch {_ARRAY} --wrap true; while squeue -h | grep -q .; do sleep 0.5; done"
@@ -159,7 +161,7 @@ class Targets:
     def distance(self) -> Iterator[Row]:
         """Count the round trips of commands from a laptop that is 20 ms away, and the bytes that `flurm wait` gets."""
         lab, tasks = self._lab, _scaled(WAITED_TASKS, self._scale)
-        with delay_link(lab.laptop, lab.controller, DEFAULT_PORT) as total:
+        with lab.move_laptop_away() as total:
 
             def measure(code: str) -> Traffic:
                 before = replace(total)
@@ -167,13 +169,48 @@ class Targets:
                 return total.since(before)
 
             for command, target in ROUND_TRIPS.items():
-                count = min(measure(f"flurm {command}").round_trips for _ in range(RUNS))
+                count = median(measure(f"flurm {command}").round_trips for _ in range(RUNS))
                 name = f"round trips of flurm {command.split()[0]}"
                 yield Row(name, count, "a kept ssh", SSH_ROUND_TRIPS, target / SSH_ROUND_TRIPS)
             lab.script("flurm scancel -u alice -t pending", None, Interface.LAPTOP)
             job = lab.script(f"flurm submit --parsable --no-sync {_ARRAY} true", {"TASKS": tasks}, Interface.LAPTOP)
             received_kb = measure(f"flurm wait {job}").received_bytes / 1000
             yield Row(f"kB received by flurm wait, {tasks:,} tasks", received_kb, "1 kB per task", tasks, 1)
+
+    def edit(self) -> Iterator[Row]:
+        """Time from a one-line edit on a distant laptop to the job's first line, beside rsync, ssh and `uv run`."""
+        lab, laptop, node = self._lab, Interface.LAPTOP, self._lab.first_node
+        write_wheel(wheels := lab.directory / "edit-wheels", "tool", "1")
+        variables = {"TOML": pyproject(wheels, "tool", extra=UV_BUILD), "FILES": _scaled(EDITED_FILES, self._scale)}
+        lab.script(_CREATE_PACKAGE, variables, laptop)
+        transfers.start_sshd(lab, node)
+
+        def time_ms(command: str) -> float:
+            edit = "cd ~/package; echo A = $RANDOM >> src/model/__init__.py"
+            output = lab.script(f"{edit}; date +%s%N\n{command}", {"NODE": node.address}, laptop)
+            lab.meter.counter.settle(timeout_s=2 * COPY_DELAY_S, window_s=0.5)
+            edited_ns, printed_ns = map(int, re.findall(r"(?m)^[0-9]{19}$", output))
+            return (printed_ns - edited_ns) / 1e6
+
+        commands = "flurm run -w node1 python train.py", _BY_HAND.format(ssh=_SSH), _BY_HAND.format(ssh=_KEPT_SSH)
+        with lab.move_laptop_away(), delay_link(lab.laptop, node, 22):
+            _, *rounds = ([*map(time_ms, commands)] for _ in range(1 + RUNS))  # The first sends everything.
+        own_ms, new_ms, kept_ms = map(median, zip(*rounds, strict=True))
+        name = "wall time from an edit to the first line"
+        yield Row(name, own_ms, "rsync, ssh and uv run", new_ms, 1.5)
+        yield Row(name, own_ms, "the same over a kept ssh", kept_ms, 1.5)
+
+    def clean(self) -> Iterator[Row]:
+        """Time the deletion of an array's directories and copies from a distant laptop."""
+        lab, laptop, tasks = self._lab, Interface.LAPTOP, _scaled(CLEANED_TASKS, self._scale)
+        job = lab.script("finished --array 1-$TASKS --mem 200 echo done", {"TASKS": tasks}, laptop)
+        lab.script(until_loop(f"test $(flurm clean -n {job} | grep -c '(copy)') = {tasks}"))
+        lab.meter.counter.settle(timeout_s=60, window_s=1)
+        with lab.move_laptop_away():
+            operation = Op(f"flurm clean {job}", f"has 'deleted {tasks:,} directories'")
+            cost = lab.measure_once(Case(laptop, operation), {})
+        yield Row(f"flurm clean, {tasks:,} tasks", cost.cpu_ms, "budget", MAX_CLEAN_MS, 1)
+        yield Row(f"wall time of flurm clean, {tasks:,} tasks", cost.wall_ms, "budget", MAX_CLEAN_MS, 1)
 
     def srun(self) -> Iterator[Row]:
         """Time `srun true`."""

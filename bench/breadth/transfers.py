@@ -11,6 +11,7 @@ from bench.breadth.operation import Interface
 from bench.breadth.slow_link import delay_link
 from protocol.gateway import DEFAULT_PORT
 from tests.support.hosts.laptop import USER
+from tests.support.hosts.network import Host
 from tests.support.hosts.sessions import find_openssh
 from tests.support.waiting import until_loop
 
@@ -28,11 +29,11 @@ class Transfer(NamedTuple):
 
 
 @functools.cache
-def _start_sshd(lab: Lab) -> None:
-    """Let the laptop's user log in as root on the controller."""
-    key = lab.script("cd; ssh-keygen -q -t ed25519 -N '' -f key; cat key.pub", None, Interface.LAPTOP)
+def start_sshd(lab: Lab, host: Host) -> None:
+    """Let the laptop's user log in as anyone on a host."""
+    key = lab.script("cd; test -e key || ssh-keygen -q -t ed25519 -N '' -f key; cat key.pub", None, Interface.LAPTOP)
     options = "-f /dev/null -h /run/key -o AuthorizedKeysFile=/run/allowed -o UsePAM=no -o PidFile=none"
-    lab.controller.check(f"""
+    host.check(f"""
         grep -q ^sshd: /etc/passwd || echo sshd:x:999:999::/:/bin/false >> /etc/passwd
         ssh-keygen -q -t ed25519 -N '' -f /run/key; echo '{key}' > /run/allowed; mkdir -p /run/sshd
         {find_openssh() / "usr/sbin/sshd"} {options}""")
@@ -40,7 +41,7 @@ def _start_sshd(lab: Lab) -> None:
 
 def compare_transfers(lab: Lab, make: str) -> Iterator[tuple[str, Transfer, Transfer]]:
     """Yield each command's name, its cost and that of rsync, for the directory "sent" that a script makes."""
-    _start_sshd(lab)
+    start_sshd(lab, lab.controller)
     lab.script(f"cd; {make}; sync", None, Interface.LAPTOP)
     remote = f"root@{lab.controller.address}:{lab.directory}/sent"
     up, down = f"{_RSYNC} sent/ {remote}", f"{_RSYNC} {remote}/ got"

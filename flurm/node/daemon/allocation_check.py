@@ -31,6 +31,8 @@ from protocol.messages.job_info import JobStateItem, JobStateRequest, JobStateRe
 
 MAX_LAUNCH_AGE_S = 1.0
 NO_LOCAL_COMPONENT = 0
+UNKNOWN_JOB_ID = NO_VAL - 1
+"""No job has this ID. A query that names it is answered only by the confirmed leader, like any about an unknown job."""
 _CONTROLLER_WAIT_TIMEOUT_S = 600.0
 """A controller that returns later notices the missing job when this node registers."""
 _NOT_RUNNING_CODES = (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_PENDING, Errno.ESLURM_ALREADY_DONE)
@@ -134,14 +136,13 @@ def query_job_phase(job_id: int, system: NodeSystem) -> JobPhase | None:
 
 
 def list_job_phases(job_ids: Collection[int], system: NodeSystem) -> dict[int, JobPhase]:
-    """Ask for the phases of many jobs at once. Return none without an answer.
+    """Ask the active controller for the phases of many jobs at once. Return none without an answer.
 
-    Any controller may answer, so a deletion needs `query_job_phase`. slurmctld is not asked: before 23.11 it lacks the
-    request.
+    slurmctld is not asked: before 23.11 it lacks the request.
     """
     if not job_ids or system.env.controllers.is_slurmctld:
         return {}
-    request = JobStateRequest([JobStateItem(job_id, NO_VAL, NO_VAL) for job_id in job_ids])
+    request = JobStateRequest([JobStateItem(job_id, NO_VAL, NO_VAL) for job_id in (*job_ids, UNKNOWN_JOB_ID)])
     try:
         reply = system.env.controllers.call(MessageType.REQUEST_JOB_STATE, request).body
     except rpc.UnreachableError, ProtocolError:

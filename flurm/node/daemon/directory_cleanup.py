@@ -122,7 +122,8 @@ class Cleaner(NamedTuple):
         """Reply with the outcome for each name that is settled. One without a record is gone already."""
         known = set(job_directory.list_records(self.spool_dir))
         records = list(self._load(name for name in dict.fromkeys(names) if name in known))
-        page = list(self._refresh(records, {}, trusts_purge=False))
+        phases = self.list_phases({record["job_id"] for record in records})
+        page = list(self._refresh(records, phases, trusts_purge=False))
         finished = [record for record in page if record["ended_s"] is not None]
         outcomes = self._run("remove_all", finished)
         for record, outcome in zip(finished, outcomes, strict=False):

@@ -11,11 +11,13 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
+from flurm.bridge.requests import ServedBy
 from flurm.cli.jobs import clean
 from flurm.client import job_monitor
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.history import recent
 from flurm.config.records import Config
+from flurm.controller.rpc.routing import route_for
 from flurm.node import directory_cleanup as file_work
 from flurm.node import job_directory, user_file_ops
 from flurm.node.daemon import directory_cleanup
@@ -29,6 +31,7 @@ from protocol.directory_cleanup import Reply, Request
 from protocol.messages import ForwardData
 from protocol.messages.job_info import JobStateInfo, JobStateResponse
 from tests.support.code_snapshots import write_tree
+from tests.support.core.world import World
 
 ALICE, BOB, DAY_S = 1001, 1002, 86400
 
@@ -128,11 +131,21 @@ def test_listing_has_the_users_directories_on_all_nodes_and_deletes_nothing(lab)
 
 def test_listing_asks_for_all_jobs_at_once_and_deletion_asks_again(lab):
     path = lab.add(1)
-    lab.listed_phases[1], lab.phases[1] = JobPhase.FINISHED, JobPhase.ACTIVE
+    lab.listed_phases[1], lab.phases[1] = JobPhase.FINISHED, None
     cleaner = lab.cleaner("n1", ALICE)
     assert cleaner.answer(Request()).directories[0].ended_s is not None
+    lab.listed_phases[1] = JobPhase.ACTIVE
     assert cleaner.answer(Request(delete=[path.name])).directories[0].error == "the job has not finished"
     assert path.exists()
+
+
+def test_only_the_leader_answers_for_the_phases_of_many_jobs():
+    job, sent = (world := World()).submit(), []
+    controllers = SimpleNamespace(
+        is_slurmctld=False, call=lambda *args: sent.extend(args) or SimpleNamespace(body=None)
+    )
+    list_job_phases([job], SimpleNamespace(env=SimpleNamespace(controllers=controllers)))
+    assert route_for(*sent, world.cluster, is_stale=False) is ServedBy.CONFIRMED_LEADER
 
 
 def test_phases_of_many_jobs_take_one_request():
