@@ -21,7 +21,7 @@ from flurm.sched.cache.queue_entries import RANK, JobGroup, QueueEntry, insert_e
 from flurm.sched.queue import is_ready
 from flurm.sched.ranking import JobOption, Ranking
 
-_REQUEST = attrgetter("spec", "revision", "array", "buffer", "restarts", "partition")
+_REQUEST = attrgetter("spec", "revision", "array", "buffer", "restarts", "partition", "directories")
 """The job fields whose change makes earlier results void."""
 
 

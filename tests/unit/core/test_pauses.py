@@ -9,13 +9,16 @@ from flurm.bridge.extensions import forward_data
 from flurm.bridge.handler_results import ManagerCall
 from flurm.bridge.jobs.run_history import to_job_runs
 from flurm.core import commands as c
-from flurm.core.effects import Done, Rejected
+from flurm.core.apply import apply
+from flurm.core.effects import Done, Rejected, ScheduleSoon
 from flurm.core.jobs.fair_sharing import GRACE_S
 from flurm.core.jobs.timers import find_due_work
-from flurm.core.records.copies import JobDirectory
+from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, NodeFlag, Refusal
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.storage import DataVersion
+from flurm.sched.incremental.planner import IncrementalPlanner
+from flurm.sched.queue import queue_order
 from flurm.slurm.run_records import decode_reply, encode_reply_item
 from protocol.extensions import encode_request
 from protocol.pauses import Continue, Drain, Pause
@@ -152,6 +155,24 @@ def test_drain_stops_only_jobs_that_may_be_restarted_and_only_with_move(lab, mov
     ask(lab, Drain("n[1-2]", moves=moves), ROOT)
     assert [bool(lab.job(job_id).preempted_s) for job_id in (lab.id, other)] == [moves, False]
     assert not lab.node("n1").is_schedulable
+
+
+def test_moved_job_starts_as_soon_as_its_last_copy_is_reported(lab):
+    def plan():
+        result = planner.plan(lab.cluster, queue_order(lab.cluster, lab.now_s), lab.now_s, depth=3)
+        lab.do(result.command(lab.cluster, lab.now_s))
+
+    planner = IncrementalPlanner(lambda: 0.0)
+    ask(lab, Drain("n1", moves=True), ROOT)
+    lab.end(lab.id)
+    lab.tick(2)
+    plan()
+    assert lab.state(lab.id) is JobState.PENDING
+    report = c.RecordCopies("n1", ((lab.id, COPIED.with_(is_final=True)),), CopyCount(1), now_s=lab.now_s)
+    assert ScheduleSoon() in apply(lab.cluster, report).effects
+    lab.do(report)
+    plan()
+    assert lab.job(lab.id).node_names == ("n2",)
 
 
 def test_reboot_waits_for_the_last_copy_and_the_job_continues_elsewhere(lab):
