@@ -14,9 +14,9 @@ COMMANDS = (
 )  # fmt: skip
 """The Slurm commands that a warm process runs."""
 FLURM_COMMANDS = (
-    *COMMANDS, "cancel", "gpus", "history", "logs", "plan", "queue", "results", "retry", "run", "show", "stats",
-    "status", "submit", "sweep", "usage", "why", "cluster status", "config show", "data list", "data rm",
-    "nodes list", "notify list", "quota set", "quota show", "quota unset", "users list",
+    *COMMANDS, "cancel", "clean", "continue", "gpus", "history", "logs", "ls", "pause", "plan", "queue", "results",
+    "retry", "run", "show", "stats", "status", "submit", "sweep", "usage", "why", "cluster status", "config show",
+    "data list", "data rm", "nodes list", "notify list", "quota set", "quota show", "quota unset", "users list",
 )  # fmt: skip
 """All commands that a warm process runs. One that cleans up after Ctrl-C must call `caller.receive_interrupts`."""
 FRESH_CODE = "import sys; from flurm.cli.main import main; del sys.argv[0]; sys.exit(main())"

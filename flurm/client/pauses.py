@@ -42,7 +42,12 @@ def continue_paused(job: str, controller: ControllerClient) -> None:
 
 def drain(request: pauses.Drain, controller: ControllerClient) -> list[AwaitedJob]:
     """Drain nodes, and return the jobs that are still on them. Raises CommandError or RpcError."""
-    ask(controller.request, request)
+    try:
+        ask(controller.request, request)
+    except RpcError as error:
+        if error.number == Errno.ESLURM_ACCESS_DENIED and not error.message:
+            error.message = "permission denied; only an administrator may drain nodes"
+        raise
     names = set(expand(request.nodes))
     return [
         AwaitedJob(

@@ -14,7 +14,7 @@ import click
 from flurm.cli import job_commands
 from flurm.cli.common import format_table
 from flurm.cli.group import config_option
-from flurm.client import users
+from flurm.client import caller, users
 from flurm.client.connection import ControllerClient
 from flurm.client.directory_cleanup import Found, Nodes, is_directory_name, select_named, sort_by_job
 from flurm.client.errors import CommandError
@@ -77,6 +77,9 @@ def command(
     """
     failures: list[str] = []
     is_selecting = bool(jobs) or age_s is not None
+    is_deleting = is_selecting and not dry_run
+    if is_asking := is_deleting and not yes and _is_on_terminal():
+        caller.require_own_process()
     with job_commands.connect(config_path) as controller:
         jobs = tuple(job if is_directory_name(job) else find_job_to_delete(job, controller) for job in jobs)
         records = load_nodes(controller) if node is None else [fetch_node(controller, node)]
@@ -87,8 +90,6 @@ def command(
         chosen = sort_by_job([*own, *holders.find(jobs)])
         if is_selecting and (chosen := _select(chosen, jobs, age_s, failures.append)):
             chosen = _without_inputs(chosen, find_dependents(controller, uid), failures.append)
-        is_deleting = is_selecting and not dry_run
-        is_asking = is_deleting and not yes and _is_on_terminal()
         if is_asking:
             _confirm(chosen)
         shown = [item for item in (_delete(chosen, nodes, holders) if is_deleting else chosen) if item.exists]

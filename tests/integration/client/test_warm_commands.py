@@ -28,7 +28,8 @@ CHANGES = (
     "sweep --hold --no-sync --grid x=1,2 echo {x}", f"retry {FAILED}", "sbatch -H --wrap true",
     f"scontrol release {ENDED}", f"scontrol hold {HELD}", f"scontrol update job={HELD} comment=x", "cancel 999",
     "scancel -n none", "data rm none", "quota set --per-user gpus=2", "quota unset --per-user gpus",
-    "sacctmgr -i modify qos normal set priority=0", "run echo hello",
+    "sacctmgr -i modify qos normal set priority=0", "run echo hello", "clean", "pause 999", "continue 999",
+    f"ls {ENDED}",
 )  # fmt: skip
 
 
