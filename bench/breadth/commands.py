@@ -96,9 +96,9 @@ _SWEEP = "flurm sweep --parsable --hold"
 _WRITE_CSV = "(echo seed; seq $TASKS) > ~/tmp/runs.csv"
 _EDIT = "cd ~/files-$FILES; flurm scancel $(flurm submit --parsable --hold --sync true); echo $RANDOM >> aaaaa"
 _FETCH = "mkdir ~/tmp/back; flurm cp $DONE:$(ls ~/tmp | grep -v back) ~/tmp/back"
-CONTINUED = "! state $NEW JobHeld || false; flurm scancel $NEW"
+CONTINUED = "! state $NEW paused || false; flurm scancel $NEW"
 PAUSE = "job=$(waiting); flurm pause $job > /dev/null; echo $job"
-_ALL_PAUSED = "state $NEW JobHeld; flurm scancel $NEW"
+PAUSED = "state $NEW paused; flurm scancel $NEW"
 _STORE = "write_files ~/tmp/set; flurm data put new ~/tmp/set"
 _STORED = "has 'Stored new@'; flurm data rm new"
 
@@ -110,13 +110,13 @@ CHANGES = [
         Op(f"{_SWEEP} --grid seed=$(seq -s, $TASKS) echo {{seed}}", "queued", TASKS),
         Op("flurm cancel $NEW", "state $NEW CANCELLED", prepare="held"),
         Op("flurm cancel $NEW", "state $NEW CANCELLED", TASKS, "held --array 1-$TASKS", "an array"),
-        Op("flurm pause $NEW", "state $NEW JobHeld; flurm scancel $NEW", prepare="waiting"),
+        Op("flurm pause $NEW", PAUSED, prepare="waiting"),
         Op("flurm continue $NEW", CONTINUED, prepare=PAUSE),
-        Op("flurm pause $NEW", _ALL_PAUSED, TASKS, "waiting --array 1-$TASKS", "an array"),
+        Op("flurm pause $NEW", PAUSED, TASKS, "waiting --array 1-$TASKS", "an array"),
         Op("flurm continue --hold $BIG", "queued"),
         Op("flurm continue --hold --sync $DONE", "queued"),
         Op("flurm continue --hold $ARRAY", "queued", TASKS),
-        Op("flurm submit --hold --from $ARRAY:metrics.json:all true", "queued", TASKS),
+        Op("flurm submit --hold --from $NEW:train.py:all true", "queued", prepare="finished --array 1-3 true"),
         Op("flurm data put new $BIG:many", _STORED, FILES),
         Op("flurm data put new $BIG:file", _STORED, BYTES),
         Op("flurm retry $FAILED", "flurm scancel $(submitted)"),
@@ -161,15 +161,15 @@ CHANGES = [
     ),
     *through(
         HOST,
-        Op("sbatch --hold --wrap true", "queued"),
+        Op("sbatch --chdir /tmp --hold --wrap true", "queued"),
         Op("scancel $NEW", "state $NEW CANCELLED", prepare="held"),
         Op("scontrol hold $NEW", "state $NEW JobHeldUser; scancel $NEW", prepare="waiting"),
         Op("scontrol update job=$PENDING comment=$NEW", "squeue -j $PENDING -o %k | grep $NEW", prepare="echo $RANDOM"),
-        Op("srun echo hello", "has hello"),
-        Op("srun head -c $BYTES /dev/zero", "bytes $BYTES", BYTES),
+        Op("srun --chdir /tmp echo hello", "has hello"),
+        Op("srun --chdir /tmp head -c $BYTES /dev/zero", "bytes $BYTES", BYTES),
         Op("srun --jobid $RUNNING --overlap echo hello", "has hello"),
         Op("flurm run 'for step in 1 2 3 4 5; do srun echo step; done'", "count step 5"),
-        Op("salloc echo hello", "has hello"),
+        Op("salloc --chdir /tmp echo hello", "has hello"),
         Op(
             "sbcast -f -j $RUNNING ~/tmp/file /mnt/alice/sent",
             "srun --jobid $RUNNING --overlap wc -c /mnt/alice/sent | grep $BYTES",

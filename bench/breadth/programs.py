@@ -4,7 +4,7 @@ Python statements run in a program that has imported `flurm`. A request is a met
 sends it.
 """
 
-from bench.breadth.commands import CONTINUED, PAUSE
+from bench.breadth.commands import CONTINUED, PAUSE, PAUSED
 from bench.breadth.operation import Interface, Size, through
 from bench.breadth.operation import Operation as Op
 
@@ -87,7 +87,7 @@ CHANGES = [
         Op("print(flurm.submit('true', hold=True).id)", "queued"),
         Op("print(flurm.sweep('echo {seed}', {'seed': range(TASKS)}, hold=True).id)", "queued", TASKS),
         Op("flurm.cancel(int(NEW))", "state $NEW CANCELLED", prepare="held"),
-        Op("flurm.job(NEW).pause()", "state $NEW JobHeld; flurm scancel $NEW", prepare="waiting"),
+        Op("flurm.job(NEW).pause()", PAUSED, prepare="waiting"),
         Op("flurm.job(NEW).continue_()", CONTINUED, prepare=PAUSE),
         Op("print(flurm.job(BIG).continue_(hold=True).id)", "queued"),
         Op("job = flurm.submit('echo hello'); job.wait(); print(job.output())", "has hello"),
@@ -102,7 +102,7 @@ CHANGES = [
     *through(
         WEB,
         Op("POST /submit script=%23!/bin/sh%0A%23SBATCH+--hold%0Atrue", "queued"),
-        Op("POST /jobs action=pause&job=$NEW", "state $NEW JobHeld; scancel $NEW", prepare="waiting"),
+        Op("POST /jobs action=pause&job=$NEW", PAUSED, prepare="waiting"),
         Op("POST /jobs action=continue&job=$NEW", CONTINUED, prepare=PAUSE),
         Op("POST /jobs action=cancel&job=$NEW", "state $NEW CANCELLED", prepare="held"),
     ),

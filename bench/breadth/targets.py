@@ -214,7 +214,7 @@ class Targets:
 
     def srun(self) -> Iterator[Row]:
         """Time `srun true`."""
-        yield Row("srun true", self._best_ms(Op("srun true", ":")), "Slurm", self._slurm_ms["srun"], 5)
+        yield Row("srun true", self._best_ms(Op("srun --chdir /tmp true", ":")), "Slurm", self._slurm_ms["srun"], 5)
 
     def array(self) -> Iterator[Row]:
         """Time an array's tasks without and with a snapshot of one file."""
