@@ -13,6 +13,7 @@ The other columns use the controller's short cycles and the default backfill dep
 """
 
 import gc
+import math
 import random
 import statistics
 import sys
@@ -24,9 +25,11 @@ from immutables import Map
 from flurm.core.commands import BatchEnded, SubmitJob
 from flurm.core.effects import Submitted
 from flurm.core.records.cluster import AccountingSettings, Cluster, Settings
+from flurm.core.records.copies import JobDirectory
 from flurm.core.records.enums import JobState, NodeState
+from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.interning import intern_job
-from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, Job, JobSpec, NodeShare
+from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, CodeSnapshot, Job, JobSpec, NodeShare
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.registry import CPU, ROOT, Association, Qos, Row, User, with_cluster
 from flurm.core.records.reservations import Reservation
@@ -149,6 +152,22 @@ def with_all_policies(state: Cluster) -> Cluster:
     return put_new_jobs(state, jobs.values())
 
 
+def with_requeued_jobs(state: Cluster) -> Cluster:
+    """Return the cluster as a lab in which a tenth of the pending jobs were preempted and have a copied directory."""
+    rng, jobs = random.Random(3), dict(state.jobs)
+    for job in map(state.jobs.__getitem__, sorted(state.pending)[::10]):
+        holder, *names = rng.sample(state.node_order, 1 + math.ceil((job.spec.num_tasks or 1) / CPUS))
+        run = JobRun(0, RunCause.PREEMPTED, 0, 0, tuple(names))
+        directories = tuple(JobDirectory(rank, 0, name, holder, 1, is_final=True) for rank, name in enumerate(names))
+        spec = job.spec.with_(code=CodeSnapshot("0" * 64))
+        jobs[job.id] = intern_job(job.with_(spec=spec, restarts=1, runs=(run,), directories=directories))
+    state = state.with_(
+        **dict.fromkeys(("jobs", "pending", "active", "singleton_index"), Map()),
+        settings=state.settings.with_(has_lab_defaults=True),
+    )
+    return put_new_jobs(state, jobs.values())
+
+
 class SchedulerHarness(WhatIfSimulation):
     """A cluster under the controller's incremental scheduler, whose nodes execute every request immediately."""
 
@@ -224,10 +243,14 @@ def measure(state: Cluster) -> tuple[float, ...]:
 
 
 def main(scale: int = 1) -> None:
-    """Print the table without and with site policies. `scale` multiplies the numbers of nodes and jobs."""
+    """Print the table without and with site policies, and with requeued jobs.
+
+    `scale` multiplies the numbers of nodes and jobs.
+    """
     print(f"{'CPU ms':12}{''.join(f'{title:>15}' for title in COLUMNS)}")
     plain = build_cluster(busy=True, scale=scale)
-    for title, state in (("plain", plain), ("all policies", with_all_policies(plain))):
+    states = {"plain": plain, "all policies": with_all_policies(plain), "requeued": with_requeued_jobs(plain)}
+    for title, state in states.items():
         print(f"{title:12}{''.join(f'{ms:15.{int(ms < 20)}f}' for ms in measure(state))}", flush=True)
 
 
