@@ -9,8 +9,11 @@ from typing import NamedTuple
 
 from tests.support.hosts.network import Network
 
-SETTLE_S, DURATION_S = 130, 30
-"""A controller opens its history a minute after it starts, and writes a checkpoint within a minute of any change."""
+SETTLE_S, DURATION_S = 130, 70
+"""A controller opens its history a minute after it starts, and writes a checkpoint within a minute of any change.
+
+The duration includes the work that is done once a minute.
+"""
 _CPU_TIME_FIELDS = slice(11, 15)
 
 
@@ -53,6 +56,9 @@ def _read_counters(proc: Path) -> Counter[tuple[str, str]]:
     for thread in proc.glob("[0-9]*/task/*"):
         process = thread.parent.parent
         try:
+            # The joins have started the gateway, which exits after ten idle minutes.
+            if b"flurm_gateway" in (process / "cmdline").read_bytes():
+                continue
             counters["wakeups", thread.name] = _read_field(thread / "status", "voluntary_ctxt_switches")
             if thread.name == process.name and "python" in (process / "exe").readlink().name:
                 fields = (process / "stat").read_text().rpartition(")")[2].split()

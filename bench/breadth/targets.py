@@ -214,7 +214,7 @@ class Targets:
 
     def srun(self) -> Iterator[Row]:
         """Time `srun true`."""
-        yield Row("srun true", self._best_ms(Op("srun --chdir /tmp true", ":")), "Slurm", self._slurm_ms["srun"], 5)
+        yield Row("srun true", self._best_ms(Op("srun --chdir /tmp true", ":")), "Slurm", self._slurm_ms["srun"], 2)
 
     def array(self) -> Iterator[Row]:
         """Time an array's tasks without and with a snapshot of one file."""
@@ -223,7 +223,7 @@ class Targets:
             _time_task_ms(self._lab.meter, shell, f"flurm wait $(flurm submit --parsable {sync} {_ARRAY} true)", tasks)
             for sync in ("--no-sync", "--sync")
         )
-        yield Row(f"an array task, of {tasks}", plain_ms, "Slurm", self._slurm_ms["array"], 0.4)
+        yield Row(f"an array task, of {tasks}", plain_ms, "Slurm", self._slurm_ms["array"], 0.8)
         yield Row("an array task with a one-file snapshot", synced_ms, "without", plain_ms, 1.7)
 
     def snapshot(self) -> Iterator[Row]:
