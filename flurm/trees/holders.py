@@ -43,10 +43,11 @@ def mirror(source: Call, head: Head, target: Call) -> Head:
 
 
 def supply(source: Call, pages: Iterable[str], target: Call) -> None:
-    """Give a copy the blobs that it lacks of some pages. Raises CopyError."""
+    """Give a copy the blobs that it lacks of some pages. `source` must be thread-safe. Raises CopyError."""
     for page in pages:
-        for name in blobs.find_missing(target, [*listing.blobs_of_page(blobs.fetch(source, page)), page]):
-            target(Put(name, blobs.fetch(source, name)))
+        names = blobs.find_missing(target, [*listing.blobs_of_page(blobs.fetch(source, page)), page])
+        for name, content in zip(names, blobs.fetch_all(source, names), strict=True):
+            target(Put(name, content))
 
 
 def _from_any(calls: Mapping[str, Call]) -> Call:
