@@ -68,6 +68,11 @@ class Lab:
         paths = self.nodes[name].path("/var/spool/flurm").glob(f"*/copies/job-{job}-*/head")
         return [json.loads(path.read_text()) for path in paths]
 
+    def has_copied(self, name, job, path):
+        pages = [page for head in self.heads(name, job) for page in head["pages"]]
+        blobs = f"/var/spool/flurm/*/copies/job-{job}-*/blobs"
+        return any(f'"f","{path}"' in self.nodes[name].run(f"cat {blobs}/{page}").stdout for page in pages)
+
     def stored(self, name):
         return self.nodes[name].check(
             "find /var/spool -path '*/copies/data-*' -name head -o -path '*/data/*' -name files"
@@ -114,7 +119,8 @@ def test_job_resumes_elsewhere_with_inputs_from_the_lost_node(lab, project):
     job = project.submit(f"--retries 3 --env LOSE_NODE=1 --from {first}:tokens --data corpus python3 train.py")
     wait_for(project, f"flurm logs {job}", "HELLO hello False")
     lab.ctl.check("flurm scontrol update NodeName=n2 State=RESUME")
-    wait_until(lambda: any(head["pages"] for head in lab.heads("n2", job)), 60)
+    # On a busy machine, the first generation can be from before the program's start.
+    wait_until(lambda: lab.has_copied("n2", job, "checkpoint"), 60)
     with lab.switched_off("n1"):
         lab.ctl.check("flurm scontrol update NodeName=n1 State=DOWN Reason=test")
         wait_for(project, f"flurm retry --force {job}", "no longer waits")

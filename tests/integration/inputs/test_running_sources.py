@@ -56,7 +56,7 @@ def train(project, options=""):
 
 
 def wait_for_log(project, job, text, count=1):
-    wait_until(lambda: project.run(f"flurm logs {job}").stdout.count(text) >= count, 300)
+    wait_until(lambda: project.run(f"flurm logs {job}").stdout.count(text) >= count, 120)
 
 
 def list_steps(output):
@@ -94,10 +94,13 @@ def test_nodes_tasks_and_later_runs_get_the_same_instant(lab, project):
     wait_for_log(project, reader, "got ")
     (first,) = list_steps(project.check(f"flurm logs {reader}"))
     wait_for_log(project, job, f"saved {first + 1}")
-    lab.power_off(project.check(f"flurm squeue -h -j {reader} -o %N").strip())
+    lab.power_off(node := project.check(f"flurm squeue -h -j {reader} -o %N").strip())
+    lab.controller.check(f"flurm scontrol update NodeName={node} State=DOWN Reason=off")
+    lab.wait_for(f"flurm retry --force {reader}", "no longer waits")
     wait_for_log(project, reader, "got ", 2)
-    assert "starts from the snapshot" in (output := project.check(f"flurm logs {reader}"))
+    assert "starts from the snapshot" in (output := project.run(f"flurm logs {reader}").stdout)
     assert list_steps(output) == [first, first]
+    lab.controller.check(f"flurm scontrol update NodeName={node} State=RESUME")
 
 
 def test_job_with_two_nodes_gives_the_files_of_both(project):
