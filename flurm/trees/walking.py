@@ -3,11 +3,14 @@
 # Making a Path costs more than most of the calls here.
 # ruff: noqa: PTH115, PTH116, PTH208
 
+import bisect
 import errno
 import fcntl
 import os
 import stat
+import time
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from typing import NamedTuple
 
 from flurm.trees.listing import (
@@ -56,8 +59,13 @@ class Tree(NamedTuple):
         """Return where an entry is."""
         return self.attached.get(path) or f"{self.root}/{path}"
 
-    def look_at(self, path: str, device: int, *, lists: bool = True) -> tuple[Entry, list[str], int]:
-        """Return one entry, the names in it if it `lists` them, and its device. A directory must be on `device`."""
+    def look_at(
+        self, path: str, device: int, *, lists: bool = True, is_resumed: bool = False
+    ) -> tuple[Entry, list[str], int]:
+        """Return one entry, the sorted names in it if it `lists` them, and its device. A directory must be on `device`.
+
+        A walk that `is_resumed` in a directory reuses its names for as long as it stays the same.
+        """
         location = self.locate(path)
         try:
             status = os.lstat(location)
@@ -71,7 +79,10 @@ class Tree(NamedTuple):
                 return Entry(SKIPPED, path, target=OTHER_FILE_SYSTEM), [], 0
             if path.count("/") == MAX_DEPTH:
                 return Entry(FAILED, path, target="it is nested too deeply"), [], 0
-            names = os.listdir(location) if lists else []
+            if is_resumed and time.time_ns() > settled_ns(status.st_ctime_ns):
+                names = _list_unchanged(location, status.st_ino, status.st_ctime_ns)
+            else:
+                names = sorted(os.listdir(location)) if lists else []
             for kind, reason in (refusal for name, refusal in self.refusals.items() if path and name in names):
                 return Entry(kind, path, target=reason), [], 0
             return describe(path, os.lstat(location), DIRECTORY), names, status.st_dev  # Its times cover the names.
@@ -86,13 +97,19 @@ class Tree(NamedTuple):
         is_new = after_key is None or sort_key(path) > after_key
         if self.is_left_out(path) or not (is_new or is_within((after_key or "").replace("\0", "/"), path)):
             return
-        entry, names, device = self.look_at(path, device)
+        entry, names, device = self.look_at(path, device, is_resumed=not is_new)
         if is_new or (entry.kind == FAILED and sort_key(path) != after_key):
             yield entry
         if not path:
-            names = [*{*names, *(name for name in self.attached if "/" not in name)}]
-        for name in sorted(names):
+            names = sorted({*names, *(name for name in self.attached if "/" not in name)})
+        first = "" if is_new else (after_key or "").removeprefix(sort_key(path)).lstrip("\0").partition("\0")[0]
+        for name in names[bisect.bisect_left(names, first) :]:
             yield from self._visit(f"{path}/{name}" if path else name, device, None if is_new else after_key)
+
+
+@lru_cache(4)
+def _list_unchanged(location: str, inode: int, ctime_ns: int) -> list[str]:
+    return sorted(os.listdir(location))
 
 
 def describe(path: str, status: os.stat_result, kind: str = FILE, target: str = "") -> Entry:

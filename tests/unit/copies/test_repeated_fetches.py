@@ -109,3 +109,13 @@ def test_pages_that_were_read_ahead_of_a_rewrite_are_not_mixed_with_later_ones(j
 
     pieces = list(live.LiveTree(call).read(Selection("", "model")))
     assert set(b"".join(data for _, _, data in pieces)) == {ord("a")}
+
+
+def test_later_pages_list_a_directory_again_only_if_it_has_changed(job, monkeypatch):
+    write_tree(job.remote, {f"{number:03}": b"" for number in range(100)})
+    listings, listdir = [], os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: listings.append(str(path)) or listdir(path))
+    job.fetch()
+    assert listings.count(str(job.remote)) <= 3
+    write_tree(job.remote, {"050b": b"new"})
+    assert job.fetch().files == 1

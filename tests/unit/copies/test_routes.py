@@ -76,7 +76,7 @@ def by_download(tree, holder, target, monkeypatch, *, is_node_up):
 
 
 def by_input(tree, holder, target, monkeypatch, *, is_node_up):
-    monkeypatch.setattr(node_part, "ClientNodes", lambda controller: open_nodes(tree, holder, is_node_up))
+    monkeypatch.setattr(node_part, "ClientNodes", lambda *_: open_nodes(tree, holder, is_node_up))
     job = JobInfo(job_id=7, array_task_id=0xFFFFFFFE, work_dir=str(tree.parent), nodes="n1", restart_cnt=0)
     part = node_part.NodePart(JobPath("7", tree.name), job, "n1", 0, "n3", SimpleNamespace())
     target.symlink_to(part.fetch(target.with_name("staging"), pytest.fail))
