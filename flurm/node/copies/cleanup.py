@@ -101,9 +101,11 @@ class CopyCleaner(NamedTuple):
 
     def _delete(self, names: list[str], found: dict[str, list[_Part]]) -> Reply:
         outcomes, deadline_s = [], time.monotonic() + TIME_LIMIT_S
+        phases = self.list_phases({parts[0].job_id for parts in found.values()})
         for name in names:
             parts = found.get(name, [])
-            if (phase := self.query_phase(parts[0].job_id) if parts else JobPhase.PURGED) is None:
+            phase = phases.get(parts[0].job_id) or self.query_phase(parts[0].job_id) if parts else JobPhase.PURGED
+            if phase is None:
                 return _NO_CONTROLLER
             for part in () if phase is JobPhase.ACTIVE else parts:
                 part.remove()

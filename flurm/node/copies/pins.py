@@ -21,7 +21,7 @@ from flurm.node.copies.directories import output_paths
 from flurm.node.copies.service import in_background, is_owner, open_store
 from flurm.node.copies.watcher import Look
 from flurm.node.copies.watcher_link import WatcherLink
-from flurm.node.daemon.allocation_check import JobPhase, list_job_phases, query_job_phase
+from flurm.node.daemon.allocation_check import JobPhase, list_job_phases
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, RpcExchange
@@ -100,9 +100,8 @@ def remove_unused(system: NodeSystem) -> None:
     store = open_store(system.env.settings)
     for name in store.names():
         if name.startswith(PREFIX) and (head := store.head(name)):
-            job_id = head.labels["pinned_for"]
-            phases = list_job_phases([job_id], system).values()  # They include those of an array's tasks.
-            if phases and {*phases, query_job_phase(job_id, system)} <= {JobPhase.FINISHED, JobPhase.PURGED}:
+            phases = list_job_phases([head.labels["pinned_for"]], system).values()  # An array has those of its tasks.
+            if phases and JobPhase.ACTIVE not in phases:
                 store.remove(name)
 
 

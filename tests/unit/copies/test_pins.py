@@ -63,19 +63,16 @@ def test_another_user_can_neither_make_nor_find_a_pin(system, caller, request_):
 
 
 @pytest.mark.parametrize(
-    ("listed", "confirmed", "stays"),
+    ("listed", "stays"),
     [
-        ({2: JobPhase.FINISHED}, JobPhase.FINISHED, False),
-        ({2: JobPhase.PURGED}, JobPhase.PURGED, False),
-        ({2: JobPhase.FINISHED, 3: JobPhase.ACTIVE}, JobPhase.FINISHED, True),
-        ({2: JobPhase.PURGED}, JobPhase.ACTIVE, True),
-        ({2: JobPhase.FINISHED}, None, True),
-        ({}, JobPhase.FINISHED, True),
+        ({2: JobPhase.FINISHED}, False),
+        ({2: JobPhase.PURGED}, False),
+        ({2: JobPhase.FINISHED, 3: JobPhase.ACTIVE}, True),
+        ({}, True),
     ],
 )
-def test_pin_lasts_until_all_tasks_are_known_to_have_finished(system, monkeypatch, listed, confirmed, stays):
+def test_pin_lasts_until_all_tasks_are_known_to_have_finished(system, monkeypatch, listed, stays):
     monkeypatch.setattr(pins, "list_job_phases", lambda *_: listed)
-    monkeypatch.setattr(pins, "query_job_phase", lambda *_: confirmed)
     name = make_pin(system)
     pins.remove_unused(system)
     assert (name in open_store(system.env.settings).names()) == stays
