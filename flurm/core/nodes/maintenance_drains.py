@@ -12,6 +12,9 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.tables import put_node
 from flurm.core.select.node_names import known_nodes
 
+REBOOT_TIMEOUT_S = 3600
+"""A GPU server takes minutes to boot, and ResumeTimeout is one minute by default."""
+
 
 def drain(cluster: Cluster, command: DrainNodes) -> Outcome:
     """Drain nodes. Requires an administrator."""
@@ -31,7 +34,9 @@ def drain(cluster: Cluster, command: DrainNodes) -> Outcome:
         cluster = reboots.request(cluster, request).cluster
         for node in map(cluster.nodes.__getitem__, names):
             if node.reboot is not None:
-                reboot = node.reboot.with_(next_state="resume", awaits_copies=True, is_forced=command.is_forced)
+                reboot = node.reboot.with_(
+                    next_state="resume", awaits_copies=True, min_timeout_s=REBOOT_TIMEOUT_S, is_forced=command.is_forced
+                )
                 cluster = put_node(cluster, node.with_(reboot=reboot))
     return Outcome(cluster, effects=tuple(effects))
 

@@ -26,6 +26,7 @@ from flurm.core.select.node_names import known_nodes
 
 PROGRAM_TIMEOUT_S = 300
 _FLAGS = NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED
+_NO_REBOOT = Reboot()
 _UNPOWERED = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
 
 
@@ -125,9 +126,10 @@ def jobs_awaited_for_copies(cluster: Cluster, node: Node) -> list[int]:
 
 
 def _is_reboot_overdue(cluster: Cluster, node: Node, now_s: int) -> bool:
-    """Return whether the node's reboot was issued more than ResumeTimeout ago."""
-    issued_s = node.reboot.issued_s if node.reboot is not None else 0
-    return bool(node.flags & NodeFlag.REBOOT_ISSUED) and now_s > issued_s + cluster.settings.resume_timeout_s
+    """Return whether the node's reboot was issued more than ResumeTimeout, and its own timeout, ago."""
+    reboot = node.reboot or _NO_REBOOT
+    timeout_s = max(cluster.settings.resume_timeout_s, reboot.min_timeout_s)
+    return bool(node.flags & NodeFlag.REBOOT_ISSUED) and now_s > reboot.issued_s + timeout_s
 
 
 def tick(cluster: Cluster, command: RebootTick) -> Outcome:

@@ -78,6 +78,8 @@ class Reboot(Record, frozen=True):
     """Whether it is issued only when the last files of the node's jobs have been copied."""
     is_forced: bool = False
     """Whether it does not await a copy that has a problem, or no machine to go to."""
+    min_timeout_s: int = 0
+    """How long the node may take to return, even if ResumeTimeout is shorter."""
 
 
 class FeatureHelper(Record, frozen=True):

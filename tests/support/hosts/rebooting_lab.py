@@ -1,6 +1,7 @@
 """Three joined machines with separate homes, whose stand-in for systemd can reboot them."""
 
 import re
+import time
 
 import pytest
 
@@ -43,6 +44,7 @@ class RebootingLab:
         wait_until(host.path("/var/lib/reboot-requested").exists, TIMEOUT_S)
         host.check("rm /var/lib/reboot-requested")
         host.power_off()
+        time.sleep(2)  # Boot times are whole seconds, and this one must be later than the request.
         host.boot()
         _mount_homes(host)
         # A time namespace gives the daemons the uptime of a machine that has just booted.

@@ -186,6 +186,15 @@ def test_reboot_waits_for_the_last_copy_and_the_job_continues_elsewhere(lab):
     assert (lab.next_nodes(), lab.job(lab.id).retries_used) == (("n2",), 0)
 
 
+@pytest.mark.parametrize(("away_s", "returns"), [(900, True), (3700, False)])
+def test_machine_that_boots_slowly_returns_to_service(lab, away_s, returns):
+    ask(lab, Drain("n3", reboots=True), ROOT)
+    let_time_pass(lab, 1)
+    let_time_pass(lab, away_s)
+    lab.do(c.RegisterNode(now_s=lab.now_s, name="n3", facts=lab.node("n3").facts.with_(boot_s=lab.now_s)))
+    assert lab.node("n3").is_schedulable == returns
+
+
 def test_reboot_of_the_only_machine_with_a_jobs_files_needs_force():
     (lab := Lab(JobDirectory(0, 0, "n1", problem="no room"))).end(lab.id)
     assert "the files of 1 job cannot be read" in ask(lab, Drain("n1", reboots=True), ROOT).text
