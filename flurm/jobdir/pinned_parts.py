@@ -1,6 +1,6 @@
 """The parts of a `--from --now` whose job had not ended. Each is a pin (`flurm.node.copies.pins`).
 
-Whoever asks first has them made, and that of rank 0 last. Later nodes and runs find that one, and then make no other.
+The first node to ask creates them, with that of rank 0 last. Later nodes and runs find that one, and create no other.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""What an `AwaitJob` waits for, and its reply. `flurm.controller.rpc.job_waits` does the waiting."""
+"""The condition of an `AwaitJob`, and its reply. `flurm.controller.rpc.job_waits` does the waiting."""
 
 from collections.abc import Iterable
 

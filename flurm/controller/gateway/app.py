@@ -29,7 +29,7 @@ from protocol.personal_credentials import digest_of
 USER_LIMITS, DAEMON_LIMITS, VISITOR_LIMITS = (8, 64), (64, 1024), (2, 8)
 """How many requests of one caller may run, and how many more may wait. A visitor is anonymous."""
 WAIT_LIMITS = 32, 64
-"""The same for the requests that wait for a change. Controllers and nodes let fewer wait, and refuse the others."""
+"""The limits on requests that wait for a change. Controllers and nodes let fewer wait, and refuse the others."""
 MAX_VERIFICATIONS = 8
 """How many credentials the controller verifies at a time."""
 VERIFICATION_LIMITS, REFUSAL_DELAY_S = (2, 256), 0.02

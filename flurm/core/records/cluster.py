@@ -423,7 +423,7 @@ class Cluster(Record, frozen=True):
     damaged_disks: Map[str, str] = Map()
     """The damage that each node has recently found in its stored files (`flurm.core.storage.damaged_disks`)."""
     damaged_controllers: Map[str, tuple[str, int]] = Map()
-    """The same for the controllers' code snapshots, each with the time until which it is shown."""
+    """The damage that each controller has found in its code snapshots, and the time until which it is shown."""
     input_nodes: Map[str, int] = Map()
     """The nodes that can fetch inputs, each with the start time of the daemon that has shown that by a report."""
     shortages: Map[int, tuple[Shortage, ...]] = Map()

@@ -25,7 +25,7 @@ class CodeSection(TypedDict):
 
 
 class PinSection(TypedDict):
-    """What tells apart the pins of a job or array (`flurm.jobdir.pinned_parts`)."""
+    """The identity of the pins of a job or array (`flurm.jobdir.pinned_parts`)."""
 
     job_id: int
     token: str

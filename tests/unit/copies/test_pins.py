@@ -1,4 +1,4 @@
-"""Who may make and find a pin, and how long it lasts."""
+"""The permissions and the lifetime of pins."""
 
 from types import SimpleNamespace
 
