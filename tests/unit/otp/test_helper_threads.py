@@ -34,9 +34,8 @@ def owner_system():
     yield system
     gate.set()
     system.stop()
-    for thread in set(threading.enumerate()) - before:
-        if "peels" in thread.name:  # The next test would otherwise count it as orphaned.
-            thread.join()
+    # The next test would otherwise count that thread as orphaned. It may not have started yet, so it cannot be joined.
+    wait_until(lambda: not any("peels" in thread.name for thread in set(threading.enumerate()) - before))
 
 
 def threads_of(system, name):

@@ -9,6 +9,7 @@ import pytest
 from flurm.client.cp.archive import NOTES_NAME, read_archive
 from flurm.client.cp.transfer import open_local
 from flurm.client.errors import CommandError
+from flurm.trees.calls import MAX_IN_FLIGHT
 from flurm.trees.rows import PAGE_BYTES
 from flurm.trees.source import Selection
 
@@ -31,7 +32,7 @@ def test_archive_has_whole_files_and_names_what_it_leaves_out(tmp_path):
 
 
 def test_file_that_changes_midway_fails_the_download(tmp_path):
-    (tmp_path / "model").write_bytes(bytes(2 * PAGE_BYTES))
+    (tmp_path / "model").write_bytes(bytes((MAX_IN_FLIGHT + 2) * PAGE_BYTES))  # More than is read ahead.
     pieces = read_archive(open_local(), Selection(str(tmp_path), "model"), [])
     next(pieces)
     (tmp_path / "model").write_bytes(b"shorter")
