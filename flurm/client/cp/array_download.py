@@ -8,7 +8,7 @@ from typing import NamedTuple
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
-from flurm.client.cp.places import FoundCopy, Place
+from flurm.client.cp.places import ClientNodes, FoundCopy, Place
 from flurm.client.errors import CommandError
 from flurm.client.read_ahead import NodeRequest, ReadAhead
 from flurm.trees.calls import CopyError
@@ -51,11 +51,21 @@ def prepare_downloads(
                 downloads[index] = _Download(directory, directory.select(text), local, local.is_dir())
         _fetch_from_nodes(ahead, list(downloads.values()))
         wanted = [(item.directory.places[0], [item.selection, _MARKER]) for item in downloads.values()]
-        fetch_from_copies(ahead, [pair for pair in wanted if pair[0].name and ahead.is_off(pair[0].node)])
+        _fetch_from_copies(ahead, [pair for pair in wanted if pair[0].name and ahead.is_off(pair[0].node)])
         yield from (downloads[index].directory if index in downloads else None for index in range(len(window)))
 
 
-def fetch_from_copies(ahead: ReadAhead, wanted: Sequence[tuple[Place, Sequence[Selection]]]) -> None:
+def prepare_places(places: Sequence[Place], selection: Selection, controller: ControllerClient) -> Iterator[Place]:
+    """Yield directories that their nodes do not provide, each with a selection read ahead from its copy."""
+    ahead = ReadAhead(controller)
+    nodes, find = ClientNodes(controller, ahead), encode(Find(selection.directory, selection.pattern))
+    for window in ahead.windows([place._replace(nodes=nodes) for place in places]):
+        ahead.fetch((place.node, place.to_request(find)) for place in window)
+        _fetch_from_copies(ahead, [(place, [selection]) for place in window])
+        yield from window
+
+
+def _fetch_from_copies(ahead: ReadAhead, wanted: Sequence[tuple[Place, Sequence[Selection]]]) -> None:
     """Read ahead the heads of copies, then the listings of the newest ones, and then the blobs of the selections."""
     head = encode(GetHead())
     ahead.fetch((holder, StoredCopy(place.copy_name, head)) for place, _ in wanted for holder in place.list_holders())

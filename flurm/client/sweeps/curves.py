@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
+from flurm.client.cp.array_download import prepare_places
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
@@ -30,6 +31,8 @@ from protocol.job_files import DOUBTED, NO_DIRECTORY
 from protocol.messages import JobInfo
 
 MAX_COPY_BYTES, MAX_WAIT_S, COPY_TTL_S = 64 << 20, 120.0, 30.0
+LAST_VALUES_WORK_S = 2
+"""Each round begins with a request to the node, which takes long if that is off."""
 _MISSING = Curves(error=errno.ENOENT)
 _STILL_READING = f"{FILE_NAME} is still being read"
 
@@ -63,6 +66,9 @@ class _KnownCopy(NamedTuple):
     expires_s: float = 0
 
 
+_UNREAD = _KnownCopy(JobCurves(Curves(is_complete=False), _STILL_READING))
+
+
 def list_curve_files(records: Iterable[JobInfo]) -> list[CurveFile]:
     """Return the files of the jobs that have started in a directory of their own."""
     return [
@@ -94,7 +100,7 @@ class CurveReader:
         """Return the same as `read` without curves, once the nodes have read the files to their ends."""
         found, deadline_s = dict[int, JobCurves](), time.monotonic() + MAX_WAIT_S
         while files and time.monotonic() < deadline_s:
-            latest = self.read(files, ReadCurves([], ""))
+            latest = self.read(files, ReadCurves([], "", work_s=LAST_VALUES_WORK_S))
             found |= latest
             files = [file for file in files if file.job_id in latest and not latest[file.job_id].content.is_complete]
         return found
@@ -111,15 +117,26 @@ class CurveReader:
         except CommandError as error:
             failure = JobCurves(Curves(error=errno.EIO), f"cannot read {FILE_NAME}: {error}")
             return {file.job_id: failure for file in files} | found
-        deadline_s = time.monotonic() + wanted.work_s
-        for file in (file for file in files if file.job_id not in found):
-            known = self._copies.get(file, _KnownCopy(JobCurves(Curves(is_complete=False), _STILL_READING)))
-            if known.expires_s < time.monotonic() <= deadline_s:
-                known = self._copies[file] = self._read_copy(file, known)._replace(
-                    expires_s=time.monotonic() + COPY_TTL_S
-                )
-            found[file.job_id] = known.found._replace(content=curve_summary.select_curves(known.found.content, wanted))
+        others = [file for file in files if file.job_id not in found]
+        self._refresh_copies(others, time.monotonic() + wanted.work_s)
+        for file in others:
+            known = self._copies.get(file, _UNREAD).found
+            found[file.job_id] = known._replace(content=curve_summary.select_curves(known.content, wanted))
         return found
+
+    def _refresh_copies(self, files: list[CurveFile], deadline_s: float) -> None:
+        """Read the copies that are due until the time is up, those that have waited longest first."""
+        expiries_s = {file: self._copies.get(file, _UNREAD).expires_s for file in files}
+        if not (
+            due := sorted((file for file in files if expiries_s[file] < time.monotonic()), key=expiries_s.__getitem__)
+        ):
+            return
+        places = prepare_places([*map(self._place_of, due)], Selection.of_file(due[0].path), self._controller)
+        for file, place in zip(due, places, strict=True):
+            known = self._read_copy(file, place, self._copies.get(file, _UNREAD))
+            self._copies[file] = known._replace(expires_s=time.monotonic() + COPY_TTL_S)
+            if time.monotonic() > deadline_s:
+                break
 
     def _ask_node(self, files: list[CurveFile], wanted: ReadCurves) -> Iterator[tuple[CurveFile, Curves]]:
         node = NodeFiles(self._controller, files[0].node)
@@ -146,11 +163,11 @@ class CurveReader:
         is_original = content.mtime_ns == self._snapshot_mtimes_ns[file.path]
         return JobCurves(_MISSING) if is_original else JobCurves(content, _describe_problems(content))
 
-    def _read_copy(self, file: CurveFile, known: _KnownCopy) -> _KnownCopy:
+    def _read_copy(self, file: CurveFile, place: Place, known: _KnownCopy) -> _KnownCopy:
         """Summarize the file in the second copy of a directory, whose holder cannot do that."""
         try:
             with explaining_errors():
-                located = locate(self._place_of(file), Selection.of_file(file.path))
+                located = locate(place, Selection.of_file(file.path))
                 entry, _ = read_file(located.source, file.path, 0)
                 if entry is None or entry.size > MAX_COPY_BYTES:
                     too_large = Curves(error=errno.EFBIG), f"{located.notice}, whose {FILE_NAME} is too large to read"

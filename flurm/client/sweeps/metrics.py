@@ -14,17 +14,15 @@ from typing import Any, NamedTuple
 
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
-from flurm.client.cp.array_download import fetch_from_copies
+from flurm.client.cp.array_download import prepare_places
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
 from flurm.client.cp.places import ClientNodes, Place, locate
 from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError, RpcError
-from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.expiry import directory_of
 from flurm.trees.live import LiveTree
-from flurm.trees.messages import Find, encode
 from flurm.trees.source import Selection, Source, read_file
 from flurm.util.threads import create_thread_pool
 from protocol.job_files import DOUBTED, MAX_DIRECTORIES, MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
@@ -136,13 +134,9 @@ class _NodeReader:
 
     def _read_each(self, tasks: list[JobInfo]) -> None:
         """Read the tasks whose node does not provide their files."""
-        ahead, selection = ReadAhead(self._controller), Selection.of_file(self._path)
-        nodes, find = ClientNodes(self._controller, ahead), encode(Find(selection.directory, selection.pattern))
-        for window in ahead.windows(tasks):
-            places = {job.job_id: self._place_of(job, nodes) for job in window}
-            ahead.fetch((self._node, place.to_request(find)) for place in places.values())
-            fetch_from_copies(ahead, [(place, [selection]) for place in places.values()])
-            self._metrics |= {job_id: self._read_one(place, selection) for job_id, place in places.items()}
+        selection, nodes = Selection.of_file(self._path), ClientNodes(self._controller)
+        for place in prepare_places([self._place_of(job, nodes) for job in tasks], selection, self._controller):
+            self._metrics[place.job_id] = self._read_one(place, selection)
 
     def _read_one(self, place: Place, selection: Selection) -> Metrics:
         try:
