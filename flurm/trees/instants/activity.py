@@ -10,8 +10,18 @@ from pathlib import Path, PurePosixPath
 
 from flurm.trees.instants import saves
 from flurm.trees.instants.events import Event, Kind, Watches
-from flurm.trees.instants.open_files import Access, OpenFile, Role, Timing, find_open_files, read_start, role_of
-from flurm.trees.instants.saves import Saves, Stop, Writing
+from flurm.trees.instants.open_files import (
+    Access,
+    OpenFile,
+    Role,
+    Timing,
+    find_open_files,
+    is_text,
+    read_start,
+    read_tail,
+    role_of,
+)
+from flurm.trees.instants.saves import LARGE_BYTES, MAX_FINISHED, Saves, Stop, Writing
 from flurm.trees.listing import FILE, Entry
 from flurm.trees.walking import Tree, is_open_for_writing
 
@@ -35,6 +45,8 @@ class Activity:
         self.closed_silently: set[str] = set()
         """The files that have been closed without any event for a write."""
         self.open_files: dict[str, OpenFile] = {}
+        self._tails: dict[str, tuple[int, bytes]] = {}
+        """The size and the end of each file that has been opened again for writing, when it was last closed."""
         self.behind_since_s: float | None = time.monotonic()
         """When the oldest change that is in no generation was made."""
 
@@ -136,11 +148,31 @@ class Activity:
                 self.closed_silently.add(event.path)
             with contextlib.suppress(OSError):
                 size = os.lstat(self._tree.locate(event.path)).st_size
+        if event.kind is not Kind.WRITTEN and (event.path in self._tails or self._is_rewritten(event.path)):
+            self._follow_appends(event, size)
         self.saves.note(event, time.monotonic(), size)
         self.note_changed(event.path)
         self.disturbances += not is_log
         if event.kind in (Kind.WRITTEN, Kind.CLOSED) and len(self.written) < MAX_CHANGED_PATHS:
             self.written.add(event.path)
+
+    def _is_rewritten(self, path: str) -> bool:
+        return path in self.saves.open and not self.saves.open[path].is_new
+
+    def _follow_appends(self, event: Event, size: int) -> None:
+        """Recognize a log that its program opens again for each line: it is text that has grown, and kept its end."""
+        path, logs = event.path, self.saves.reopened_logs
+        (earlier_size, earlier_tail), was_log = self._tails.pop(path, (0, b"")), path in logs
+        logs.discard(path)
+        if event.kind is not Kind.CLOSED or len(self._tails) >= MAX_FINISHED:
+            return
+        with contextlib.suppress(OSError), open(self._tree.open(path), "rb", buffering=0) as file:
+            self._tails[path] = size, read_tail(file.fileno(), size)
+            has_kept_end = bool(earlier_tail) and read_tail(file.fileno(), earlier_size) == earlier_tail
+            # Events are read in batches, so several closes can find the same size.
+            has_grown = earlier_size < size < earlier_size + LARGE_BYTES or (was_log and size == earlier_size)
+            if has_kept_end and has_grown and is_text(earlier_tail):
+                logs.add(path)
 
     def _is_outside(self, path: str) -> bool:
         parents = PurePosixPath(path).parents[:-1]

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Self
 
-from flurm.trees.instants.open_files import SQLITE_SUFFIXES, Role, is_text, read_start
+from flurm.trees.instants.open_files import SQLITE_SUFFIXES, Role, is_text, read_start, read_tail
 from flurm.trees.listing import BLOB_BYTES, FILE, LOG, Entry
 from flurm.trees.packing import MAX_PACKED_BYTES, ChangedError, Read, read_chunks, read_closed_file
 from flurm.trees.sending import Change, omit
@@ -19,7 +19,7 @@ from flurm.util.output_errors import write_all
 
 MAX_ASIDE_BYTES, MAX_HELD_BYTES, MAX_OPEN_FILES = 64 << 20, 16 << 20, 500
 """The most that one instant copies within the disk, holds in memory, and keeps open."""
-READ_TIME_S, TAIL_BYTES = 0.05, 4096
+READ_TIME_S = 0.05
 TOO_LARGE = "it is too large to copy while it changes"
 _FICLONE, _COPY_BYTES = 0x40049409, 256 << 10
 
@@ -97,7 +97,7 @@ class Capture:
                 # A program may open its log again for each line.
                 is_log = role is Role.LOG or is_text(read_start(fd))
                 self._readers[entry.path] = (
-                    partial(_read_beginning, fd, _read_tail(fd, entry)) if is_log else partial(read_chunks, fd)
+                    partial(_read_beginning, fd, read_tail(fd, entry.size)) if is_log else partial(read_chunks, fd)
                 )
                 self._files.push(opened.pop_all())
                 self._open_files += 1
@@ -131,16 +131,12 @@ class Capture:
         return copy
 
 
-def _read_tail(fd: int, entry: Entry) -> bytes:
-    return read_at(fd, max(0, entry.size - TAIL_BYTES), min(entry.size, TAIL_BYTES))
-
-
 def _read_beginning(fd: int, tail: bytes | None, entry: Entry) -> Iterator[bytes]:
     """Read a file up to its size at the instant. A log must still have its `tail` there, or it has been rewritten."""
     for offset in range(0, entry.size, BLOB_BYTES):
         chunk = read_at(fd, offset, length := min(BLOB_BYTES, entry.size - offset))
         status = os.fstat(fd)
         is_rewritten = status.st_size == entry.size and status.st_mtime_ns != entry.mtime_ns
-        if len(chunk) < length or (tail is not None and (is_rewritten or _read_tail(fd, entry) != tail)):
+        if len(chunk) < length or (tail is not None and (is_rewritten or read_tail(fd, entry.size) != tail)):
             raise ChangedError(entry.path)
         yield chunk

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.portable import processes
-from flurm.trees.walking import is_open_for_writing
+from flurm.trees.walking import is_open_for_writing, read_at
 
+TAIL_BYTES = 4096
 SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 _SQLITE_HEADER = b"SQLite format 3\0"
 _BINARY = re.compile(rb"[\x00-\x06\x0e-\x1a]")
@@ -87,6 +88,11 @@ def is_text(start: bytes) -> bool:
 def read_start(fd: int) -> bytes:
     """Return as much of a file as `role_of` needs. Raises OSError."""
     return os.pread(fd, 512, 0)
+
+
+def read_tail(fd: int, size: int) -> bytes:
+    """Return the end of a file's first `size` bytes. It stays the same while the file only grows. Raises OSError."""
+    return read_at(fd, max(0, size - TAIL_BYTES), min(size, TAIL_BYTES))
 
 
 def find_open_files(pids: Iterable[int], root: str, *, with_maps: bool = True) -> dict[str, OpenFile]:

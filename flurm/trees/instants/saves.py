@@ -83,6 +83,8 @@ class Saves:
         self._timing, self._logs = timing, logs
         self.open: dict[str, Writing] = {}
         self.finished: dict[str, Writing] = {}
+        self.reopened_logs: set[str] = set()
+        """The files to which the last write has only appended. They delay an instant only while they are open."""
         self._series = Series()
         self._active_s = self._closed_s = self._saving_since_s = -math.inf
         """When a save may last have been written to, when one last ended, and since when there has been no gap."""
@@ -94,7 +96,8 @@ class Saves:
             return
         self._series.follow(event)
         writing = self.open.get(path)
-        if not path.endswith(SQLITE_SUFFIXES) and (writing is None or writing.role is Role.SAVE):
+        may_be_save = not path.endswith(SQLITE_SUFFIXES) and path not in self.reopened_logs
+        if may_be_save and (writing is None or writing.role is Role.SAVE):
             self._active_s = now_s
         if kind is Kind.CREATED or (kind is Kind.WRITTEN and writing is None):
             self.begin(path, now_s, is_new=kind is Kind.CREATED)
@@ -104,7 +107,7 @@ class Saves:
             writing.closed_s, self.finished[path] = now_s, self.open.pop(path)
             if len(self.finished) > MAX_FINISHED:
                 del self.finished[next(iter(self.finished))]
-            if writing.role is Role.SAVE and not path.endswith(SQLITE_SUFFIXES):
+            if writing.role is Role.SAVE and may_be_save:
                 self._note_saved(path, writing, size)
         elif kind is Kind.REMOVED and not (self.finished.pop(path, None) or self.open.pop(path, None)):
             # The writer of this directory's files was still alive to rename or delete it.
@@ -154,7 +157,8 @@ class Saves:
 
     def list_recent(self) -> Iterable[tuple[str, Writing]]:
         """Return the last writes, with the latest first."""
-        return reversed([*self.finished.items(), *self.open.items()])
+        finished = (pair for pair in self.finished.items() if pair[0] not in self.reopened_logs)
+        return reversed([*finished, *self.open.items()])
 
 
 def is_cut(writing: Writing, size: int, stop: Stop) -> bool:

@@ -1,0 +1,40 @@
+"""A log that is opened again for each line leaves the directory quiet. A file that is rewritten does not."""
+
+import contextlib
+import json
+import pickle
+from types import SimpleNamespace
+
+import pytest
+
+from flurm.trees.instants import activity as activity_module
+from flurm.trees.instants.activity import Activity
+from flurm.trees.instants.open_files import Timing
+from flurm.trees.walking import Tree
+
+WRITES = {
+    "appended": ("ab", lambda step: b"loss %d\n" % step),
+    "longer JSON": ("wb", lambda step: json.dumps([*range(step + 1)]).encode()),
+    "longer pickle": ("wb", lambda step: pickle.dumps([*range(step + 1)])),
+    "same text": ("wb", lambda step: b"state\n"),
+    "appended binary": ("ab", lambda step: b"\0\1"),
+}
+
+
+@pytest.mark.parametrize("kind", WRITES)
+def test_only_appending_text_leaves_room_for_an_instant(tmp_path, monkeypatch, kind):
+    (mode, content), now_s = WRITES[kind], [0.0]
+    monkeypatch.setattr(activity_module, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
+    activity = Activity(Tree(str(tmp_path)), (), Timing())
+    with contextlib.closing(activity.watches):
+        for step in range(50):
+            now_s[0] += 0.1
+            with (tmp_path / "file").open(mode) as file:
+                file.write(content(step))
+            activity.read_events()
+        assert (activity.saves.choose_instant(5, now_s[0]) is not None) == (kind == "appended")
+        assert bool([*activity.saves.list_recent()]) == (kind != "appended")
+
+        (tmp_path / "file").write_text("something else")
+        activity.read_events()
+        assert activity.saves.choose_instant(5, now_s[0]) is None
