@@ -101,7 +101,7 @@ class CurveReader:
         found, deadline_s = dict[int, JobCurves](), time.monotonic() + MAX_WAIT_S
         while files and time.monotonic() < deadline_s:
             latest = self.read(files, ReadCurves([], "", work_s=LAST_VALUES_WORK_S))
-            found |= latest
+            found = {job_id: each for job_id, each in found.items() if each.content.is_complete} | latest
             files = [file for file in files if file.job_id in latest and not latest[file.job_id].content.is_complete]
         return found
 

@@ -8,10 +8,11 @@ from flurm.client import read_ahead
 from flurm.client.cp import node_files
 from flurm.client.errors import RpcError
 from flurm.client.steps.node_client import NodeClient
-from flurm.client.sweeps.curves import CurveFile, CurveReader
+from flurm.client.sweeps.curves import CurveFile, CurveReader, JobCurves
 from flurm.trees.messages import Commit
 from flurm.trees.sending import send_tree
 from flurm.trees.walking import Tree
+from protocol.curves import Curves
 from protocol.errno import Errno
 from protocol.extensions import TO_NODE, decode_request, find_extension
 from protocol.job_copies import Holder as Address
@@ -48,3 +49,9 @@ def test_number_of_requests_does_not_follow_the_number_of_tasks(tmp_path, monkey
         (True, 0, "")
     ] * TASKS
     assert requests.total() < TASKS / 2, requests
+
+
+def test_file_that_turns_out_to_be_missing_is_no_longer_being_read(monkeypatch):
+    rounds = iter([{7: JobCurves(Curves(is_complete=False), "still being read")}, {}])
+    monkeypatch.setattr(CurveReader, "read", lambda *_: next(rounds))
+    assert CurveReader(None).read_last_values([CurveFile(7, "n1", "/jobs/7", "metrics.jsonl")]) == {}
