@@ -86,7 +86,8 @@ def check_reads(project, job, max_requests):
         assert output == text and count <= max_requests + 4, arguments
     assert project.check("cat all/*/metrics.json").split()[1::2] == [f"{n}}}" for n in TASKS]
     output, count = run_counting(project, f"results --json {job}")
-    assert [row["metrics"] for row in json.loads(output)] == [{"n": n} for n in TASKS] and count <= max_requests + 2
+    assert [row["metrics"] for row in json.loads(output)] == [{"n": n} for n in TASKS]
+    assert count <= 2 * max_requests + 2  # It also looks for metrics.jsonl.
 
 
 def test_only_the_owner_gets_output_in_a_batch(lab, projects, job):
