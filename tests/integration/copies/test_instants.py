@@ -115,7 +115,10 @@ def test_finished_jobs_and_data_sets_survive_a_series_of_lost_disks(lab, project
         return "only one machine" not in project.check("flurm status") and set(holders) == {2}
 
     def count_places(job):
-        copies = (node for node in lab.nodes if any(node.path(STORE).glob(f"job-{job}-*/blobs/*")))
+        # Blobs arrive before the commit that makes them a copy.
+        copies = (
+            node for node in lab.nodes if not node.run(f"grep -q 'is_final.: true' {STORE}/job-{job}-*/head").exit
+        )
         originals = (node for node in lab.nodes if any(node.path("/mnt/alice").glob(f"flurm-jobs/job-{job}-*/result")))
         return len({node.name for node in (*copies, *originals)})
 
