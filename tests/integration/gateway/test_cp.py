@@ -139,7 +139,7 @@ def test_purged_job_with_two_runs_is_read_from_the_copy_of_the_latest(lab, proje
     earlier, off = lab.nodes if latest == "node2" else lab.nodes[::-1]
     off.power_off()
     result = project.run(f"flurm cp {job}:name .; cat name")
-    assert result.stdout == f"{latest}\n" and f"copying from the copy on {earlier.name}" in result.stderr
+    assert result.stdout == f"{latest}\n" and f"this is the copy on {earlier.name}" in result.stderr
     earlier.check(f"rm -r {STORE}/job-{job}-*")
     result = project.run(f"flurm cp {job}:name .")
     assert result.exit == 1 and f"on node {latest}, which is off or unreachable" in result.stderr

@@ -51,6 +51,7 @@ def lab():
         lab = SeparateHomes(network, controllers=1, gpus=2)
         lab.controllers[0].check("flurm config set gpu_sample_interval=1")
         sessions.install_programs(lab.nodes[0], openssh, jupyter)
+        lab.nodes[1].check(sessions.show_openssh(openssh))
         lab.jupyter = jupyter
         yield lab
 
@@ -331,7 +332,8 @@ def test_default_stall_timeout_does_not_end_a_dev_job(host):
 
 def test_missing_programs_are_named_and_leave_no_job(lab, host):
     node = lab.nodes[1]
-    node.check("[ ! -e /usr/sbin/sshd ] || mount --bind /dev/null /usr/sbin/sshd")
+    sshd = sessions.find_openssh() / "usr/sbin/sshd"
+    node.check(f"mount --bind /dev/null {sshd}")
     try:
         assert "node node2 has no sshd" in host.run("flurm dev -w node2", "alice").stderr
         assert "neither jupyter-lab nor" in host.run("flurm dev -w node2 --jupyter", "alice").stderr
@@ -339,7 +341,7 @@ def test_missing_programs_are_named_and_leave_no_job(lab, host):
         assert "this node has no sshd" in node.run("flurm doctor").stdout
         assert "there is no sshd on node2," in host.run("flurm doctor --cluster --nodes node[1-2]").stdout
     finally:
-        node.run("umount /usr/sbin/sshd")
+        node.run(f"umount {sshd}")
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,8 @@ def find_openssh() -> Path:
 def show_openssh(openssh: Path) -> str:
     """Return the command that lets a host find an sshd that is only unpacked."""
     link = f"mount -t tmpfs tmpfs /usr/local/sbin; ln -s {openssh}/usr/sbin/sshd /usr/local/sbin"
-    return "true" if openssh == Path("/") else link
+    account = "grep -q ^sshd: /etc/passwd || echo sshd:x:999:999::/:/bin/false >> /etc/passwd"
+    return "true" if openssh == Path("/") else f"{link}; {account}"
 
 
 def install_programs(node: Host, openssh: Path, jupyter: Path | None = None) -> None:
