@@ -159,7 +159,7 @@ def test_every_limit_can_be_set_and_cleared(site, admin, kind):
     edit(admin, path, **values)
     assert {name: text for name, text in form_values(admin.get(path)).items() if name in names} == values
     edit(admin, path, **dict.fromkeys(names, ""))
-    assert form_values(admin.get(path)) == initial
+    assert form_values(admin.get(path)) | {"form-id": initial["form-id"]} == initial  # Each page has its own.
 
 
 @thorough_only
