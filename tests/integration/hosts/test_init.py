@@ -119,7 +119,7 @@ def test_configuration_and_tokens_of_an_earlier_release_keep_working(tmp_path):
         network.add("second").check(commands.controller)
         assert head.check("cat /etc/flurm/flurm.toml.before-init") == OLD_CONFIG + "\n"
         head.check("until [ $(sinfo -hN -t idle | wc -l) = 7 ]; do sleep 0.2; done")
-        assert sorted(head.check("srun -N7 hostname").split()) == [host.name for host in (head, *nodes)]
+        assert sorted(head.check("srun --chdir /tmp -N7 hostname").split()) == [host.name for host in (head, *nodes)]
         assert "max_array_size = 77" in head.check("flurm config show")
 
 

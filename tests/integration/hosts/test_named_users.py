@@ -136,7 +136,8 @@ def test_node_without_the_account_gets_none_of_her_jobs(lab):
     try:
         assert check_as(lab.one, "alice", f"flurm wait {job} >&2; flurm logs {job}") == "alice\n"
     finally:
-        lab.node2.check("userdel alice")
+        # The process that has read her output stays for a few seconds.
+        wait_until(lambda: not lab.node2.run("userdel alice").exit, 30)
 
 
 def test_name_never_maps_to_a_system_account(lab):

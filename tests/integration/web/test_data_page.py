@@ -3,6 +3,7 @@
 import re
 
 from immutables import Map
+from msgspec.structs import replace
 
 from flurm.core.commands import UpdateNode
 from flurm.core.records.copies import CopyCount, JobDirectory
@@ -53,3 +54,13 @@ def test_first_page_names_a_job_whose_only_copy_is_on_a_node_that_is_down(web_ui
         "2 jobs have .* Only one copy: 1 train ?, 77",
         WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/").text,
     )
+
+
+def test_first_page_does_not_name_a_private_job_with_one_copy(web_ui):
+    lab = SharedLab()
+    lab.config = replace(lab.config, private_data=("jobs",))
+    job = lab.job(lab.sbatch(ALICE, name="train")).with_(directories=(JobDirectory(0, 0, "n1"),))
+    lab.cluster = put_job(lab.cluster, job).with_(copy_counts=Map(n1=CopyCount(1, 1, "no room", (1,))))
+    web_ui.show(lab)
+    assert "Only one copy" in WebClient(web_ui.port, token_of(web_ui.env, "root")).get("/").text
+    assert "Only one copy" not in WebClient(web_ui.port).get("/").text
