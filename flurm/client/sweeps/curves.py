@@ -32,7 +32,7 @@ from protocol.messages import JobInfo
 
 MAX_COPY_BYTES, MAX_WAIT_S, COPY_TTL_S = 64 << 20, 120.0, 30.0
 LAST_VALUES_WORK_S = 2
-"""Each round begins with a request to the node, which takes long if that is off."""
+"""The time for one round of `read_last_values`. Each round first asks the node, which is slow if the node is off."""
 _MISSING = Curves(error=errno.ENOENT)
 _STILL_READING = f"{FILE_NAME} is still being read"
 
@@ -127,9 +127,8 @@ class CurveReader:
     def _refresh_copies(self, files: list[CurveFile], deadline_s: float) -> None:
         """Read the copies that are due until the time is up, those that have waited longest first."""
         expiries_s = {file: self._copies.get(file, _UNREAD).expires_s for file in files}
-        if not (
-            due := sorted((file for file in files if expiries_s[file] < time.monotonic()), key=expiries_s.__getitem__)
-        ):
+        due = sorted((file for file in files if expiries_s[file] < time.monotonic()), key=expiries_s.__getitem__)
+        if not due:
             return
         places = prepare_places([*map(self._place_of, due)], Selection.of_file(due[0].path), self._controller)
         for file, place in zip(due, places, strict=True):

@@ -56,7 +56,7 @@ def test_pages_follow_the_loss_of_a_machine_and_results_come_from_the_copy():
         wait_until(lambda: has_files(lab["one"]) or has_files(lab["two"]), TIMEOUT_S)
         lab["three"].power_off()
         alice.wait_for("/", "no machine may fail: 2 of 3 .* Only one copy: 1 train")
-        bob.wait_for("/", "Only one copy: 1 train")  # He sees the job in the queue too.
+        bob.wait_for("/", "Only one copy: 1 train")  # All users see the queue.
         alice.wait_for("/jobs/1", "three is down")
         archive = alice.get("/jobs/1/files?path=score", "| tar -xO")
         assert archive.startswith("0.93\nthree is off or unreachable, so this is the copy on ")
