@@ -318,17 +318,22 @@ def is_admission_closed(cluster):
 def saturate_admission(cluster, client):
     """Fill every admission slot with a blocked submission for the duration of the block.
 
-    After the block, the yielded list holds the (job ID, name) of each submission.
+    After the block, the yielded list holds the (job ID, name) of each submission. A periodic report of the node may
+    take a slot. The submission that it displaces is told to back off, and is sent again, as sbatch would do.
     """
     outcomes = []
-    with ThreadPoolExecutor(MAX_ADMITTED) as pool:
-        with suspended(cluster, "flurm_consensus"):
-            names = [f"inside-{number}-{time.monotonic_ns()}" for number in range(MAX_ADMITTED)]
-            futures = [pool.submit(client.submit, "true", name=name, priority=0) for name in names]
-            cluster.wait_until("all are inside", lambda: cluster.metric("flurm_requests_inside") == MAX_ADMITTED)
-            cluster.wait_until("nothing moves", lambda: is_admission_closed(cluster))
-            yield outcomes
-        outcomes += [(future.result(), name) for future, name in zip(futures, names, strict=True)]
+    with ThreadPoolExecutor(MAX_ADMITTED) as pool, suspended(cluster, "flurm_consensus"):
+        names = [f"inside-{number}-{time.monotonic_ns()}" for number in range(MAX_ADMITTED)]
+        futures = [pool.submit(client.submit, "true", name=name, priority=0) for name in names]
+        cluster.wait_until("all are inside", lambda: cluster.metric("flurm_requests_inside") == MAX_ADMITTED)
+        cluster.wait_until("nothing moves", lambda: is_admission_closed(cluster))
+        yield outcomes
+    for future, name in zip(futures, names, strict=True):
+        try:
+            outcomes.append((future.result(), name))
+        except RpcRejectedError as error:
+            assert error.code == Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF
+            outcomes.append((client.submit("true", name=name, priority=0), name))
 
 
 def test_overloaded_controller_requests_backoff_and_loses_no_job(cluster):
@@ -351,10 +356,10 @@ def test_overloaded_controller_requests_backoff_and_loses_no_job(cluster):
         # The node's periodic reports are refused and counted too.
         assert cluster.metric("flurm_protocol_refused_total", kind="overloaded") >= refused_before + 2
     jobs = cluster.client.jobs()
-    assert {job_id: jobs[job_id].name for job_id, _ in outcomes} == dict(outcomes)
+    assert {job_id: job.name for job_id, job in jobs.items() if job.name.startswith("inside-")} == dict(outcomes)
     assert len(outcomes) == MAX_ADMITTED
     assert "turned-away" not in [job.name for job in jobs.values()]
-    assert cluster.metric("flurm_requests_inside") == 0
+    cluster.wait_until("all slots are free", lambda: cluster.metric("flurm_requests_inside") == 0)
     assert cluster.client.submit("true", priority=0)
 
 
