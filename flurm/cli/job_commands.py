@@ -262,11 +262,11 @@ def _record_origin_without_snapshot(job: JobDescription, controller: ControllerC
     work_dir = Path(os.path.realpath(job.work_dir))
     # Most jobs need none of the following modules.
     if any(os.path.lexists(path / ".git") for path in (work_dir, *work_dir.parents)):
-        from flurm.client.sync.origin import record_origin
+        from flurm.client.sync.origin import read_origin
         from protocol.code_snapshots import requested_snapshot
 
         if requested_snapshot(job.spank_job_env) is None:
-            record_origin(job, work_dir, is_snapshot=False)
+            read_origin(work_dir, is_snapshot=False).record(job)
 
 
 def _parse_variable(text: str) -> tuple[str, str]:

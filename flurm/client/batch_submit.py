@@ -17,6 +17,7 @@ from flurm.client.hostfiles import expand_hostfiles
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_names import name_of_command, name_of_shell_line
 from flurm.client.options import ParsedOptions, flag, optional_arg, recent, with_arg
+from flurm.client.parallel_queries import start_query
 from flurm.client.remote.submission import build_remote_description
 from flurm.client.sbatch.directives import parse_directives
 from flurm.client.sbatch.environment import without_job_task_env
@@ -190,9 +191,10 @@ def attach_project(
     from flurm.client.sync import origin, roots, upload, venv
 
     plan = venv.plan_venv(job, requested, given, options.get("chdir"), warn, is_remote=controller.session is not None)
+    get_origin = start_query(controller, lambda: origin.read_origin(plan.root, is_snapshot=True, project=plan.project))
     tree = upload.attach_snapshot(job, str(plan.root), options, controller, log, warn, _input_paths(requested))
     roots.record_roots(job, tree.root)
-    origin.record_origin(job, tree.root, is_snapshot=True, project=plan.project)
+    get_origin().record(job)
     venv.attach_venv(job, tree, plan)
 
 

@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from flurm.client.connection import ControllerClient, client_from_config, find_cluster
@@ -20,6 +20,7 @@ class _WaitingSigner(MungeSocketSigner, frozen=True):
         return _await_daemon(partial(MungeSocketSigner.seal, self, payload, now_s, restrict_uid))
 
 
+@cache
 def connect() -> ControllerClient:
     """Return a client that waits for this host's daemon whenever that is away. Raises NotConfiguredError."""
     try:

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 from pathlib import Path
+from typing import NamedTuple
 
 from flurm.client.sync.git import find_top, run_git
 from flurm.slurm.provenance import COMMIT_VARIABLE, GitState, Provenance
@@ -15,26 +16,33 @@ _DESCRIPTION = re.compile(r"(?:.*?[-/_])??v?(\d+(?:\.\d+)*(?:(?:a|b|rc|\.post)\d
 """The output of `git describe --long` for a tag such as v1.2, 1.2rc1 or name-1.2."""
 
 
-def record_origin(job: JobDescription, directory: Path, *, is_snapshot: bool, project: Path | None = None) -> None:
-    """Add the state of the repository around a directory to a job. If git cannot tell, the job has none.
+class Origin(NamedTuple):
+    """The state of the repository from which a job is submitted, and the variables that tell the job of it."""
+
+    state: GitState | None
+    variables: dict[str, str]
+
+    def record(self, job: JobDescription) -> None:
+        """Replace the origin of a job with this one."""
+        job.submit_line = Provenance.parse(job.submit_line)._replace(git=self.state).format()
+        replaced = COMMIT_VARIABLE, VERSION_VARIABLE
+        kept = (item for item in job.environment if item and item.partition("=")[0] not in replaced)
+        job.environment = [*kept, *(f"{name}={value}" for name, value in self.variables.items())]
+
+
+def read_origin(directory: Path, *, is_snapshot: bool, project: Path | None = None) -> Origin:
+    """Return the origin of a job in a directory. It is empty if git cannot tell.
 
     Untracked files count as changes only if a snapshot takes them along. Otherwise the output of earlier jobs would.
     `project` is the directory of the job's lock, whose repository counts, since a snapshot may hold several.
     """
     directory = project if project and find_top(project) != find_top(directory) else directory
-    state = _read_state(directory, counts_untracked=is_snapshot)
-    variables = {COMMIT_VARIABLE: state.commit} if state else {}
-    if (
-        state
-        and is_snapshot
-        and any(((project or directory) / name).exists() for name in ("pyproject.toml", "setup.py"))
-    ):
+    if (state := _read_state(directory, counts_untracked=is_snapshot)) is None:
+        return Origin(None, {})
+    variables = {COMMIT_VARIABLE: state.commit}
+    if is_snapshot and any(((project or directory) / name).exists() for name in ("pyproject.toml", "setup.py")):
         variables[VERSION_VARIABLE] = _derive_version(directory, state)
-    job.submit_line = Provenance.parse(job.submit_line)._replace(git=state).format()
-    kept = (
-        item for item in job.environment if item and item.partition("=")[0] not in (COMMIT_VARIABLE, VERSION_VARIABLE)
-    )
-    job.environment = [*kept, *(f"{name}={value}" for name, value in variables.items())]
+    return Origin(state, variables)
 
 
 def _read_state(directory: Path, *, counts_untracked: bool) -> GitState | None:

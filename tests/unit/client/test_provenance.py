@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.client.batch_submit import build_submission, wrap_command
-from flurm.client.sync.origin import record_origin
+from flurm.client.sync.origin import read_origin
 from flurm.config.records import Config
 from flurm.slurm.provenance import GitState, Provenance
 from protocol.messages import JobDescription
@@ -29,7 +29,7 @@ def repository(tmp_path):
 
 def record(directory, is_snapshot=True):
     job = JobDescription(submit_line="flurm run x", environment=["A=1", "FLURM_GIT_COMMIT=inherited"])
-    record_origin(job, directory, is_snapshot=is_snapshot)
+    read_origin(directory, is_snapshot=is_snapshot).record(job)
     assert "secret" not in repr(job)
     return Provenance.parse(job.submit_line), dict(entry.split("=") for entry in job.environment)
 
