@@ -16,6 +16,7 @@ The logic is in `flurm.node.daemon`: step_launch, step_completion and prolog_epi
 import json
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -298,14 +299,15 @@ class StepTracker(GenServer[NodeEnvironment]):
         job = state.jobs.get(request.job_id)
         if job is None or not job.running:
             return False
+        signal = partial(state.launcher.signal, request.job_id, request.signum, is_pause=request.is_pause)
         if request.target is None:
-            state.launcher.signal(request.job_id, request.signum, only=lambda key: key.is_srun_step)
+            signal(only=lambda key: key.is_srun_step)
             return True
         step_id = BATCH_STEP if request.target is SignalTarget.SCRIPT else request.step_id
         matches: StepFilter = lambda key: step_id in (NO_VAL, key.step_id)  # noqa: E731
         if request.signum == Signal.TERM_KILL:
             return state.launcher.terminate(request.job_id, self.system.env.settings.kill_wait_s, only=matches)
-        return state.launcher.signal(request.job_id, request.signum, request.target, only=matches)
+        return signal(request.target, only=matches)
 
     def _active_steps(self, state: State) -> list[StepKey]:
         """Return the keys of the steps that are running or have unacknowledged results."""

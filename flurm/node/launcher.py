@@ -262,10 +262,17 @@ class Launcher:
                 self.send_to_zygote(json.dumps(request), (block.fileno(), reply_socket.fileno()))
 
     def signal(
-        self, job_id: int, signum: int, target: SignalTarget = SignalTarget.ALL, *, only: StepFilter = _any_step
+        self,
+        job_id: int,
+        signum: int,
+        target: SignalTarget = SignalTarget.ALL,
+        *,
+        only: StepFilter = _any_step,
+        is_pause: bool = False,
     ) -> bool:
         """Signal the job's steps that match `only`. Return False if none is running here."""
-        return self._send_command(job_id, {"do": "signal", "signum": int(signum), "target": target.value}, only)
+        command = {"do": "signal", "signum": int(signum), "target": target.value}
+        return self._send_command(job_id, command | {"is_pause": True} if is_pause else command, only)
 
     def terminate(
         self, job_id: int, grace_s: float = KILL_WAIT_S, reason: str = "", *, only: StepFilter = _any_step

@@ -328,6 +328,10 @@ class ReattachTasksResponse(Record):
     )
 
 
+PAUSE_SIGNAL_FLAG = 0x8000
+"""FLURM's own bit in `SignalTasks.flags`, which Slurm does not use: the signal is part of a pause."""
+
+
 @message(MessageType.REQUEST_SIGNAL_TASKS, MessageType.REQUEST_TERMINATE_TASKS)
 class SignalTasks(Record):
     """A request to signal or terminate a step's tasks (REQUEST_SIGNAL_TASKS, REQUEST_TERMINATE_TASKS)."""

@@ -25,6 +25,7 @@ from protocol.constants import (
 )
 from protocol.credential import make_job_credential
 from protocol.hostlist import fold
+from protocol.messages.launch import PAUSE_SIGNAL_FLAG
 from protocol.versions import Version
 
 _ALL_STEPS_22_05 = 40001
@@ -100,7 +101,8 @@ def build_signal(job: Job, effect: SignalJob, *, version: int) -> wire.SignalTas
         flags = KillFlag.JOB_BATCH
     else:
         step = _ALL_STEPS_22_05 if version <= Version.V22_05 else NO_VAL
-    return wire.SignalTasks(step_id=step_ids.to_wire(job.id, step), flags=int(flags), signal=effect.signal)
+    wire_flags = int(flags) | (PAUSE_SIGNAL_FLAG if job.is_paused else 0)
+    return wire.SignalTasks(step_id=step_ids.to_wire(job.id, step), flags=wire_flags, signal=effect.signal)
 
 
 def build_suspend(job: Job) -> wire.SuspendStep:

@@ -230,6 +230,7 @@ class Signal(msgspec.Struct, frozen=True):
     signum: int
     target: SignalTarget | None
     step_id: int = NO_VAL
+    is_pause: bool = False
 
 
 class Suspend(msgspec.Struct, frozen=True):

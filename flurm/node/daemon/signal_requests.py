@@ -16,7 +16,7 @@ from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, Kil
 from protocol.errno import Errno
 from protocol.messages import UpdateJobMem
 from protocol.messages.job_control import JobNotify
-from protocol.messages.launch import KillJob, SignalTasks, SuspendStep
+from protocol.messages.launch import PAUSE_SIGNAL_FLAG, KillJob, SignalTasks, SuspendStep
 
 RESUME = 1
 MAX_NOTICE_LENGTH = 1 << 14
@@ -45,7 +45,8 @@ def signal_tasks(exchange: RpcExchange, system: NodeSystem) -> Response:
     record: SignalTasks = exchange.record
     terminates = exchange.frame.msg_type == MessageType.REQUEST_TERMINATE_TASKS
     signum = int(Signal.KILL) if terminates else record.signal
-    request = m.Signal(record.step_id.job_id, signum, _signal_target(record), _signalled_step(record))
+    is_pause = bool(record.flags & PAUSE_SIGNAL_FLAG)
+    request = m.Signal(record.step_id.job_id, signum, _signal_target(record), _signalled_step(record), is_pause)
     reached = system.call(m.STEPS, request, CALL_TIMEOUT_S)
     return rc_response(0 if reached or terminates else Errno.ESLURM_INVALID_JOB_ID)
 

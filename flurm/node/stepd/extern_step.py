@@ -165,7 +165,7 @@ class ExternStepd(Stepd):
         if command.get("do") != "notify":
             super()._handle_command(command)
 
-    def _write_cancel_notice(self, reason: str = "") -> None:
+    def _write_cancel_notice(self, reason: str = "", verb: str = "CANCELLED") -> None:
         """Do nothing: an extern step has no output for a termination message."""
 
     def _outcome(self) -> dict[str, Any]:

@@ -343,7 +343,8 @@ class Stepd:
             case {"do": "signal", "signum": int(signum), "target": str(target)} if 0 <= signum < signal.NSIG:
                 if signum in (signal.SIGTERM, signal.SIGKILL):
                     self._mark_termination_requested()
-                    self._write_cancel_notice()
+                    is_pause = signum == signal.SIGTERM and "is_pause" in command
+                    self._write_cancel_notice(verb="PAUSED" if is_pause else "CANCELLED")
                     self._stop_times.setdefault("killed_s" if signum == signal.SIGKILL else "terminated_s", time.time())
                 if signum == signal.SIGTERM and target == "all":
                     self._grace_end_s = time.monotonic() + self.plan.get("run", {}).get("grace_s", 0)
@@ -390,14 +391,14 @@ class Stepd:
             return task_pids
         return [pid for pid in self.terminator.pids_except_epilogs() if target == "all" or pid not in task_pids]
 
-    def _write_cancel_notice(self, reason: str = "") -> None:
+    def _write_cancel_notice(self, reason: str = "", verb: str = "CANCELLED") -> None:
         """Write Slurm's CANCELLED notice to the job's stderr, at most once."""
         if self.cancel_notice_written:
             return
         self.cancel_notice_written = True
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%S")
         self._log_error(
-            f"*** {self._display_name()} ON {self.plan['node']} CANCELLED AT {timestamp}{reason and ' '}{reason} ***"
+            f"*** {self._display_name()} ON {self.plan['node']} {verb} AT {timestamp}{reason and ' '}{reason} ***"
         )
 
     def _display_name(self) -> str:

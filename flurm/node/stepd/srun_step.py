@@ -328,7 +328,7 @@ class SrunStepd(Stepd):
         if command["do"] in ("suspend", "resume") and not self.is_launched:
             self.suspend_after_launch = command["do"] == "suspend"
             return
-        if command == {"do": "signal", "signum": int(signal.SIGKILL), "target": "all"}:
+        if command.items() >= {"do": "signal", "signum": int(signal.SIGKILL), "target": "all"}.items():
             command = {"do": "terminate", "grace_s": 0, "reason": ""}
         super()._handle_command(command)
 
@@ -350,10 +350,10 @@ class SrunStepd(Stepd):
         except OSError:
             pass
 
-    def _write_cancel_notice(self, reason: str = "") -> None:
+    def _write_cancel_notice(self, reason: str = "", verb: str = "CANCELLED") -> None:
         """Write the cancellation notice, but only on the step's first node."""
         if self.plan["node_id"] == 0:
-            super()._write_cancel_notice(reason)
+            super()._write_cancel_notice(reason, verb)
 
     def _display_name(self) -> str:
         """Return "STEP <job>.<step>", with any heterogeneous suffix, for Slurm's CANCELLED notice."""

@@ -152,6 +152,7 @@ class _TaskSetup:
             write_task_error(2, message, message_prefix(self.plan))
             _report_failure(self.channel, self.stage, message)
         except BaseException as error:
+            write_task_error(2, f"the task could not be started: {error!r}", message_prefix(self.plan))
             _report_failure(self.channel, self.stage, repr(error))
         finally:
             os._exit(status)

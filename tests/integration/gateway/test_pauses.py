@@ -38,6 +38,7 @@ def test_paused_job_saves_and_continues_on_its_own_node(project):
     project.check("flurm continue counter")
     output = wait_for(project.host, f"flurm logs {job}", f"starts at 1 on {node}", USER)
     assert "restored" not in output and f"Run 1 on {node}: paused" in project.check("flurm why counter")
+    assert f"JOB {job} ON {node} PAUSED AT" in output and "CANCELLED" not in output
     project.check("flurm cancel counter")
 
 

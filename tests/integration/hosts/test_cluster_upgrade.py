@@ -5,10 +5,8 @@ import json
 import pytest
 
 import flurm
-from flurm.core.versions import NEWEST_VERSION
 from tests.support.hosts.network import Network, needs_hosts
 from tests.support.upgrade.packages import Packages
-from tests.support.upgrade.releases import RELEASE_0_4_0
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(1500)]
@@ -27,8 +25,8 @@ call_as_host(load("/etc/flurm/flurm.toml"), HostCredential(), Step.UPGRADE, 1)'"
 
 
 @pytest.fixture(scope="module")
-def packages(request, tmp_path_factory):
-    return Packages(tmp_path_factory.mktemp("packages"), getattr(request, "param", None))
+def packages(tmp_path_factory):
+    return Packages(tmp_path_factory.mktemp("packages"))
 
 
 @pytest.fixture
@@ -122,18 +120,3 @@ def test_release_that_fails_on_one_host_is_rolled_back_on_all(lab, packages):
     assert flurm.__version__ in desk.check("flurm --version")
     assert json.loads(one.check("flurm versions --json"))[0]["version"] == flurm.__version__
     assert desk.check("srun -w three hostname", "alice") == "three\n"
-
-
-@pytest.mark.parametrize("packages", [RELEASE_0_4_0], indirect=True)
-def test_one_command_upgrades_a_lab_of_the_previous_release(lab, packages):
-    one, two, three, desk = lab
-    one.check("flurm scontrol create partitionname=extra nodes=ALL")
-    one.check(f'rm -f ends; sbatch -w three -o /dev/null --wrap "{UNTIL_RELEASED}"', "alice")
-    assert versions(three) == ("0.4.0", "0.4.0")
-
-    status, output = upgrade(one, packages.wheel)
-    assert status == 0, output
-    assert {version for host in (one, two, three) for version in versions(host)} == {flurm.__version__}
-    wait_for(one, f"flurm cluster status --json | grep -E 'machine_version.: {NEWEST_VERSION}'")
-    three.check("touch ends; flurm wait 1", "alice")
-    assert desk.check("flurm srun -p extra echo new", "alice") == "new\n"

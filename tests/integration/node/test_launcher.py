@@ -172,6 +172,12 @@ def test_an_interpreter_that_does_not_exist_gives_exit_code_two_and_a_message(no
     assert node.output(1) == message
 
 
+def test_unexpected_error_at_the_start_of_a_task_is_named_in_its_output(node):
+    node.launcher.launch(batch_spec(1, "true", node.work, argv=("job.sh", "a\0b")))
+    assert node.wait_for(StepFailedToStart, 1).stage == "exec"
+    assert node.output(1).startswith("slurmstepd: error: the task could not be started: ValueError('embedded null")
+
+
 @pytest.mark.skipif(os.geteuid() == 0, reason="needs an unprivileged user")
 def test_non_root_daemon_rejects_other_users_job_with_advice(node):
     with pytest.raises(LaunchRefusedError, match="start flurmd as root"):

@@ -16,7 +16,7 @@ from tests.support.hosts.network import Host, Network
 from tests.support.slurm.sandbox import CommandResult
 from tests.support.waiting import wait_until
 
-_MOUNT_HOMES = "mkdir -p /var/lib/homes /var/lib/other-homes; mount --bind /var/lib/homes /home"
+MOUNT_HOMES = "mkdir -p /var/lib/homes /var/lib/other-homes; mount --bind /var/lib/homes /home"
 
 
 def run_as(host: Host, user: str, command: str) -> CommandResult:
@@ -40,7 +40,7 @@ def wait_for(host: Host, user: str, command: str, text: str) -> str:
 
 def install_accounts(host: Host, homes: str = "/home", **uids: int) -> None:
     """Replace a new host's ordinary accounts with these, whose homes no other host sees."""
-    host.check(f"{_MOUNT_HOMES}; sed -i -E '/^[^:]*:[^:]*:[0-9]{{4}}:/d' /etc/passwd /etc/group")
+    host.check(f"{MOUNT_HOMES}; sed -i -E '/^[^:]*:[^:]*:[0-9]{{4}}:/d' /etc/passwd /etc/group")
     host.check("rm -f /etc/shadow /etc/gshadow; pwconv")
     for user, uid in uids.items():
         host.check(f"useradd --create-home --base-dir {homes} --uid {uid} --shell /bin/bash {user}")
@@ -75,4 +75,4 @@ class MixedLab:
     def boot(self, host: Host) -> None:
         """Start a node that was powered off, and its daemon."""
         host.boot()
-        host.check(f"{_MOUNT_HOMES}; flurmd")
+        host.check(f"{MOUNT_HOMES}; flurmd")

@@ -46,7 +46,7 @@ def find_problem() -> str | None:
 
 def find_private_directory() -> Path | None:
     """Return a directory that keeps ordinary users from running this installation, or None."""
-    files = Path(sys.executable), Path(sys.executable).resolve(), Path(__file__).resolve()
+    files = Path(sys.executable), Path(sys.executable).resolve(), Path(os.__file__), Path(__file__).resolve()
     return next((path for file in files for path in reversed(file.parents) if not path.stat().st_mode & 0o011), None)
 
 

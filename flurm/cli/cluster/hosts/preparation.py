@@ -123,7 +123,10 @@ def _install_commands(config: Config) -> Iterator[str]:
         _create(config, COMMAND_DIRECTORY / name, launchers.client_program(name, "-EPXutf8"), 0o755)
     yield f"{COMMAND_DIRECTORY}: added {', '.join(names)}"
     if directory := installation.find_private_directory():
-        _warn(f"only root can run these commands, because they need {directory}; {installation.ADVICE} prepare-host")
+        _warn(
+            f"only root can run these commands and jobs with a snapshot, because they need {directory}; "
+            f"{installation.ADVICE} prepare-host"
+        )
 
 
 def _add_names(config: Config) -> Iterator[str]:
