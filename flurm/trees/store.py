@@ -33,6 +33,7 @@ from flurm.util.disk_sync import sync_directory
 NAME_PATTERN = "[a-z][A-Za-z0-9_.-]{0,199}"
 MIN_RESERVE_BYTES, MAX_RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 50 << 30, 0.1
 _LOCKS = [threading.Lock() for _ in range(64)]
+_DAMAGED_TEXT = "a stored part fails its checksum; it is repaired once another machine that has these files is up"
 
 
 def reserve_bytes(disk_bytes: int) -> int:
@@ -180,7 +181,7 @@ class Store:
         if (content := files.read(request.blob, checks=not request.is_checked)) is not None:
             return content
         if request.blob in self._find_missing(name):
-            raise CopyError(blobs.DAMAGED, "a stored part is damaged")
+            raise CopyError(blobs.DAMAGED, _DAMAGED_TEXT)
         if (content := files.read(request.blob)) is not None:  # Another copy has supplied it.
             return content
         raise CopyError(errno.ENOENT, "the copy has been replaced or deleted")

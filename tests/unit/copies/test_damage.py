@@ -145,6 +145,31 @@ def test_pass_continues_after_a_restart_and_then_rests_for_a_week(tree, holder, 
     assert checked[4:] == ["a", "b", "copy"]
 
 
+def test_damage_that_a_reader_meets_starts_a_pass_at_most_once_an_hour(tree, holder, monkeypatch):
+    spool_dir, other, rng = holder.store.root.parent, Holder(holder.store.root, "other"), random.Random(0)
+    arguments = spool_dir, holder.store, OutputStore(spool_dir / "none"), Cache(spool_dir, list), lambda: None
+    for each in (holder, other):
+        write(tree, {"weights": rng.randbytes(5000)})
+        send(tree, each.call)
+    scrubbing.scrub_if_due(*arguments)
+    for blob in (*blobs_of(holder), *blobs_of(other)):
+        HARMS["change"](blob, rng)
+    with pytest.raises(CopyError):
+        holder.restore()
+    scrubbing.scrub_if_due(*arguments)
+    assert list(holder.store.list_damaged()) == ["copy", "other"]
+
+    checked = []
+    monkeypatch.setattr(holder.store, "check", lambda name, *_: checked.append(name))
+    monkeypatch.setattr(scrubbing, "last_damage_s", lambda root: 1)
+    scrubbing.scrub_if_due(*arguments)
+    assert checked == []
+    monkeypatch.setattr(scrubbing, "EXTRA_PASS_INTERVAL_S", 0)
+    for _ in range(2):
+        scrubbing.scrub_if_due(*arguments)
+    assert checked == ["copy", "other"]
+
+
 def test_blob_that_does_not_match_its_name_is_not_stored(holder):
     with pytest.raises(CopyError, match="does not match its name"):
         holder.call(Put("0" * 24, b"data"))
