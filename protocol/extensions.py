@@ -84,6 +84,19 @@ class GetRetainedJob(msgspec.Struct, Request[JobInfoResponse]):
     job_id: int
 
 
+class NamedJobs(msgspec.Struct):
+    """The highest IDs among the controller's jobs of one name. An array or a heterogeneous job counts as one job."""
+
+    unfinished: list[int]
+    finished: list[int]
+
+
+class FindNamedJobs(msgspec.Struct, Request[NamedJobs]):
+    """A request for the caller's own jobs with exactly this name."""
+
+    name: str
+
+
 class LoginAudit(msgspec.Struct, Request[None]):
     """A controller's report to the leader that an identity provider's user `subject` has logged in as `uid`."""
 
@@ -236,6 +249,8 @@ TO_CONTROLLER = _by_address(
         (_JOB_ID, Argument("whole_array", "array", bool)), is_relayed=True),
     Extension(GetRetainedJob, "retained", Callers.JOB_VIEWERS, "Get the records of a purged job",
         (_JOB_ID,), is_relayed=True),
+    Extension(FindNamedJobs, "named", Callers.ANY_USER, "Find the caller's jobs of one name",
+        is_relayed=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(AwaitJob, "await", Callers.JOB_VIEWERS, "Get a job's records once it has started or ended",
         is_relayed=True, is_waiting=True, max_json_bytes=_MAX_USER_JSON_BYTES),
     Extension(pauses.Pause, "pause", Callers.OWNER, "Stop a job after a grace time, and hold it", is_relayed=True),

@@ -32,6 +32,8 @@ class Fold(enum.Enum):
 class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
     """The part of a filter's jobs that a client needs. An array counts as one job, and is selected with all its tasks.
 
+    Unlike in Slurm's filter, a job's name must match in case too.
+
     Attributes:
         last: The number of jobs with the highest IDs that are needed of one user, or 0 for all.
         by_end: Whether those are instead the jobs that ended last. Unfinished ones then do not count.

@@ -19,7 +19,7 @@ from flurm.bridge import (
 from flurm.bridge.context import Context
 from flurm.bridge.gpus import requests as gpus
 from flurm.bridge.handler_results import Action, RpcResponse
-from flurm.bridge.jobs import copies, retained_jobs, run_history, waits
+from flurm.bridge.jobs import copies, names, retained_jobs, run_history, waits
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from flurm.core.compat.capabilities import supports_file_conversions
@@ -57,6 +57,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     RunReport: run_reports.handle_run_message,
     extensions.GetJobRuns: run_history.job_runs,
     extensions.GetRetainedJob: retained_jobs.handle_request,
+    extensions.FindNamedJobs: names.find_named_jobs,
     AwaitJob: waits.handle_request,
     Pause: pauses.pause_or_continue,
     Continue: pauses.pause_or_continue,

@@ -10,7 +10,7 @@ from flurm.client.job_targets import parse_job_target
 from flurm.client.node_resumption import explain_unresumed
 from flurm.client.nodes import load_nodes
 from flurm.client.users import find_name
-from protocol import pauses
+from protocol import pauses, state_filters
 from protocol.constants import MessageType, NodeStateFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand
@@ -57,7 +57,7 @@ def drain(request: pauses.Drain, controller: ControllerClient) -> list[AwaitedJo
             _is_stopping(job),
             job.end_time,
         )
-        for job in job_monitor.fetch_all_jobs(controller)
+        for job in job_monitor.fetch_all_jobs(controller, state_flags=state_filters.ACTIVE)
         if not jobs.is_finished(job) and jobs.includes_any_node(job.nodes, names)
     ]
 

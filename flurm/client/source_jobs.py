@@ -8,6 +8,7 @@ from flurm.client.named_jobs import find_job
 from flurm.client.options import ParsedOptions
 from flurm.client.sync.expiry import directory_of
 from flurm.slurm.state_names import format_job_state
+from protocol import state_filters
 from protocol.constants import JobState
 from protocol.errno import Errno
 from protocol.job_inputs import MAX_SOURCE_TASKS, NOT_STARTED, NOW_ADVICE, JobPath
@@ -71,7 +72,7 @@ def _find_problem(job: JobInfo, source: JobPath, controller: ControllerClient) -
 def find_dependents(controller: ControllerClient, uid: int) -> dict[str, str]:
     """Return the jobs and arrays whose files a user's unfinished jobs need, each with one of those. Raises RpcError."""
     dependents: dict[str, str] = {}
-    for job in job_monitor.fetch_all_jobs(controller, uid):
+    for job in job_monitor.fetch_all_jobs(controller, uid, state_filters.UNFINISHED):
         if not jobs.is_finished(job):
             inputs = reported_inputs(job.system_comment)
             sources = [source.job for source in inputs.from_jobs]

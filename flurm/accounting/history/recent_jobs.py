@@ -43,7 +43,9 @@ def narrow_conditions(
         return [job.array_job_id == selection.array_id, unindexed(*conditions)]
     if len(uids) != 1 or not (selection.last or selection.only_failed):
         return conditions
-    ids = _Search(conditions, uids[0], cond.usage_start, selection, connection).find_ids()
+    if cond.jobname_list:
+        conditions = [*conditions, unindexed(job.jobname.in_(cond.jobname_list))]
+    ids = _Search(conditions, uids[0], cond.usage_start, selection, connection).find_ids(cond.jobname_list)
     if ids is None:
         return conditions
     is_listed = in_numbers(job.jobid, ids) | in_numbers(job.array_job_id, ids)
@@ -56,7 +58,7 @@ class _Search:
     def __init__(
         self, conditions: Sequence[Any], uid: int, since_s: int, selection: Selection, connection: sa.Connection
     ) -> None:
-        self._selection, self._connection, self._since_s = selection, connection, since_s
+        self._selection, self._connection, self._since_s, self._uid = selection, connection, since_s, uid
         self._own = sa.select(_LISTED_ID).where(job.uid == uid)
         # These two are in the indexes, so that a row which fails them is not read.
         self._counts = [job.end + 0 >= since_s]
@@ -65,13 +67,16 @@ class _Search:
             self._counts.append((job.end_state + 0).between(*states))
         self._counts.append(unindexed(*conditions, _IS_LATEST_RUN))
 
-    def find_ids(self) -> list[int] | None:
-        """Return the IDs, or None if there are too many to name them."""
+    def find_ids(self, names: Sequence[str | None] | None) -> list[int] | None:
+        """Return the IDs, or None if there are too many to name them. `names` are those of the filter."""
         last, by_end = self._selection.last, self._selection.by_end
-        is_in_index = job.end.between(self._since_s, t.NEVER - by_end)
-        if self._selection.only_failed:
-            is_in_index = job.end_state.between(*_FAILED_STATES)
-        query = self._own.add_columns(job.end, job.jobid).where(is_in_index, *self._counts)
+        if names:
+            query = sa.select(_LISTED_ID).where(job.jobname.in_(names), job.uid + 0 == self._uid)
+        elif self._selection.only_failed:
+            query = self._own.where(job.end_state.between(*_FAILED_STATES))
+        else:
+            query = self._own.where(job.end.between(self._since_s, t.NEVER - by_end))
+        query = query.add_columns(job.end, job.jobid).where(*self._counts)
         rows = self._connection.execute(query.limit(FEW_ROWS + 1)).all()
         if len(rows) <= FEW_ROWS:
             ordered = sorted(rows, key=lambda row: row[1:] if by_end else row[:1], reverse=True)

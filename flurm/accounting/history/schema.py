@@ -72,6 +72,7 @@ jobs = _table(
     sa.Index("flurm_jobs_by_user", "uid", "end", "eligible"),
     sa.Index("flurm_jobs_by_user_and_id", "uid", "array_job_id", "jobid", "end", "end_state"),
     sa.Index("flurm_jobs_by_user_and_state", "uid", "end_state", "end"),
+    sa.Index("flurm_jobs_by_name", "jobname", mysql_length=64, postgresql_using="hash"),  # A name may be long.
     sa.Index("flurm_jobs_by_array", "array_job_id"),
     sa.Index("flurm_jobs_by_het_job", "het_job_id"),
 )

@@ -106,6 +106,7 @@ def fetch_entries(
 
     names = {} if name is None else {"jobname_list": [name]}
     records = sorted(fetch(**recent_jobs_filter(uid, since_s, selection), **names), key=lambda job: job.submit)
+    records = [record for record in records if name in (None, record.jobname)]
     first_s, by_id = find_first_submissions(records, fetch), defaultdict[int, dict[int, _Tasks]](dict)
     for record in records:
         record.submit = first_s.get((record.jobid, record.submit), record.submit)

@@ -29,8 +29,8 @@ RPCS = frozenset(MessageType[f"REQUEST_{name}"] for name in (
 ACCOUNTING_RPCS = frozenset(kind for kind in DbdMessageType if kind.name.startswith("DBD_GET_"))
 EXTENSIONS = (
     extensions.GetFaultTolerance, extensions.GetJobRuns, extensions.GetRetainedJob, extensions.ListGpus,
-    extensions.ListQuotas, extensions.LocateGateways, data_sets.ListData, data_sets.ListFullDisks,
-    data_sets.ListDamagedDisks,
+    extensions.ListQuotas, extensions.LocateGateways, extensions.FindNamedJobs,
+    data_sets.ListData, data_sets.ListFullDisks, data_sets.ListDamagedDisks,
     job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
     AwaitJob, AwaitOutput,
     JobOutputRequest, ReadJobFiles, ReadBatch, ReadCurves,

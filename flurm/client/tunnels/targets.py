@@ -7,6 +7,7 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.slurm import state_names
+from protocol import state_filters
 from protocol.constants import JobState
 from protocol.messages.job_info import JobInfo
 from protocol.tunnels import IDLE_COMMENT
@@ -36,8 +37,12 @@ def _find_by_id(name: str, controller: ControllerClient) -> JobInfo:
 
 def _find_by_name(name: str, controller: ControllerClient) -> JobInfo:
     """Prefer a running job. Case is ignored, because ssh converts host names to lower case."""
-    own = job_monitor.fetch_all_jobs(controller, controller.uid)
-    if not (named := [job for job in own if (job.name or "").lower() == name.lower()]):
+
+    def find(state_flags: int) -> list[JobInfo]:
+        own = job_monitor.fetch_all_jobs(controller, controller.uid, state_flags)
+        return [job for job in own if (job.name or "").lower() == name.lower()]
+
+    if not (named := find(state_filters.flags_for([JobState.RUNNING])) or find(0)):
         advice = "`flurm dev` starts one" if name == DEV_NAME else "see `flurm queue`"
         earlier = "`flurm history` lists earlier jobs, and `flurm why JOB` says how one ended"
         raise CommandError(f"you have no current job named {name!r}; {advice}; {earlier}")

@@ -100,13 +100,14 @@ def test_only_an_administrator_drains_and_resumes_from_a_laptop(lab, project):
     set_level("None")
 
 
-def test_name_means_the_latest_job_unless_that_could_destroy_the_wrong_one(project):
+def test_name_means_the_latest_job_unless_that_could_destroy_the_wrong_one(lab, project):
     first, second = (project.submit(f"-J twin --hold echo {word}") for word in ("first", "second"))
     assert json.loads(project.check("flurm show --json twin"))[0]["job_id"] == int(second)
     for command in ("cancel", "pause", "clean"):
         assert f"such as {first}, {second}" in project.run(f"flurm {command} twin").stderr
     assert "ValueError: several" in project.run("""python -c 'import flurm; flurm.cancel("twin")'""").stderr
     assert "`flurm scontrol release" in json.loads(project.check("flurm why --json twin"))[0]["explanation"]
+    assert "you have no job named 'twin'" in lab.first.run("flurm show twin", "bob").stderr
     assert project.run("flurm wait --timeout 1s twin").exit == 124
     project.check(f"flurm cancel {first}; flurm scontrol release {second}; flurm wait twin; flurm cp twin:train.py got")
     assert project.check("flurm logs twin") == "second\n"

@@ -1,5 +1,6 @@
 """Accounting sends only the jobs that a listing shows, and folds those that are only counted."""
 
+import os
 import sqlite3
 from contextlib import closing, nullcontext
 from functools import partial
@@ -11,6 +12,7 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import recent_jobs, schema
 from flurm.accounting.history.database import Database
+from flurm.cli.jobs.history import fetch_entries
 from flurm.cli.jobs.stats import fetch_stats
 from flurm.client.accounting.usage_hours import TimeRange, fetch_usage
 from flurm.client.history.recent import recent_jobs_filter, select_last
@@ -78,6 +80,9 @@ def check_rows_read(database, analyze, count_rows):
             before = connection.scalar(sa.text(count_rows))
             query(connect(SimpleNamespace(reading=partial(nullcontext, connection))), failed=failed)
             assert connection.scalar(sa.text(count_rows)) - before < len(ids) / 5, (query, failed)
+    name = os.urandom(4000).hex()  # Too long for an entry of a B-tree.
+    write_rows(database, [job_row(20000, jobname=name)])
+    assert len(fetch_entries(connect(database), ANN, 1, select_last(5), NOW_S, name)) == 1
 
 
 @thorough_only
@@ -116,6 +121,18 @@ def test_work_for_the_last_jobs_does_not_grow_with_the_history(database, monkeyp
 
     monkeypatch.setattr(recent_jobs, "FEW_ROWS", 10)
     write_rows(database, [job_row(job_id, JobState.FAILED, submit=NOW_S - 10000) for job_id in (1, 2, 3)])
+    assert 1.3 * count_steps_with(range(10, 40)) > count_steps_with(range(40, 400))
+
+
+def test_search_for_a_name_is_exact_and_does_not_read_jobs_of_other_names(database):
+    def count_steps_with(job_ids):
+        write_rows(database, [job_row(job_id, submit=NOW_S - 9000 + job_id) for job_id in job_ids])
+        steps = []
+        client = connect(database, prepare=lambda db: db.connection.set_progress_handler(lambda: steps.append(1), 10))
+        assert [entry.job_id for entry in fetch_entries(client, ANN, 1, select_last(5), NOW_S, "rare")] == [1]
+        return len(steps)
+
+    write_rows(database, [job_row(1, jobname="rare"), job_row(2, jobname="Rare"), job_row(3, jobname="rare", uid=BEN)])
     assert 1.3 * count_steps_with(range(10, 40)) > count_steps_with(range(40, 400))
 
 

@@ -52,6 +52,7 @@ ON_THE_WIRE = [
     (table.GetJobRuns(7), "runs/7", b""),
     (table.GetJobRuns(7, whole_array=True), "runs/7/array", b""),
     (table.GetRetainedJob(7), "retained/7", b""),
+    (table.FindNamedJobs("a"), "named", b'{"name":"a"}'),
     (AwaitJob(7, 1, "end", 9), "await", b'{"job_id":7,"task_id":1,"until":"end","wait_ms":9,"run":null}'),
     (AwaitOutput(7, 0, "stdout", 1, 2, 9), "awaitoutput",
         b'{"job_id":7,"run":0,"stream":"stdout","offset":1,"known_bytes":2,"wait_ms":9}'),
@@ -153,7 +154,7 @@ def test_every_request_has_one_handler():
 def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
-    names += " copy copiedoutput holders copies singlecopies pin"
+    names += " copy copiedoutput holders copies singlecopies pin named"
     names += " data cache batch fulldisks damageddisks pause continue drain curves events await awaitoutput"
     assert {row.name for row in relayed} == set(names.split())
 
@@ -175,6 +176,7 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-retained/",
         "/dev/null/flurm-holders",
         "/dev/null/flurm-copies/",
+        "/dev/null/flurm-named",
         "/dev/null/flurm-singlecopies",
         "/dev/null/flurm-fulldisks",
         "/dev/null/flurm-damageddisks",
