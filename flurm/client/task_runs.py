@@ -13,10 +13,13 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import RpcError
 from flurm.client.jobs import Run, run_of
+from flurm.client.read_ahead import MAX_AGE_S
 from protocol.errno import Errno
 from protocol.messages import JobInfo
 
-MAX_PAUSE_S, MAX_AGE_S = 0.01, 1.0
+MAX_PAUSE_S = 0.01
+MIN_AGE_S, AGE_FACTOR = 1.0, 10
+"""A listing is used for a second, or for ten times as long as it took, but no longer than output that is read ahead."""
 RECORDS_PER_REQUEST = 32
 """So many records of a listing cost about as much as a request for one task."""
 MAX_TASKS = 10_000
@@ -42,7 +45,8 @@ class EndedRuns(threading.local):
             if self._task_count > MAX_TASKS or self._unconfirmed <= 1 + self._task_count // RECORDS_PER_REQUEST:
                 return False
             self._runs = self._list_runs()
-            self._expires_s, self._unconfirmed = now_s + MAX_AGE_S, 0
+            listing_s = time.monotonic() - now_s
+            self._expires_s, self._unconfirmed = now_s + min(max(MIN_AGE_S, AGE_FACTOR * listing_s), MAX_AGE_S), 0
         return self._runs.get(job.job_id, run_of(job)) == run_of(job)  # A purged task cannot run again.
 
     def note_return(self) -> None:

@@ -32,7 +32,7 @@ from protocol.messages import JobInfo
 
 MAX_COPY_BYTES, MAX_WAIT_S, COPY_TTL_S = 64 << 20, 120.0, 30.0
 LAST_VALUES_WORK_S = 2
-"""The time for one round of `read_last_values`. Each round first asks the node, which is slow if the node is off."""
+"""How long a node reads in one round of `read_last_values`."""
 _MISSING = Curves(error=errno.ENOENT)
 _STILL_READING = f"{FILE_NAME} is still being read"
 
@@ -87,25 +87,28 @@ class CurveReader:
         self._snapshot_mtimes_ns: dict[str, int | None] = {}
         self._copies: dict[CurveFile, _KnownCopy] = {}
 
-    def read(self, files: Sequence[CurveFile], wanted: ReadCurves) -> dict[int, JobCurves]:
-        """Return what each node has read so far by job ID, without missing files. `wanted` has the options."""
+    def read(self, files: Sequence[CurveFile], wanted: ReadCurves, copies_until_s: float = 0) -> dict[int, JobCurves]:
+        """Return what each node has read so far by job ID, without missing files. `wanted` has the options.
+
+        Copies are read for as long as a node would work, or until the monotonic time `copies_until_s`.
+        """
         by_node = defaultdict[tuple[str, str], list[CurveFile]](list)
         for file in files:
             by_node[file.node, file.path].append(file)
         with create_thread_pool("reads the curves of tasks", MAX_CONCURRENT_NODES) as pool:
-            groups = list(pool.map(lambda group: self._read_group(group, wanted), by_node.values()))
+            groups = list(pool.map(lambda group: self._read_group(group, wanted, copies_until_s), by_node.values()))
         return {job_id: found for group in groups for job_id, found in group.items() if found != JobCurves(_MISSING)}
 
     def read_last_values(self, files: Sequence[CurveFile]) -> dict[int, JobCurves]:
         """Return the same as `read` without curves, once the nodes have read the files to their ends."""
         found, deadline_s = dict[int, JobCurves](), time.monotonic() + MAX_WAIT_S
         while files and time.monotonic() < deadline_s:
-            latest = self.read(files, ReadCurves([], "", work_s=LAST_VALUES_WORK_S))
+            latest = self.read(files, ReadCurves([], "", work_s=LAST_VALUES_WORK_S), deadline_s)
             found = {job_id: each for job_id, each in found.items() if each.content.is_complete} | latest
             files = [file for file in files if file.job_id in latest and not latest[file.job_id].content.is_complete]
         return found
 
-    def _read_group(self, files: list[CurveFile], wanted: ReadCurves) -> dict[int, JobCurves]:
+    def _read_group(self, files: list[CurveFile], wanted: ReadCurves, copies_until_s: float) -> dict[int, JobCurves]:
         """Read the files that one node has, or should have."""
         found = dict[int, JobCurves]()
         try:
@@ -118,7 +121,7 @@ class CurveReader:
             failure = JobCurves(Curves(error=errno.EIO), f"cannot read {FILE_NAME}: {error}")
             return {file.job_id: failure for file in files} | found
         others = [file for file in files if file.job_id not in found]
-        self._refresh_copies(others, time.monotonic() + wanted.work_s)
+        self._refresh_copies(others, max(copies_until_s, time.monotonic() + wanted.work_s))
         for file in others:
             known = self._copies.get(file, _UNREAD).found
             found[file.job_id] = known._replace(content=curve_summary.select_curves(known.content, wanted))

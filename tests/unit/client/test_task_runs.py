@@ -14,11 +14,12 @@ TASKS = [JobInfo(job_id=job_id, job_state=JobState.COMPLETE, end_time=5) for job
 
 class Program:
     def __init__(self):
-        self.now_s, self.listings, self.current = 0.0, 0, TASKS.copy()
+        self.now_s, self.listing_s, self.listings, self.current = 0.0, 0.0, 0, TASKS.copy()
         self.runs = task_runs.EndedRuns(None, 1, len(TASKS))
 
     def list_array(self, *_):
         self.listings += 1
+        self.now_s += self.listing_s
         return self.current
 
     def read(self, tasks, read_s=0.0):
@@ -54,4 +55,9 @@ def test_listing_confirms_nothing_after_the_program_has_paused(program):
 
 def test_listing_expires_without_a_pause(program):
     program.read(TASKS[:10])
-    assert program.read(TASKS[10:12], read_s=2 * task_runs.MAX_AGE_S) == [12]
+    assert program.read(TASKS[10:12], read_s=2 * task_runs.MIN_AGE_S) == [12]
+
+
+def test_listing_that_took_long_is_not_repeated_at_once(program):
+    program.listing_s = 2 * task_runs.MIN_AGE_S
+    assert (program.read(TASKS, read_s=0.1), program.listings) == ([1, 2, 3, 4], 1)
