@@ -296,7 +296,7 @@ def test_unit_runs_only_code_that_belongs_to_root_and_keeps_its_library_path():
 
 @needs_systemd_host
 def test_manuals_move_to_another_installation_keeps_running_jobs():
-    page = (PROJECT / "docs/administration/upgrading.md").read_text()
+    page = (PROJECT / "CHANGELOG.md").read_text()
     # The image has no compiler, so a copy stands in for the installation in the first line.
     switch = re.findall(r"(?s)## Move to a newer Python.*?```sh\n.*?\n(.*?)```", page)[0]
     copy = "cp -a /opt/flurm /opt/flurm-new; sed -i s,/opt/flurm/,/opt/flurm-new/, /opt/flurm-new/bin/flurm*"

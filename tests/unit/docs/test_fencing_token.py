@@ -1,12 +1,10 @@
-"""The fencing token example of docs/user-guide/fault-tolerance.md."""
-
-import re
+"""The example of a fencing token."""
 
 import pytest
 
 from tests.support.api.doc_examples import DOCS
 
-(EXAMPLE,) = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "user-guide/fault-tolerance.md").read_text())
+EXAMPLE = (DOCS.parent / "examples/fencing_token.py").read_text()
 
 
 @pytest.fixture
