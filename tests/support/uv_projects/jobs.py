@@ -83,7 +83,9 @@ class Lab:
         self._monkeypatch.chdir(self.top / directory)
         login = SimpleNamespace(account=Account("lab", "alice", 1001, 1001, "/home/alice", has_slurm_conf))
         session = SimpleNamespace(login=login) if is_remote else None
-        controller = SimpleNamespace(session=session, config=config or Config(), gateway=lambda: None)
+        controller = SimpleNamespace(
+            session=session, is_remote_login=is_remote, config=config or Config(), gateway=lambda: None
+        )
         given, _ = split_variables(parse_job_args(shlex.split(options))[0])
         script = Script(f"#!/bin/sh\n{lines}\ntrue\n", "job", [])
         return build_submission(script, given, "", controller, len, self.notices.append)
