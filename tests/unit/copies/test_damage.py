@@ -145,7 +145,7 @@ def test_pass_continues_after_a_restart_and_then_rests_for_a_week(tree, holder, 
     assert checked[4:] == ["a", "b", "copy"]
 
 
-def test_damage_that_a_reader_meets_starts_a_pass_at_most_once_an_hour(tree, holder, monkeypatch):
+def test_damage_that_a_reader_meets_starts_one_pass_per_hour(tree, holder, monkeypatch):
     spool_dir, other, rng = holder.store.root.parent, Holder(holder.store.root, "other"), random.Random(0)
     arguments = spool_dir, holder.store, OutputStore(spool_dir / "none"), Cache(spool_dir, list), lambda: None
     for each in (holder, other):
