@@ -1,6 +1,7 @@
 """Which nodes a job without a snapshot may use, as the leader decides at submission and while the job waits."""
 
 import errno
+import threading
 
 import pytest
 
@@ -85,7 +86,10 @@ def test_job_that_no_node_could_run_is_not_blamed_on_its_directory(world):
 
 
 def test_earlier_result_serves_further_jobs_but_refuses_none(world):
+    earlier_threads = set(threading.enumerate())
     world.sbatch(req_nodes="n3")
+    for thread in set(threading.enumerate()) - earlier_threads:  # The submission has not waited for n2's answer.
+        thread.join(10)
     world.asked.clear()
     assert (world.holders(world.sbatch(req_nodes="n3")), world.asked) == (["n1", "n3"], [])
     world.answers["n2"] = mounted("a2")

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from flurm.bridge.requests import ServedBy
 from flurm.cli.jobs import clean
-from flurm.client import job_monitor
+from flurm.client import job_monitor, named_jobs
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.history import recent
 from flurm.config.records import Config
@@ -93,12 +93,13 @@ class Lab:
 @pytest.fixture
 def lab(tmp_path, monkeypatch):
     lab = Lab(tmp_path)
-    controller = SimpleNamespace(uid=ALICE, session=None)
+    controller = SimpleNamespace(uid=ALICE, session=None, is_remote_login=False)
     monkeypatch.setattr(clean.job_commands, "connect", lambda _: contextlib.nullcontext(controller))
     monkeypatch.setattr(directory_cleanup, "describe_local_user", lambda uid: None)
     monkeypatch.setattr(clean, "load_nodes", lambda _: [SimpleNamespace(name=name) for name in ("n1", "n2")])
     monkeypatch.setattr(clean, "find_dependents", lambda controller, uid: {})
     monkeypatch.setattr(job_monitor, "fetch_all_jobs", lambda *_: [])
+    monkeypatch.setattr(named_jobs, "_search_queue", lambda *_: {})
     monkeypatch.setattr(recent, "search_jobs", lambda *_, **__: [])
     monkeypatch.setattr(NodeFiles, "ask", lambda end, request: lab.ask(end, request))
     return lab
