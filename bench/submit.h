@@ -7,7 +7,8 @@
 /* Submit a job that runs `true`, optionally held. Return the job ID, or 0 with errno set. */
 static uint32_t submit_job(char *name, int held)
 {
-	char *environment[] = {"PATH=/usr/bin:/bin", NULL};
+	/* As with `sbatch --chdir /tmp`, the job may run on any node. */
+	char *environment[] = {"PATH=/usr/bin:/bin", "SLURM_SUBMIT_DIR=/", NULL};
 	job_desc_msg_t job;
 	submit_response_msg_t *response = NULL;
 	uint32_t id = 0;
@@ -17,7 +18,7 @@ static uint32_t submit_job(char *name, int held)
 	job.work_dir = "/tmp";
 	job.std_in = job.std_out = job.std_err = "/dev/null";
 	job.environment = environment;
-	job.env_size = 1;
+	job.env_size = 2;
 	job.user_id = getuid();
 	job.group_id = getgid();
 	job.min_cpus = job.min_nodes = job.num_tasks = 1;
