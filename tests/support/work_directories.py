@@ -67,12 +67,14 @@ class DirectoryWorld(World):
         data = msgspec.json.encode(sighting)
         return SimpleNamespace(body=ForwardData(None, len(data), data))
 
-    def sbatch(self, host="n1", view=None, can_snapshot=False, is_from_outside=False, **fields):
+    def sbatch(self, host="n1", view=None, can_snapshot=False, is_from_outside=False, address="", **fields):
         """Submit from a host, as FLURM's commands do if `view` is given. Return the job's ID or the refusal."""
         if view is not None:
             fields["spank_job_env"] = with_note([], Note(True, view.encode(), can_snapshot=can_snapshot))
         record = make_job_description(**{"alloc_node": host, "work_dir": "/p", **fields})
-        context = Context(self.cluster, NEWEST, ALICE, ALICE, self.now_s, prepare_blobs=FakeBlobStore().introduce)
+        context = Context(
+            self.cluster, NEWEST, ALICE, ALICE, self.now_s, prepare_blobs=FakeBlobStore().introduce, peer=(address, 0)
+        )
         request = RpcRequest(None, None, record, ("", 0), is_from_outside=is_from_outside)
         command = self._binder.bind(build_batch_submit(record, context), request, context, contextlib.nullcontext)
         self.warnings = request.warnings

@@ -45,7 +45,7 @@ def find_origin(
     work_dir = command.script.work_dir or ""
     if not supports_directory_nodes(context.cluster) or command.spec.code or not work_dir.startswith("/"):
         return None
-    host = context.origin.host if context.origin else (record.alloc_node or "").partition(".")[0][:MAX_HOST_CHARS]
+    host = context.origin.host if context.origin else _name_client_host(record, command, context)
     if (note := wire.read_note(record.spank_job_env)) is not None:
         is_bound = note.is_needed and (note.host or not is_from_outside)
         return DirectoryOrigin(note.host or host, note.view) if is_bound else None
@@ -55,6 +55,14 @@ def find_origin(
     if words == () and work_dir in homes_of(context.cluster, command.spec):
         return None
     return DirectoryOrigin(host, words=words)
+
+
+def _name_client_host(record: JobDescription, command: SubmitJob, context: Context) -> str:
+    """Return the short name of the submitting host. Slurm's sbatch sends none, so its address has been resolved."""
+    address, resolved = context.peer[0].removeprefix("::ffff:"), command.spec.submit_host
+    has_name = not is_loopback(address) and resolved not in (address, context.peer[0])
+    name = record.alloc_node or (resolved if has_name else "")
+    return (name or "").partition(".")[0][:MAX_HOST_CHARS]
 
 
 def _is_chosen(record: JobDescription, work_dir: str) -> bool:
@@ -102,11 +110,13 @@ def find_own_nodes(cluster: Cluster, host: str, address: str) -> DirectoryNodes:
     """Return the nodes on a submitting host. `address` is its client's, or "" if the job is submitted again."""
     if cluster.directory is not None:  # Joined machines may have the same host name.
         return DirectoryNodes((host,) if host in cluster.nodes else ())
-    is_local = is_loopback(address.removeprefix("::ffff:"))
+    address = address.removeprefix("::ffff:")
+    is_local = is_loopback(address)
     own = [
         node.name
         for node in cluster.nodes.values()
         if (host and host in (node.name, node.hostname.partition(".")[0]))
+        or (address and not host and node.address == address)
         or (is_local and (node.address == "localhost" or is_loopback(node.address)))
     ]
     return DirectoryNodes(tuple(sorted(own)))

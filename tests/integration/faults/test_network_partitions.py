@@ -55,6 +55,11 @@ def cluster():
         yield ha_cluster
 
 
+def test_sbatch_at_the_address_of_a_node_may_use_a_local_directory(cluster):
+    slurm_conf = cluster.write_slurm_conf(cluster.wait_for_leader())
+    assert cluster.sandbox.run("sbatch --hold --wrap true", env={"SLURM_CONF": slurm_conf}).exit == 0
+
+
 def test_isolated_leader_steps_down_and_majority_keeps_serving(cluster):
     leader = cluster.wait_for_leader()
     others = members_except(cluster, leader)

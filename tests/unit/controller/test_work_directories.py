@@ -15,6 +15,7 @@ from flurm.core.records.node_health import QuarantineSettings
 from flurm.core.records.power import PowerSaving
 from flurm.sched.cache.equivalence_keys import get_key_cache
 from flurm.sched.diagnostics.pending_reason import explain_pending
+from flurm.slurm import name_service
 from protocol.errno import Errno
 from protocol.extensions import Sighting
 from protocol.work_directories import ANYWHERE, REFUSAL_TEXT, with_note
@@ -43,6 +44,11 @@ def test_job_that_fits_on_the_submitting_node_starts_without_a_question(world):
     assert world.schedule() == [job_id]
     world.tick()
     assert (world.job(job_id).node_names, world.asked) == (("n2",), [])
+
+
+def test_slurms_sbatch_names_no_host_so_its_address_tells_the_node(world, monkeypatch):
+    monkeypatch.setattr(name_service, "display_host_name", {"192.0.2.2": "n2.example.org"}.get)
+    assert world.holders(world.sbatch(None, address="192.0.2.2")) == ["n2"]
 
 
 def test_array_is_checked_once_and_spreads_only_to_the_same_directory(world):
