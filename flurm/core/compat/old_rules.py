@@ -23,7 +23,6 @@ from flurm.core.jobs import (
     arrays,
     batch_host,
     cancel,
-    copies,
     defaults,
     dependencies,
     dependents,
@@ -254,7 +253,6 @@ VERSION_8 = rule_table(
     replace(leaving_default.in_present_account, v8.in_present_account),
     replace(data_sets.remember_last_number, v8.remember_last_number),
     replace(runs.lacked_directory, v8.lacked_directory),
-    replace(copies.may_release_job, v8.may_release_job),
 )
 
 OLD_RULES = {

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from flurm.core.commands import RecordCopies, RegisterNode
+from flurm.core.commands import RegisterNode
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun
 from flurm.core.records.jobs import Job, JobSpec
@@ -31,9 +31,4 @@ def remember_last_number(cluster: Cluster, owner: str, name: str, number: int) -
 
 def lacked_directory(cluster: Cluster, job: Job, run: JobRun) -> bool:
     """Count a run that could not enter its working directory against its nodes, like any other failure."""
-    return False
-
-
-def may_release_job(cluster: Cluster, command: RecordCopies) -> bool:
-    """Leave a job whose copy is complete to the scheduler's next cycle."""
     return False

@@ -8,7 +8,6 @@ from collections.abc import Container, Iterator
 from itertools import chain, islice
 
 from flurm.core.commands import RecordCopies
-from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
@@ -35,12 +34,11 @@ def record(cluster: Cluster, command: RecordCopies) -> Outcome:
         cluster = put_job(cluster, job.with_(directories=tuple(known[rank] for rank in sorted(known))))
     for name in [name for name in counts if name not in cluster.nodes]:
         counts = counts.delete(name)
-    effects = (ScheduleSoon(),) if may_release_job(cluster, command) else ()
+    effects = (ScheduleSoon(),) if _may_release_job(cluster, command) else ()
     return Outcome(cluster.with_(copy_counts=counts), effects=effects)
 
 
-@versioned
-def may_release_job(cluster: Cluster, command: RecordCopies) -> bool:
+def _may_release_job(cluster: Cluster, command: RecordCopies) -> bool:
     """Return whether a report is about a pending job, which may have been waiting for its copy."""
     return any((job := cluster.jobs.get(job_id)) is not None and job.is_pending for job_id, _ in command.directories)
 
