@@ -53,7 +53,8 @@ NEEDS_RUNTIME = (
     "`flurm doctor` on a node says what it lacks"
 )
 NEEDS_SUPERVISION = (
-    "--fence and --stall-timeout need a current flurmd, and too many of the nodes run slurmd or an older flurmd"
+    "code snapshots, --fence and --stall-timeout need a current flurmd, and too many of the nodes run slurmd or an "
+    "older flurmd"
 )
 
 
