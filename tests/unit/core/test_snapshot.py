@@ -7,10 +7,12 @@ from immutables import Map
 from flurm.core import commands, snapshot, versions
 from flurm.core.records.cluster import AccountingSettings, Cluster
 from flurm.core.records.encoding import make_encoder
+from flurm.core.records.jobs import CodeSnapshot
 from flurm.core.records.record import is_index
 from flurm.core.records.tables import put_changed_jobs
 from flurm.core.scripts.prolog_epilog import MAIL, queue_program
 from flurm.core.snapshot import dump, dump_chunks, load
+from tests.support.core.quarantine import QuarantineWorld
 from tests.support.core.world import World
 
 
@@ -89,3 +91,10 @@ def test_legacy_unchunked_snapshot_is_loaded():
 def test_truncated_snapshot_is_rejected(missing_bytes):
     with pytest.raises(msgspec.DecodeError):
         load(dump(world_with_jobs(5).cluster)[:-missing_bytes])
+
+
+def test_choice_of_packages_survives_a_snapshot():
+    code = CodeSnapshot("0" * 64, venv="uv.lock", venv_arguments=("--extra", "gpu"), venv_resolution="{}")
+    world = QuarantineWorld(is_on=False)
+    job_id = world.submit(code=code, job_dir="/home/job-%j-abcdef")
+    assert snapshot.load(snapshot.dump(world.cluster)).jobs[job_id].spec.code == code

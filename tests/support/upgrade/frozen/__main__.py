@@ -19,7 +19,7 @@ SOURCES = (
     "inputs/test_submission.py", "gateway/test_code_store.py", "controller/test_cluster_users.py",
     "hosts/test_automatic_hosts.py", "upgrade/test_rollout.py", "accounting/test_coordinator_quotas.py",
     "accounting/test_late_reports.py", "api/test_cancelled_array_tasks.py", "node/test_venvs.py",
-    "controller/test_work_directories.py",
+    "controller/test_work_directories.py", "accounting/test_default_account.py", "config/test_detected_hardware.py",
 )  # fmt: skip
 """The tests whose commands become the corpus, in any of the `SUITES`."""
 SUITES = ("unit", "integration", "compat", "simulation")
