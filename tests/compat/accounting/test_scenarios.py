@@ -10,7 +10,7 @@ from tests.support.accounting.sandbox import AccountingSandbox, Deployment, acco
 from tests.support.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 SCENARIO_NAMES = sorted(path.name for path in scenarios.SCENARIO_DIR.iterdir() if path.is_file())
 DATABASES = ("sqlite", "postgresql", "mariadb")
 DEFAULT_CASES = {
@@ -64,7 +64,6 @@ def test_output_matches_recorded_slurm_output(name, release, deployment):
         assert scenarios.run_scenario(name, sandbox) == scenarios.golden_path(name, release).read_text()
 
 
-@thorough_only
 @pytest.mark.parametrize("release", ALL_RELEASES)
 def test_slurmdbd_gets_exit_code_of_step_that_outlives_script(release):
     if reason := accounting_skip_reason(release):
@@ -77,7 +76,6 @@ def test_slurmdbd_gets_exit_code_of_step_that_outlives_script(release):
         assert sandbox.check_output(f"sacct -nPX -j {job} -o exitcode,derivedexitcode").split() == ["3:0|2:0"]
 
 
-@thorough_only
 @pytest.mark.parametrize("release", ALL_RELEASES)
 def test_sacctmgr_fails_on_invalid_parent_change(release):
     if reason := accounting_skip_reason(release):
@@ -90,7 +88,6 @@ def test_sacctmgr_fails_on_invalid_parent_change(release):
             assert (result.exit, parent in result.stderr) == (1, True), result
 
 
-@thorough_only
 @pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize("release", ALL_RELEASES)

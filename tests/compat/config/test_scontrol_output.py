@@ -9,7 +9,7 @@ from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.prerequisites import skip_reason
 from tests.thorough import THOROUGH, thorough_only
 
-pytestmark = [pytest.mark.slurm, pytest.mark.timeout(900 if THOROUGH else 120)]
+pytestmark = [pytest.mark.slurm, pytest.mark.timeout(900 if THOROUGH else 120), thorough_only]
 SAMPLES = (
     [name for name in conf_summary.sample_names() if name not in scontrol_output.SKIPPED_SAMPLES]
     if THOROUGH
@@ -41,7 +41,6 @@ def test_output_under_flurm_matches_slurmctld(clients, name):
         assert scontrol_output.normalize(actual) == scontrol_output.normalize(outputs[command])
 
 
-@thorough_only
 @pytest.mark.goldens
 def test_slurm_still_matches_recording(clients):
     for name, recorded in scontrol_output.load_recorded(clients.release).items():

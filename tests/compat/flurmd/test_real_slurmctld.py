@@ -118,6 +118,7 @@ def await_drained(slurm, node: str, reason: str) -> None:
         time.sleep(0.05)
 
 
+@thorough_only
 @pytest.mark.parametrize("slurm", [pytest.param("24.11", marks=pytest.mark.trixie)], indirect=True)
 def test_dynamic_nodes_are_reached_by_forwarding(slurm):
     for index in range(3):

@@ -7,7 +7,7 @@ from tests.support.resources.allocation_table import SCENARIO_DIR
 from tests.support.scheduling.scenario import REAL_SLURM, assert_matches_golden, distinct_recordings
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 ALL_CASES = sorted(
     (e.name, path.name[-5:]) for e in SCENARIO_DIR.iterdir() for path in SCENARIO_DIR.glob(f"golden/{e.name}.*")
 )
@@ -28,14 +28,12 @@ def test_scenario_matches_golden_on_flurmd(name, release):
     assert_matches_golden(name, release, Deployment("embedded", controller="flurm"))
 
 
-@thorough_only
 class TestMixedDaemons:
     @pytest.mark.parametrize(("name", "release"), distinct_recordings(MIXED_CASES))
     def test_scenario_matches_golden_with_real_slurmd_and_slurmdbd(self, name, release):
         assert_matches_golden(name, release, REAL_SLURM._replace(controller="flurm"))
 
 
-@thorough_only
 @pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize(("name", "release"), ALL_CASES)

@@ -123,6 +123,7 @@ def test_user_lock_on_munge_directory_does_not_block_controller():
         assert checked_stdout(sandbox.run(f"munge -n -S {socket}", "alice")).startswith("MUNGE:")
 
 
+@thorough_only
 def test_srun_salloc_and_pty_work_after_flurm_start():
     with sandbox_without_munge("22.05") as sandbox:
         config = f"{CLUSTER_DIR}/flurm.toml"

@@ -162,6 +162,7 @@ def test_slurmctld_replaces_running_real_slurmctld(site):
     )
 
 
+@thorough_only
 def test_signals_behave_as_in_slurmctld(site):
     checked_stdout(sh(site, "slurmctld"))
     new_conf = CONF.format(user="root").replace("CPUs=1", "CPUs=1\nNodeName=n2 NodeAddr=127.0.0.1 Port=17002")
@@ -185,6 +186,7 @@ def test_signals_behave_as_in_slurmctld(site):
     assert not site.read(f"{CLUSTER_DIR}/slurmctld.pid")
 
 
+@thorough_only
 def test_failed_start_reports_reason_and_leaves_no_process_or_pid_file(site):
     site.write("/mnt/cluster/hold.py", "import socket, time\ns = socket.create_server(('127.0.0.1', 6817))\n"
                "open('/mnt/cluster/held', 'w').close()\ntime.sleep(60)\n")  # fmt: skip
@@ -222,6 +224,7 @@ def test_controller_switches_to_slurm_user_after_reading_key(site):
     assert "may not read" not in site.read(f"{CLUSTER_DIR}/slurmctld.log")
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "path",
     [

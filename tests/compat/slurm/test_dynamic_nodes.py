@@ -13,7 +13,7 @@ from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 DYNAMIC_CONF = "MaxNodeCount=8\nTreeWidth=65533\nNodeSet=late Feature=x\nPartitionName=late Nodes=late\n"
 """slurmd 22.05 refuses to run as a dynamic node without a large TreeWidth."""
@@ -101,7 +101,6 @@ def test_scontrol_creates_nodes_and_reports_errors(sandbox: Sandbox) -> None:
     assert scontrol("delete nodename=c1,f1") == ""
 
 
-@thorough_only
 def test_flurm_scontrol_reports_same_node_errors_as_slurm(sandbox: Sandbox) -> None:
     for args in (
         "delete nodename=nope",

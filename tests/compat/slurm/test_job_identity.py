@@ -140,6 +140,7 @@ def flurm() -> Iterator[Sandbox]:
         yield sandbox
 
 
+@thorough_only
 def test_job_with_unverified_group_is_held_for_administrator(flurm: Sandbox) -> None:
     assert flurm.run("scontrol release 70000", "alice").exit == 0
     wait_for_reason(flurm, "70000", "JobHeldAdmin")
@@ -157,6 +158,7 @@ def test_job_submit_hook_is_not_called_for_forged_ids(flurm: Sandbox) -> None:
     assert flurm.read(f"{CLUSTER_DIR}/asked") == "1001 1001 1001\n"
 
 
+@thorough_only
 @pytest.mark.keys("SlurmctldParameters.allow_user_triggers")
 def test_trigger_runs_with_uid_and_groups_of_its_user(flurm: Sandbox) -> None:
     flurm.write("/mnt/alice/trigger.sh", "#!/bin/sh\nid > /mnt/alice/triggered\n", "alice", 0o755)

@@ -9,8 +9,9 @@ from tests.support.slurm.job_submit_scenario import CONF, LUA, RECORDED, SCRIPT,
 from tests.support.slurm.permissions_scenario import wait_for_controller
 from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import Sandbox
+from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 
 @pytest.mark.keys("JobSubmitPlugins")

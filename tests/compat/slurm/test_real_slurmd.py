@@ -67,6 +67,7 @@ def test_output_directory_with_job_id_can_be_created_after_submission(sandbox: S
     assert (get_job_field(sandbox, job, "ExitCode"), sandbox.read(f"/mnt/alice/logs/{job}/out")) == ("3:0", "")
 
 
+@thorough_only
 def test_job_fails_soon_if_output_directory_never_appears(sandbox: Sandbox) -> None:
     job = sandbox.run("sbatch --parsable -w n3 -o nowhere/out --wrap true", "alice").stdout.strip()
     wait_for_job_state(sandbox, job, "FAILED")

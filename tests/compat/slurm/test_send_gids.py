@@ -9,12 +9,11 @@ from tests.support.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 
 ADD_ALICE_TO_LAB = "echo lab:x:2000:alice >> /etc/group"
 
 
-@thorough_only
 @pytest.mark.keys("LaunchParameters.disable_send_gids")
 @pytest.mark.parametrize("release", ["22.05", "24.11"])
 def test_disable_send_gids_resolves_groups_on_node(release: str) -> None:
@@ -39,7 +38,6 @@ def test_disable_send_gids_resolves_groups_on_node(release: str) -> None:
             assert result.stdout == "alice lab\n" * 2, (node, result)
 
 
-@thorough_only
 @pytest.mark.parametrize(
     ("release", "lines"), [("22.05", ""), ("24.11", ""), ("24.11", "AuthType=auth/slurm CredType=cred/slurm")]
 )
@@ -97,7 +95,6 @@ def test_node_resolves_the_groups_of_a_user_unknown_to_the_controller(daemon: st
             )
 
 
-@thorough_only
 @pytest.mark.parametrize("lines", ["", "PrologFlags=Contain"])
 def test_job_is_held_if_neither_the_controller_nor_slurmd_resolves_its_groups(lines: str) -> None:
     with sandbox_for("22.05") as box:

@@ -10,7 +10,11 @@ from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.support.waiting import until_loop
 from tests.thorough import thorough_only
 
-pytestmark = [pytest.mark.slurm, pytest.mark.skipif(bool(skip_reason("22.05")), reason=str(skip_reason("22.05")))]
+pytestmark = [
+    pytest.mark.slurm,
+    pytest.mark.skipif(bool(skip_reason("22.05")), reason=str(skip_reason("22.05"))),
+    thorough_only,
+]
 
 CONF = ("UsePAM=1", "PropagateResourceLimitsExcept=NOFILE")
 SESSION = "333 444 0 5 0027 unset\n"

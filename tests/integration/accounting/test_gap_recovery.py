@@ -15,7 +15,7 @@ from tests.support.ports import free_ports
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = [pytest.mark.timeout(180), thorough_only]
 
 
 @pytest.fixture
@@ -66,7 +66,6 @@ def test_leader_with_gap_writes_peer_records_to_shared_database(tmp_path, outage
         cluster.await_all_jobs(cluster.stored, "c3")
 
 
-@thorough_only
 def test_shared_database_waits_for_the_only_controller_that_has_the_records(tmp_path, outage):
     with database_server("postgresql") as url, Replicas(tmp_path, accounting_url=url) as cluster:
         outage.update(NAMES)
@@ -80,7 +79,6 @@ def test_shared_database_waits_for_the_only_controller_that_has_the_records(tmp_
         cluster.await_all_jobs(cluster.stored, "c3")
 
 
-@thorough_only
 def test_sqlite_stores_that_all_have_different_gaps_complete_each_other(tmp_path, outage):
     with Replicas(tmp_path) as cluster:
         outage.update(NAMES)
@@ -92,7 +90,6 @@ def test_sqlite_stores_that_all_have_different_gaps_complete_each_other(tmp_path
             cluster.await_all_jobs(cluster.stored, name)
 
 
-@thorough_only
 def test_sqlite_store_is_filled_from_the_rows_and_queues_of_peers_that_cannot_write(tmp_path, outage):
     with Replicas(tmp_path) as cluster:
         cluster.run_jobs(2)
@@ -103,7 +100,6 @@ def test_sqlite_store_is_filled_from_the_rows_and_queues_of_peers_that_cannot_wr
         cluster.await_all_jobs(cluster.stored, "c3")
 
 
-@thorough_only
 def test_lost_store_is_copied_although_no_log_entry_follows_the_snapshot(tmp_path):
     with Replicas(tmp_path) as cluster:
         cluster.run_jobs(2)
@@ -111,7 +107,6 @@ def test_lost_store_is_copied_although_no_log_entry_follows_the_snapshot(tmp_pat
         assert cluster.stored("c3") == cluster.ids
 
 
-@thorough_only
 def test_history_derived_from_a_divergent_state_is_replaced(tmp_path):
     def shift_job_ids(state):
         state.cluster = state.cluster.with_(next_job_id=100)
@@ -126,7 +121,6 @@ def test_history_derived_from_a_divergent_state_is_replaced(tmp_path):
         cluster.await_all_jobs(cluster.stored, "c3")
 
 
-@thorough_only
 def test_leader_with_a_gap_sends_the_records_of_its_peers_to_the_daemon(dbd_cluster):
     dbd_cluster.miss_jobs("c3")
     dbd_cluster.make_leader("c3")
@@ -134,7 +128,6 @@ def test_leader_with_a_gap_sends_the_records_of_its_peers_to_the_daemon(dbd_clus
         dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c3")
 
 
-@thorough_only
 def test_daemon_waits_for_the_only_controller_that_has_the_records(dbd_cluster):
     dbd_cluster.miss_jobs("c3")
     lose_queue(dbd_cluster, "c2")
@@ -150,7 +143,6 @@ def test_daemon_waits_for_the_only_controller_that_has_the_records(dbd_cluster):
         dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c3")
 
 
-@thorough_only
 def test_restart_from_snapshots_does_not_wait_for_a_controller_that_stays_down(dbd_cluster):
     with flurmdbd(dbd_cluster):
         dbd_cluster.run_jobs(1)
@@ -165,7 +157,6 @@ def test_restart_from_snapshots_does_not_wait_for_a_controller_that_stays_down(d
         dbd_cluster.await_all_jobs(dbd_cluster.sacct, "c1")
 
 
-@thorough_only
 def test_audit_trail_is_complete_after_a_snapshot_under_a_daemon(dbd_cluster):
     dbd_cluster.miss_jobs("c3")
     assert dbd_cluster.flurm("c3", "audit").output.count("cancel") == len(dbd_cluster.ids)

@@ -102,6 +102,7 @@ def test_temporary_fault_is_bypassed_and_reported_until_it_ends(cluster, fault, 
     assert cluster.stored("c3") == cluster.ids
 
 
+@thorough_only
 def test_corrupt_store_is_bypassed_reported_and_repaired(cluster, monkeypatch):
     monkeypatch.setattr("flurm.controller.ha.scrubber.Scrubber._repair_history", lambda self: None)  # not by itself
     corrupt(cluster, "c3")

@@ -9,6 +9,9 @@ import pytest
 
 from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 
 @pytest.fixture(scope="module")

@@ -16,9 +16,9 @@ from tests.support.client.command_comparison import (
     parse_command_line,
 )
 from tests.support.client.launchers import Launchers, needs_launcher
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
-pytestmark = needs_launcher
+pytestmark = [needs_launcher, thorough_only]
 SAMPLE_SIZE = 4
 MAX_TRIES = 5
 """The clock may tick between the two runs of a line."""

@@ -59,6 +59,7 @@ def test_every_listed_command_is_tested_here():
     assert [name for name in native_launcher.FLURM_COMMANDS if not any(line.startswith(name) for line in lines)] == []
 
 
+@thorough_only
 def test_everyday_commands_share_one_worker(lab):
     before, workers = lab.fallbacks, lab.workers()
     for line in (*QUERIES, *CHANGES):
@@ -126,6 +127,7 @@ def start_run(lab, command):
     return process, process.stdout.readline().strip()
 
 
+@thorough_only
 @pytest.mark.parametrize("command", ["sleep 100", "seq 1000000; sleep 100"], ids=["quiet", "full pipe"])
 def test_interrupt_cancels_the_job_of_run(lab, command):
     before, (process, job) = lab.fallbacks, start_run(lab, command)

@@ -467,6 +467,7 @@ PURE_CACHES = (
 """These depend only on their keys."""
 
 
+@thorough_only
 def test_worker_clears_every_cache_that_depends_on_the_host(tmp_path):
     commands = [
         "sbatch -H --wrap true",

@@ -23,6 +23,8 @@ from tests.support.power.site import CloudSite
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory):
@@ -40,7 +42,6 @@ def evaluate(config: Path, expression: str) -> str:
     return result.stdout
 
 
-@thorough_only
 @pytest.mark.parametrize(
     ("documented", "expected"),
     [
@@ -80,7 +81,6 @@ def test_register_test_succeeds_and_suggests_name_for_unknown_node(config):
     assert "one node at a time" in flurm("nodes", "register-test", "n[1-2]", config=config).stderr
 
 
-@thorough_only
 def test_register_test_reports_node_that_responds_without_registering(tmp_path, monkeypatch):
     def fake_successful_rpc(task, attempt, cluster, env, on_result):
         on_result(node_rpcs.TaskResult(task, attempt, reached=True, done=True))
@@ -97,7 +97,6 @@ def test_register_test_reports_powered_down_node(monkeypatch):
     assert "powered down" in calls.NodeManagerCalls(None).register_test("c1")
 
 
-@thorough_only
 def test_backup_error_names_busy_accounting_database(tmp_path, monkeypatch):
     def raise_busy(store):
         raise AccountingUnavailableError("it is busy")
@@ -118,7 +117,6 @@ def test_pending_job_is_explained(config):
     flurm("scancel", job_id, config=config)
 
 
-@thorough_only
 def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
     assert "now rejects new jobs: backup" in flurm("drain", "--reason", "backup", config=config).stdout
     refused = flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config)
@@ -133,7 +131,6 @@ def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
     assert flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config).returncode == 0
 
 
-@thorough_only
 def test_log_level_can_be_set_and_reset_per_module(config):
     assert "actors.consensus" in flurm("log-level", "--module", "flurm_consensus", "debug", config=config).stdout
     assert "actors.consensus" not in flurm("log-level", "--module", "flurm_consensus", config=config).stdout

@@ -17,6 +17,9 @@ from tests.support.controller.in_process import is_connection_refused
 from tests.support.controller.three_controllers import NAMES, Submitters, ThreeControllers
 from tests.support.faults.ha_cluster import RELAXED_TIMINGS
 from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 TIMEOUT_S = 60
 

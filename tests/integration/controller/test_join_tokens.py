@@ -399,6 +399,7 @@ def test_token_creation_requires_join_port(tmp_path):
         JoinTokens(application.system).create()
 
 
+@thorough_only
 def test_token_argument_is_removed_from_process_list(controller, tmp_path):
     token = JoinTokens(controller.system).create(ttl_s=600, uses=9)
     with run_flurmd(tmp_path, token, "guest2", in_file=False) as node:

@@ -46,6 +46,7 @@ def test_start_status_tree_stop(started_config):
     assert flurm("status", config=started_config).returncode == 1
 
 
+@thorough_only
 def test_logs_are_private_and_no_file_is_world_writable_under_umask_0(tmp_path):
     config = write_config(tmp_path, embedded_node=True)
     start = [sys.executable, "-m", "flurm.cli.main", "start", "--config", str(config)]

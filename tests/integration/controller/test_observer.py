@@ -13,6 +13,8 @@ from tests.support.controller.terminal import Terminal
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory):
@@ -24,7 +26,6 @@ def config(tmp_path_factory):
     flurm("stop", config=path)
 
 
-@thorough_only
 @pytest.mark.skipif(shutil.which("tmux") is None, reason="needs tmux (`make slurm` installs it)")
 def test_the_observer_shows_tree_process_jobs_nodes_and_load(config, tmp_path):
     job_id = flurm("sbatch", "--parsable", "--hold", "-J", "watched", "--wrap", "true", config=config).stdout.strip()
@@ -51,7 +52,6 @@ def test_the_observer_shows_tree_process_jobs_nodes_and_load(config, tmp_path):
         flurm("scancel", job_id, config=config)
 
 
-@thorough_only
 def test_top_sorts_processes(config):
     rows = json.loads(flurm("top", "--json", "--sort", "memory", "-n", "50", "--interval", "0.2", config=config).stdout)
     assert [row["memory"] for row in rows] == sorted((row["memory"] for row in rows), reverse=True)
@@ -70,7 +70,6 @@ def test_trace_prints_messages_and_detaches_afterwards(config):
     assert (misspelled.returncode, "did you mean flurm_scheduler_engine?" in misspelled.stderr) == (1, True)
 
 
-@thorough_only
 def test_sys_log_keeps_recent_messages_on_request(config):
     flurm("eval", "sys.log('flurm_job_timers', 5)", config=config)
     logged = wait_until(

@@ -21,6 +21,7 @@ from tests.support.controller_environment import make_controller_env
 from tests.support.faults.daemons import RpcRejectedError, make_job_description
 from tests.support.rest.server import OTHER, SLURM, USER, RestServer
 from tests.support.scheduling.site import load_config
+from tests.thorough import thorough_only
 
 BACKOFF = Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF
 SLURM_USER = 64030
@@ -115,6 +116,7 @@ def test_rest_is_limited_per_user(application):
     assert statuses == [200, 200, 503, 200]
 
 
+@thorough_only
 def test_flurm_client_and_rest_wait_for_a_token(tmp_path):
     extra_config = '[flurm.slurm]\nSlurmctldParameters = "rl_enable,rl_bucket_size=1"\n'
     with shared_controller(tmp_path, extra_config) as application:

@@ -302,6 +302,7 @@ FAULTS = {
 }
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "fault", [name if name == "frozen" else pytest.param(name, marks=thorough_only) for name in FAULTS]
 )
@@ -335,6 +336,7 @@ def test_replica_stores_job_scripts_in_the_history(tmp_path, capfd):
         assert "echo kept" in capfd.readouterr().out
 
 
+@thorough_only
 def test_replica_starts_when_the_queue_grows_and_stops_when_it_has_shrunk(tmp_path, monkeypatch):
     monkeypatch.setattr(demand, "MIN_JOBS", 5)
     monkeypatch.setattr(demand, "IDLE_S", 0.5)

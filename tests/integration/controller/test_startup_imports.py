@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 from tests.support.faults.daemons import Daemons
+from tests.thorough import thorough_only
 
 BLOCK_OF_IMPORTS = """
 import gc, sys
@@ -19,6 +20,7 @@ def test_node_daemon_code_loads_no_unused_library_and_leaves_the_process_usable(
     assert subprocess.check_output([sys.executable, "-c", BLOCK_OF_IMPORTS], text=True) == "True []\n"
 
 
+@thorough_only
 def test_new_controller_loads_neither_rich_nor_alembic():
     with Daemons() as cluster:
         assert cluster.run("sacct").returncode == 0

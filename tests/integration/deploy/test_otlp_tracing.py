@@ -23,6 +23,9 @@ from flurm.core.change_set import apply_tracked
 from tests.support.controller.in_process import client_of, running_controller, write_config
 from tests.support.core.world import World
 from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 TIMEOUT_S = 100
 

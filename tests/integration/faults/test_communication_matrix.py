@@ -85,6 +85,7 @@ def test_all_messages_are_allowed_by_matrix(messages):
     assert violations == set()
 
 
+@thorough_only
 def test_workload_covers_expected_component_pairs(messages):
     """These pairs must communicate for jobs and administrative commands to run."""
     pairs = {

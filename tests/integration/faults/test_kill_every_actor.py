@@ -14,6 +14,8 @@ from tests.support.faults.daemons import Daemons
 from tests.support.faults.load import SubmitLoad
 from tests.thorough import THOROUGH, thorough_only
 
+pytestmark = thorough_only
+
 HANDLERS = 8
 KILL_INTERVAL_S = 1.0
 RECOVERY_TIMEOUT_S = 10.0
@@ -135,7 +137,6 @@ def test_killing_each_actor_loses_and_repeats_no_job(mode):
         assert cluster.fetch_json("/health")["status"] == "healthy"
 
 
-@thorough_only
 @pytest.mark.parametrize("mode", ["kill", "crash"])
 def test_connection_handler_crash_restarts_nothing_else(mode):
     with Daemons() as cluster:
@@ -145,7 +146,6 @@ def test_connection_handler_crash_restarts_nothing_else(mode):
         cluster.client.ping()
 
 
-@thorough_only
 @pytest.mark.parametrize(
     "victim", ["flurm_protocol_decoder", "flurm_queue_manager", "flurm_scheduler_engine", "flurm_tracer"]
 )
@@ -172,7 +172,6 @@ def test_exceeding_restart_intensity_restarts_supervisor(victim):
         assert cluster.client.submit("true", priority=0)
 
 
-@thorough_only
 def test_controller_exits_when_root_supervisor_dies_and_can_restart():
     with Daemons() as cluster:
         cluster.wait_for_node()

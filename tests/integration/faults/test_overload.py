@@ -38,6 +38,7 @@ from protocol.versions import Version
 from tests.support.controller_environment import make_controller_env
 from tests.support.faults.daemons import Daemons, RpcClient, RpcRejectedError
 from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
 
 BUSY = 11  # EAGAIN
 MAX_ADMITTED = 56
@@ -336,6 +337,7 @@ def saturate_admission(cluster, client):
             outcomes.append((client.submit("true", name=name, priority=0), name))
 
 
+@thorough_only
 def test_overloaded_controller_requests_backoff_and_loses_no_job(cluster):
     old_client = RpcClient(cluster.address, cluster.signer, Version.V22_05)
     refused_before = cluster.metric("flurm_protocol_refused_total", kind="overloaded")

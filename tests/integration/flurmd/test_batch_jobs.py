@@ -32,6 +32,7 @@ def test_a_node_registers_with_its_configured_size(cluster):
     assert (registration.node_name, registration.cpus, registration.real_memory) == ("n1", 2, 512)
 
 
+@thorough_only
 def test_a_ping_is_answered_in_its_version_and_with_a_credential(cluster):
     response = cluster.node.call(MessageType.REQUEST_PING, version=0x2700)
     assert response.frame.version == 0x2700
@@ -63,6 +64,7 @@ def test_launch_with_identity_other_than_credential_is_rejected(cluster):
     assert response.body.return_code == Errno.ESLURMD_INVALID_JOB_CREDENTIAL
 
 
+@thorough_only
 def test_a_launch_that_arrives_twice_runs_once(cluster):
     launch_until_ready(cluster, 7, "echo ran >> count; echo ready > up; exit 4")
     assert cluster.launch(7, "echo ran >> count") == 0
@@ -156,6 +158,7 @@ def test_a_terminated_job_ends_and_the_epilog_follows_its_exit_status(cluster):
     assert "slurmstepd: error: *** JOB 7 ON n1 CANCELLED AT 20" in cluster.output(7)
 
 
+@thorough_only
 def test_timed_out_job_is_killed_after_grace_period_with_notice(cluster):
     launch_until_ready(cluster, 7, IGNORE_SIGTERM)
     assert cluster.node.call_rc(MessageType.REQUEST_KILL_TIMELIMIT, kill_request(7)) == 0

@@ -108,6 +108,7 @@ def test_reconfigure_with_empty_file_keeps_controllers(stopped_cluster):
     assert cluster.controller.wait_for(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT)
 
 
+@thorough_only
 def test_unacknowledged_completion_is_resent_after_restart(cluster):
     rejecting = [True]
 
@@ -194,6 +195,7 @@ def test_daemon_uses_protocol_version_of_old_controller():
         cluster.close()
 
 
+@thorough_only
 def test_unprivileged_user_may_ping_but_not_terminate_jobs(cluster):
     user_client = NodeClient(cluster.node.address, Signer(cluster.signer.key, 4711, 4711))
     user_client.call(MessageType.REQUEST_PING)

@@ -55,6 +55,7 @@ def ping_with_forwarding(cluster, nodes, net_cred=None):
     return response, {item.node_name: item.msg_type for item in response.frame.ret_list}
 
 
+@thorough_only
 def test_response_includes_replies_of_forwarded_nodes(cluster_pair):
     first, _ = cluster_pair
     response, reply_types = ping_with_forwarding(first, "n2")

@@ -6,6 +6,7 @@ from flurm.slurm.site_programs import run_site_program
 from protocol.constants import JobStateFlag, MessageType
 from tests.support.flurmd.cluster import USER
 from tests.support.flurmd.fake_controller import launch_request
+from tests.thorough import thorough_only
 
 
 def test_prolog_runs_without_a_variable_that_is_too_long_for_execve():
@@ -21,6 +22,7 @@ def test_prolog_runs_when_its_variables_together_exceed_arg_max():
     assert run_site_program(["/bin/sh", "-c", 'test "$SLURM_JOB_ID" = 7'], large | {"SLURM_JOB_ID": "7"}) is None
 
 
+@thorough_only
 def test_failed_login_shell_holds_the_job_without_reporting_a_node_fault(site):
     site.append_conf("SchedulerParameters=requeue_setup_env_fail,nohold_on_prolog_fail")
     site.start()

@@ -45,6 +45,7 @@ def test_prolog_runs_before_job_and_epilog_before_epilog_complete(site):
     assert site.wait_for_epilog(7) == 0
 
 
+@thorough_only
 def test_failed_prolog_requeues_job_and_registers_prolog_failure(site):
     site.write_script("prolog", "exit 3")
     site.start()
@@ -507,6 +508,7 @@ def test_epilog_runs_once_on_node_that_ran_no_step(site):
     assert site.read_echo("epilog") == "8"
 
 
+@thorough_only
 def test_requested_prolog_runs_once_and_launch_waits_for_it(site):
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said")
     site.start()
@@ -531,6 +533,7 @@ def test_extern_step_exits_0_if_job_ends_during_prolog(site):
     assert site.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record.step_rc == 0
 
 
+@thorough_only
 def test_health_is_checked_before_the_node_registers_and_when_asked(site):
     site.make_script_echo("health", "checked $SLURMD_NODENAME")
     site.start()

@@ -28,6 +28,7 @@ from protocol.versions import Version
 from tests.support.flurmd.cluster import USER, FlurmdCluster
 from tests.support.flurmd.fake_controller import NodeClient
 from tests.support.waiting import poll
+from tests.thorough import thorough_only
 
 INVALID = Errno.ESLURMD_INVALID_JOB_CREDENTIAL
 LAST, FORCE = BroadcastFlag.LAST_BLOCK, BroadcastFlag.FORCE
@@ -71,6 +72,7 @@ def test_file_is_assembled_from_blocks_and_owned_by_user(cluster):
     assert send_block(cluster, b"slow", flags=int(LAST | FORCE), cred=signed_credential(cluster, ago_s=500)) == 0
 
 
+@thorough_only
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
 def test_daemon_returns_its_memory_after_transfers(cluster):
     def send_file(number):

@@ -12,6 +12,8 @@ from tests.support.flurmd.fake_controller import TIMEOUT_S
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 TRAP = "trap 'exit 0' TERM"
 
 
@@ -67,7 +69,6 @@ def test_reboot_loses_only_the_jobs_that_the_shutdown_ended(cluster, changed):
     assert jobs_known_after_start(cluster) == {3}
 
 
-@thorough_only
 def test_daemon_that_is_stopped_just_after_its_job_does_not_report_it(cluster):
     job = RunningJob(cluster, 1, TRAP)
     job.terminate("manager", "script")
@@ -76,7 +77,6 @@ def test_daemon_that_is_stopped_just_after_its_job_does_not_report_it(cluster):
     assert jobs_known_after_start(cluster) == set()
 
 
-@thorough_only
 def test_reboot_loses_a_job_of_an_earlier_release_that_died_of_sigterm(cluster):
     job = RunningJob(cluster, 1)
     cluster.stop()
@@ -88,7 +88,6 @@ def test_reboot_loses_a_job_of_an_earlier_release_that_died_of_sigterm(cluster):
     assert jobs_known_after_start(cluster) == set()
 
 
-@thorough_only
 @pytest.mark.parametrize("daemon_restarts", [False, True])
 def test_sigterm_to_stepd_has_no_effect_without_reboot(cluster, daemon_restarts):
     job = RunningJob(cluster, 1)
@@ -102,7 +101,6 @@ def test_sigterm_to_stepd_has_no_effect_without_reboot(cluster, daemon_restarts)
     assert cluster.wait_for_completion(1).job_rc == 0
 
 
-@thorough_only
 def test_job_that_sends_itself_sigterm_fails(cluster):
     cluster.launch(1, "kill $$")
     assert cluster.wait_for_completion(1).job_rc == signal.SIGTERM

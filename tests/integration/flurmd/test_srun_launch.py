@@ -199,6 +199,7 @@ def test_io_continues_without_daemon_and_exits_are_reported_after_restart(killab
     assert not srun.messages.drain(MessageType.RESPONSE_LAUNCH_TASKS)
 
 
+@thorough_only
 def test_step_is_recovered_after_daemon_kill(killable_cluster):
     cluster, srun = killable_cluster
     assert (
@@ -216,6 +217,7 @@ def test_step_is_recovered_after_daemon_kill(killable_cluster):
     wait_until(lambda: not list((cluster.directory / "spool").glob("job*")))
 
 
+@thorough_only
 def test_a_step_whose_srun_was_killed_ends(killable_cluster):
     cluster, srun = killable_cluster
     assert launch_tasks(cluster, srun.request("sh", "-c", "echo begun; exec sleep 600")) == 0
@@ -228,6 +230,7 @@ def test_a_step_whose_srun_was_killed_ends(killable_cluster):
     wait_until(lambda: not list((cluster.directory / "spool").glob("job*")))
 
 
+@thorough_only
 def test_srun_is_notified_when_stepd_is_killed(killable_cluster):
     cluster, srun = killable_cluster
     assert launch_tasks(cluster, srun.request("sleep", "600")) == 0
@@ -259,6 +262,7 @@ def test_other_users_cannot_forward_data_to_pmi_server(killable_cluster):
     assert processes.start_time(stepd_pid(cluster, srun))
 
 
+@thorough_only
 def test_malformed_input_closes_connection_and_step_is_cleaned_up(killable_cluster):
     cluster, srun = killable_cluster
     assert launch_tasks(cluster, srun.request("cat")) == 0
@@ -316,6 +320,7 @@ def test_hundreds_of_tasks_get_their_streams(killable_cluster):
     large_srun.close()
 
 
+@thorough_only
 def test_tasks_are_bound_to_requested_cpus(stopped_cluster):
     stopped_cluster.hardware = ()
     stopped_cluster.start()

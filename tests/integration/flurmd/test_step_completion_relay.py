@@ -4,6 +4,9 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import JobAccounting, StepComplete
 from tests.support.flurmd.fake_controller import make_step_id
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 
 def test_relayed_completion_is_acknowledged_only_after_controller_has_it(cluster):

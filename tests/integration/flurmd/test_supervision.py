@@ -17,6 +17,7 @@ from flurm.slurm.launch.spec import StepKey
 from protocol.messages.nodes import PingResponse
 from tests.support.flurmd.fake_controller import TIMEOUT_S
 from tests.support.flurmd.in_process import InProcessCluster
+from tests.thorough import thorough_only
 
 
 @pytest.fixture
@@ -27,6 +28,7 @@ def cluster():
     cluster.close()
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "name",
     [

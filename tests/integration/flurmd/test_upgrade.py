@@ -21,6 +21,9 @@ from tests.support.upgrade.releases import (
     pythonpath_prefix,
     unpack_release,
 )
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 SCRIPT = "#!/bin/sh\ntrap 'exit {code}' USR1; touch ready.{code}; while :; do sleep 0.1; done\n"
 

@@ -5,7 +5,7 @@ import pytest
 from tests.support.fuzz import sanitized
 from tests.thorough import THOROUGH, thorough_only
 
-pytestmark = pytest.mark.skipif(not sanitized.IS_AVAILABLE, reason="needs gcc on Linux")
+pytestmark = [pytest.mark.skipif(not sanitized.IS_AVAILABLE, reason="needs gcc on Linux"), thorough_only]
 
 
 @pytest.mark.timeout(600)
@@ -14,7 +14,6 @@ def test_sanitizers_find_no_errors(tmp_path):
     assert result.returncode == 0 and result.stdout.endswith("nothing found\n"), result.stdout + result.stderr
 
 
-@thorough_only
 def test_sanitizers_detect_injected_bounds_bug(tmp_path):
     result = sanitized.build_and_fuzz(
         tmp_path, seconds=0, injected_bug=("if (size > span->size)", "if (size > span->size + 8)")

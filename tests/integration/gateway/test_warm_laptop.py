@@ -20,7 +20,7 @@ from tests.support.controller.gateway import USERS, client_on_host, controller_w
 from tests.support.ports import free_ports
 from tests.thorough import thorough_only
 
-pytestmark = needs_launcher
+pytestmark = [needs_launcher, thorough_only]
 SUBMIT = "flurm submit --no-sync --hold --parsable"
 MAX_QUERIES_AT_ONCE = 6
 
@@ -124,7 +124,6 @@ def test_revoked_login_is_refused_on_a_kept_connection(application, laptop, rout
     assert ("flurm login" in error, status, router.count) == (True, 1, 1)
 
 
-@thorough_only
 def test_kept_connection_is_not_used_for_a_login_that_trusts_another_ca(application, laptop, router, tmp_path):
     login = log_in(application, router, "alice")
     laptop.check("squeue")
@@ -134,7 +133,6 @@ def test_kept_connection_is_not_used_for_a_login_that_trusts_another_ca(applicat
     assert "certificate is not valid" in laptop.run("squeue")[1]
 
 
-@thorough_only
 def test_change_is_not_sent_on_a_connection_that_has_died_silently(application, laptop, router):
     log_in(application, router, "alice")
     laptop.check("squeue")

@@ -67,6 +67,7 @@ def test_readme_takes_the_commands_for_a_lab_from_the_tested_tutorials():
     assert len(commands) > 5 and set(commands) <= tested
 
 
+@thorough_only
 def test_first_jobs_tutorial(shell):
     for example in parse_examples((ROOT / "docs/getting-started/first-jobs.md").read_text()):
         shell.check(example)

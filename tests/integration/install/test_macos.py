@@ -88,6 +88,7 @@ def test_linux_only_calls_are_confined_to_known_files():
     assert {path for path in callers if not path.startswith("flurm/portable/")} == set(LINUX_ONLY_FILES)
 
 
+@thorough_only
 def test_job_runs_unbound_and_leftover_processes_are_killed(mac):
     probe = "import os; print(hasattr(os, 'pidfd_open'), os.path.exists('/proc/self'))"
     script = f'{mac.python} -c "{probe}"; grep Cpus_allowed: /proc/self/status; (sleep 900 & echo $! >left); exit 3'

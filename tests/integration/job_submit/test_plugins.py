@@ -20,6 +20,7 @@ from protocol.messages import JobDescription
 from tests.support.core.world import spec_and_script
 from tests.support.lua_posix import needs_lua_posix
 from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
 
 LUA_MODIFY = "\nfunction slurm_job_modify(job_desc, job_rec, part_list, uid) return slurm.SUCCESS end\n"
 
@@ -244,6 +245,7 @@ def test_world_writable_script_is_not_run(tmp_path):
         check_submit_plugins(site.config)
 
 
+@thorough_only
 def test_hook_blocked_in_system_call_is_abandoned_for_next_request(tmp_path):
     site = PluginHarness(tmp_path, "python", timeout_s=1, in_line_s=5)
     pipe = tmp_path / "pipe"

@@ -12,7 +12,7 @@ from tests.support.slurm.prerequisites import skip_reason
 from tests.support.slurm.sandbox import Sandbox
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.skipif(bool(skip_reason("22.05")), reason=str(skip_reason("22.05")))
+pytestmark = [pytest.mark.skipif(bool(skip_reason("22.05")), reason=str(skip_reason("22.05"))), thorough_only]
 
 SOURCE = Path(flurm.__file__).parents[1]
 CANNOT_OPEN = "1 1 slurmstepd: error: UsePAM: cannot open a session of the PAM service slurm for daemon: "
@@ -58,7 +58,6 @@ def test_crash_in_a_module_fails_the_job(host):
     assert run(host) == f"{CANNOT_OPEN}the process that called the PAM modules was killed by signal 9\n"
 
 
-@thorough_only
 @pytest.mark.parametrize("action", ["exit 1", "exec sleep 601"])
 def test_failure_to_close_the_session_keeps_the_result(host, action):
     host.write(HOOK, f"[ $PAM_TYPE = open_session ] || {action}")

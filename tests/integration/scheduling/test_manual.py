@@ -12,7 +12,7 @@ from tests.support.accounting.sandbox import AccountingSandbox, Deployment, acco
 from tests.support.scheduling.scenario import SHELL_FUNCTIONS
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 PAGE = (Path(__file__).parents[3] / "docs/administration/scheduling.md").read_text()
 SITE_EXAMPLES = Path(__file__).parents[3] / "examples/site"
 FLURM_CLI = "FLURM_CONF=/mnt/cluster/flurm.toml flurm"
@@ -45,7 +45,6 @@ def wait_for_output(cluster, command, text, user="root"):
     cluster.check_output(f"{SHELL_FUNCTIONS}until {command} | grep -q '{text}'; do sleep 0.1; done", user)
 
 
-@thorough_only
 def test_documented_examples_work_together(cluster):
     cluster.check_output(
         SHELL_FUNCTIONS + "job spare -p spare -c 2 -t 60; job more -p spare -t 60; job long -p spare -t 600", "bob"
@@ -92,13 +91,11 @@ def run_with_checkpoint(cluster, script, args, user, output):
     return "".join(filter(str.isdigit, cluster.check_output(f"cat {output.format(job)}", user).splitlines()))
 
 
-@thorough_only
 def test_job_checkpoints_itself_and_resumes(cluster):
     script = (SITE_EXAMPLES / "requeue.sh").read_text()
     assert run_with_checkpoint(cluster, script, ITERATIONS[-1], "alice", "slurm-{}.out") == "".join(ITERATIONS)
 
 
-@thorough_only
 def test_criu_checkpoints_and_resumes_job(cluster):
     if not (criu := shutil.which("criu")) or cluster.try_run(f"{criu} check").exit:
         pytest.skip("needs a CRIU that works with this kernel")

@@ -54,6 +54,7 @@ def test_all_users_find_system_cluster_with_flurm_and_slurm_commands(machine):
     assert machine.run("ls -d /run/slurm").exit != 0
 
 
+@thorough_only
 def test_admin_commands_explain_that_they_require_root(machine):
     checked_stdout(run_flurm(machine, "start", "root"))
     for command in ADMIN_COMMANDS:
@@ -123,6 +124,7 @@ def write_system_file(machine: Sandbox, lines: str, mode: int = 0o644) -> None:
     machine.write(SYSTEM_FILE, f"[flurm]\n{lines}\n", mode=mode)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("lines", "mode"),
     [
@@ -139,6 +141,7 @@ def test_system_configuration_does_not_lock_users_out(machine, lines, mode):
     assert checked_stdout(run_flurm(machine, "srun id -un")) == "alice\n"
 
 
+@thorough_only
 def test_reconfigure_reads_a_file_created_after_the_start(machine):
     checked_stdout(run_flurm(machine, "start", "root"))
     machine.write("/mnt/root/prolog", "#!/bin/sh\necho export CONFIGURED=yes\n", mode=0o755)

@@ -55,6 +55,7 @@ def test_job_blocked_on_unread_output_fifo_can_be_cancelled(sandbox: Sandbox) ->
     wait_for_node_state(sandbox, "n1", timeout_s=5)
 
 
+@thorough_only
 def test_process_reusing_session_id_of_lost_job_is_not_killed(sandbox: Sandbox) -> None:
     job = submit(sandbox, "-J lost --no-requeue", "exec sleep 600")
     wait_for_job_state(sandbox, job, "RUNNING")

@@ -9,11 +9,13 @@ from flurm.core.records.enums import JobState
 from specs import tlc
 from specs.__main__ import check_model, main
 from specs.models import MODELS, MUTANTS, Model
+from tests.thorough import thorough_only
 
 SMOKE = ("JobLifeCycle", "requeue skips COMPLETING")
 """The one mutant that is checked here. `make tla` checks them all."""
 
 
+@thorough_only
 @pytest.mark.tla
 @pytest.mark.timeout(600)
 @pytest.mark.usefixtures("require_tlc")

@@ -13,6 +13,7 @@ pytestmark = [
     pytest.mark.skipif(
         not all(map(shutil.which, ("mpicc.openmpi", "mpicc.mpich"))), reason="`make slurm` installs MPI"
     ),
+    thorough_only,
 ]
 
 
@@ -30,14 +31,12 @@ def test_mpich_runs_with_pmi2(site, srun):
     assert site.check_output(f"{srun} --mpi=pmi2 -N2 -n4 ./sum | sort") == MPI_SUMS
 
 
-@thorough_only
 @pytest.mark.parametrize("library", ["openmpi", "mpich"])
 def test_mpirun_starts_its_daemons_through_srun(site, library):
     build_mpi_program(site, library)
     assert site.check_output(f"sbatch -Q -W -N2 -n4 -o out --wrap 'mpirun.{library} ./sum'; sort out") == MPI_SUMS
 
 
-@thorough_only
 @pytest.mark.parametrize(
     ("options", "sums"), [("-w n2 -n2", "0 n2 1\n1 n2 1\n"), ("-N2 -n3 -m cyclic", "0 n1 3\n1 n2 3\n2 n1 3\n")]
 )
@@ -46,7 +45,6 @@ def test_pmix_works_with_any_task_layout(site, options, sums):
     assert site.check_output(f"srun --mpi=pmix {options} ./sum | sort") == sums
 
 
-@thorough_only
 def test_mpi_abort_ends_all_tasks(site):
     build_mpi_program(site, "openmpi")
     result = site.try_run("srun --mpi=pmix -N2 -n4 ./sum abort")
@@ -66,14 +64,12 @@ def test_mpich_spans_hetjob_components(site):
     assert site.check_output("srun -Q --mpi=pmi2 -w n1 -n2 ./sum : -w n2 -n2 ./sum | sort") == MPI_SUMS
 
 
-@thorough_only
 def test_cancel_during_pmix_startup_reports_no_pmix_error(site):
     cancel = "printf '#!/bin/sh\\nscancel $SLURM_JOB_ID.0' > cancel; chmod +x cancel"
     result = site.try_run(f"{cancel}; srun --mpi=pmix --prolog=$PWD/cancel -N2 sleep 20")
     assert result.stderr and "mpi/pmix" not in result.stderr, result
 
 
-@thorough_only
 @pytest.mark.parametrize(("action", "message"), [("publish", "Publish_name"), ("abort", "aborted the step: status 7")])
 def test_mpich_abort_and_unsupported_publish_are_reported(site, action, message):
     build_mpi_program(site, "mpich")
@@ -81,7 +77,6 @@ def test_mpich_abort_and_unsupported_publish_are_reported(site, action, message)
     assert result.exit and message in result.stderr, result
 
 
-@thorough_only
 @pytest.mark.parametrize(("nodes", "status"), [(1, 3), (2, 3), (2, 0)])
 def test_exit_without_mpi_finalize_kills_step(site, srun, nodes, status):
     build_mpi_program(site, "openmpi")
@@ -89,13 +84,11 @@ def test_exit_without_mpi_finalize_kills_step(site, srun, nodes, status):
     assert result.exit == 137 and "task 1 exited without MPI_Finalize" in result.stderr, result
 
 
-@thorough_only
 def test_exit_after_mpi_finalize_lets_other_tasks_finish(site):
     build_mpi_program(site, "openmpi")
     assert site.check_output("srun --mpi=pmix -N2 sh -c './sum; sleep $SLURM_PROCID; echo late'").count("late") == 2
 
 
-@thorough_only
 def test_open_mpi_runs_with_direct_modex(site):
     build_mpi_program(site, "openmpi")
     variables = "OMPI_MCA_pmix_base_async_modex=1 OMPI_MCA_pmix_base_collect_data=0"
@@ -112,7 +105,6 @@ def test_unsupported_collective_call_ends_the_step(site, call):
     assert f"task 0 has called MPI_Comm_{call}, which srun does not support" in result.stderr
 
 
-@thorough_only
 @pytest.mark.parametrize(
     ("library", "tasks", "call"),
     [("openmpi", 1, "spawn"), ("openmpi", 2, "publish"), ("openmpi", 2, "lookup"), ("mpich", 2, "spawn")],
@@ -123,14 +115,12 @@ def test_unsupported_call_returns_an_error_if_no_other_task_waits_for_it(site, l
     assert site.check_output(f"srun --mpi={kind} -n{tasks} ./dynamic {call}") == f"{call} failed\n" * tasks
 
 
-@thorough_only
 def test_spawn_works_under_mpirun(site):
     build_mpi_program(site, "openmpi", "dynamic")
     output = site.check_output("sbatch -QW -n2 -N1 -o out --wrap 'mpirun.openmpi -n 1 ./dynamic spawn'; sort out")
     assert output == "child succeeded\nspawn succeeded\n"
 
 
-@thorough_only
 def test_unimplemented_pmix_calls_return_errors(site):
     build_mpi_program(site, "openmpi", "pmix_calls", "$(pkg-config --cflags --libs pmix)")
     calls = ["allocate", "connect", "control", "disconnect", "group", "lookup", "publish", "unpublish"]

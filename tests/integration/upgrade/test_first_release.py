@@ -73,6 +73,7 @@ def test_backup_is_restorable(release_files):
     assert_state_is_complete(load_state(release_files / "restored"), {"array of 64": 64})
 
 
+@thorough_only
 def test_controller_resumes_old_state_and_snapshots_large_arrays():
     cluster = Daemons(raft_snapshot_interval=5)
     extract_archive(cluster.directory)

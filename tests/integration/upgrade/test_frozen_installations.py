@@ -43,6 +43,7 @@ def test_daemons_continue_with_the_files_of_the_release(version, database):
         assert_nothing_is_lost(site)
 
 
+@thorough_only
 def test_backup_of_the_release_is_restored(version):
     with ReopenedInstallation(directory_of(version), "sqlite") as site:
         site.kill("flurm")

@@ -36,6 +36,7 @@ def assert_job_completes(cluster: Daemons) -> None:
     assert cluster.wait_for_jobs({job_id})[job_id].job_state & BASE_STATE_MASK == JobState.COMPLETE
 
 
+@thorough_only
 def test_release_with_a_renamed_module_is_not_hot_loaded(cluster, tmp_path):
     # A second copy of an enum is what breaks the controller, so rename any loaded module of it that defines one.
     module = next(name for name in cluster.evaluate(LOADED_ENUM_MODULES) if name.startswith("flurm.controller."))
@@ -54,6 +55,7 @@ def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
     assert not isinstance(failure.value, OutcomeUnknownError)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("commit", "exit_status", "text"),
     [

@@ -128,6 +128,7 @@ def state_with_runtime_change(path):
     return apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name="debug", changes={"max_time_min": 77})).cluster
 
 
+@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit):
     assert len(states[commit]) > 20
@@ -163,6 +164,7 @@ def release_0_3_0(tmp_path_factory):
     return unpack_release(tmp_path_factory.mktemp(RELEASE_0_3_0), RELEASE_0_3_0)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("lines", "expected_min"),
     [
@@ -180,6 +182,7 @@ def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_
     assert upgraded.partitions["debug"] == stored.partitions["debug"].with_(default_time_min=expected_min)
 
 
+@thorough_only
 @pytest.mark.parametrize("lost_mib", [0, 1])
 @pytest.mark.parametrize("lines", ["", "proportional_defaults = true"])
 def test_single_machine_of_the_previous_release_keeps_changes_also_with_new_hardware(
@@ -250,6 +253,7 @@ def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path)
     assert (cluster.partitions["debug"].max_time_min, cluster.settings.kill_wait_s) == (77, 30)
 
 
+@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, pytest.param(SECOND_RELEASE, marks=thorough_only)])
 @pytest.mark.parametrize("source", ["state", pytest.param("backup", marks=thorough_only)])
 def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(releases, commit, source):

@@ -33,6 +33,7 @@ def test_all_seeds_run_when_worker_processes_are_recycled(monkeypatch):
     assert list(simulate._map_in_processes(abs, list(range(0, -9, -1)), 2)) == list(range(9))
 
 
+@thorough_only
 def test_five_controllers_stay_available_with_two_isolated():
     faults = tuple(Fault(at_s=5, kind="isolate", target=name, other="c1", for_s=20) for name in ("c4", "c5"))
     report = world.run(Plan(1, controllers=5, seconds=30, faults=faults))
@@ -48,6 +49,7 @@ def test_the_same_plan_gives_the_same_run():
     assert (first.steps, first.entries) == (second.steps, second.entries)
 
 
+@thorough_only
 @pytest.mark.parametrize("site", [False, True], ids=["basic", "site"])
 def test_simulation_does_not_ask_the_name_service_of_the_host(site, monkeypatch):
     host = Mock()

@@ -16,6 +16,8 @@ from tests.support.exception_injection import ANY_HANDLER, InjectionPoint, find_
 from tests.support.simulation.exception_injection import Injection, InjectionSimulation, run_with_injections
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 
 def actor_classes(supervisor: Supervisor) -> Iterator[type[Any]]:
     """Yield the class of every worker under a supervisor."""
@@ -53,7 +55,6 @@ def test_scenario_covers_every_message_kind_of_every_actor():
     assert known and unseen == set(), "extend SCENARIO or EXTRA_MESSAGES to cover these, or change the seed"
 
 
-@thorough_only
 @pytest.mark.timeout(1800)
 def test_every_process_raises_once_at_each_kind_of_message():
     """Messages that occur only after an exception are covered by injecting both exceptions in turn."""

@@ -9,6 +9,8 @@ from flurm.simulation.tree.plan import Fault, Plan, generate_plan
 from flurm.simulation.tree.world import run
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 KINDS = ("node_cut", "node_daemon", "node_power", "isolate", "split", "transfer", "process", "late", "blackout")
 CUT_AND_FAILOVER = Plan(
     3,
@@ -36,7 +38,6 @@ def test_runs_on_lost_nodes_are_frozen_before_they_are_rerun():
     assert run_until(CUT_AND_FAILOVER, "fenced run frozen", "nodes did not renew a fenced job's lease")
 
 
-@thorough_only
 def test_invariant_fails_if_the_leader_does_not_wait_for_the_whole_lease(monkeypatch):
     monkeypatch.setattr(grants, "expiry_wait_s", lambda duration_s: duration_s / 3)
     faults = CUT_AND_FAILOVER.faults[:1]
@@ -44,14 +45,12 @@ def test_invariant_fails_if_the_leader_does_not_wait_for_the_whole_lease(monkeyp
     assert any("two runs" in violation for report in reports for violation in report.violations)
 
 
-@thorough_only
 @pytest.mark.parametrize("seed", range(10))
 def test_two_runs_never_execute_at_once(seed):
     plan = replace(generate_plan(seed, seconds=120, kinds=KINDS), fenced=True, programs=False)
     assert run(plan).violations == []
 
 
-@thorough_only
 def test_long_loss_of_all_controllers_is_no_node_failure():
     faults = tuple(Fault(20, "power", name, for_s=60) for name in ("c1", "c2", "c3"))
     report = run_until(Plan(1, seconds=90, faults=faults, fenced=True), "fenced run frozen")
@@ -67,13 +66,11 @@ def long_cut(monkeypatch):
     return Plan(1, seconds=95, faults=faults, programs=False)
 
 
-@thorough_only
 @pytest.mark.parametrize("seed", range(3))
 def test_unfenced_job_waits_for_its_silent_node(long_cut, seed):
     assert run(replace(long_cut, seed=seed)).violations == []
 
 
-@thorough_only
 def test_invariant_fails_if_an_unfenced_job_does_not_wait(long_cut, monkeypatch):
     monkeypatch.setattr(lost_runs, "with_lost_node", lambda cluster, job, node: job)
     reports = (run(replace(long_cut, seed=seed)) for seed in range(10))

@@ -20,6 +20,8 @@ from tests.support.exception_injection import ANY_HANDLER, InjectionPoint, Messa
 from tests.support.simulation.exception_injection import InjectionTolerantChecker
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 FAULT_START_S, FAULT_END_S = 5.0, 40.0
 PROGRESS_WINDOW_S = 10.0
 """Jobs must start again during this last part of the fault, under any leader."""
@@ -93,7 +95,6 @@ def run_with_faulty_leader(directory: Path, kind: MessageKind | None) -> FaultyL
     return world
 
 
-@thorough_only
 @pytest.mark.parametrize("kind", [
     MessageKind("flurm_state_manager", "cast", "Committed"),
     MessageKind("flurm_node_agent", ANY_HANDLER, "TaskResult(AgentTask)"),
@@ -113,7 +114,6 @@ def test_leader_that_skips_every_prolog_result_hands_over(tmp_path):
     assert len(world.checker.leaders) == 2 and world.started_late > 0
 
 
-@thorough_only
 def test_leader_hands_over_after_its_cooldown_although_no_more_results_arrive(tmp_path, monkeypatch):
     monkeypatch.setattr(failure_tracker, "FailureStreak", lambda: FailureStreak(cooldown_until_s=FAULT_END_S + 60))
     monkeypatch.setattr(FaultyLeaderSimulation, "_end_raising", lambda self: None)
@@ -122,7 +122,6 @@ def test_leader_hands_over_after_its_cooldown_although_no_more_results_arrive(tm
     assert len(world.checker.leaders) == 2
 
 
-@thorough_only
 @pytest.mark.timeout(1800)
 def test_no_message_kind_stops_cluster_by_always_raising(tmp_path):
     failed = {}

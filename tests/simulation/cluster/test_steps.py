@@ -4,7 +4,9 @@ import msgspec
 import pytest
 
 from flurm.simulation.tree import plan, world
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
+
+pytestmark = thorough_only
 
 
 @pytest.mark.parametrize("seed", range(20 if THOROUGH else 1))

@@ -15,7 +15,7 @@ from flurm.simulation.shrink import shrink
 from tests.support.raft.mutants import MAX_SEEDS, MUTANTS, TAIL_MUTANTS, WIPE_MUTANTS
 from tests.thorough import THOROUGH, thorough_only
 
-SEEDS = int(os.environ.get("FLURM_SIM_SEEDS", "100"))
+SEEDS = int(os.environ.get("FLURM_SIM_SEEDS", "100" if THOROUGH else "25"))
 FAULT_FREE_PLAN = Plan(seed=1, voters=("a", "b", "c"), spares=(), faults=(), duration_ms=500)
 
 
@@ -33,6 +33,7 @@ def test_simulation_detects_mutant(mutant, monkeypatch):
     assert any(raft_world.run(generate_plan(seed)).problem for seed in range(MAX_SEEDS))
 
 
+@thorough_only
 def test_wiped_disks_lose_no_committed_entry_and_their_members_vote_again():
     outcomes = [raft_world.run(with_disk_wipes(generate_plan(seed))) for seed in range(SEEDS if THOROUGH else 25)]
     assert [(outcome.seed, outcome.problem) for outcome in outcomes if outcome.problem] == []

@@ -106,6 +106,7 @@ def test_tampered_run_is_rejected_with_violated_rule(step_number: int, name: str
     assert step_number <= violation.step <= step_number + 1
 
 
+@thorough_only
 def test_simulated_runs_cover_crashes_transfers_and_joint_consensus(tmp_path: Path):
     assert simulate(["raft", "--seeds", "20", "--trace", str(tmp_path)]) == 0
     steps = [step for path in tmp_path.iterdir() for step in traces.load(path).steps]

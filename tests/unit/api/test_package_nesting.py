@@ -9,6 +9,7 @@ from flurm import nesting
 from flurm.otp.code import CodeError
 from flurm.otp.release import Instruction, build_release, read_release, read_relup
 from flurm.otp.release_layout import convert_layout
+from tests.thorough import thorough_only
 
 TREE = Path(nesting.__file__).parents[1]
 SHORT_NAMES = "|".join(nesting.SIBLING_PACKAGES)
@@ -32,6 +33,7 @@ def test_only_imports_and_class_paths_are_rewritten(in_tree, installed):
     assert nesting.convert_source(installed or in_tree, nested=False) == in_tree
 
 
+@thorough_only
 def test_all_sources_round_trip_without_leftover_short_names():
     """To fix a failure, wrap the name in `nesting.runtime_module_name` on the same line, or use a `from` import."""
     leftovers = []

@@ -34,7 +34,7 @@ from tests.support.call_count import count_calls
 from tests.support.scheduling.site import ALICE, BOB, SchedulingSite, make_spec
 from tests.thorough import THOROUGH
 
-SEEDS = range(12 if THOROUGH else 2)
+SEEDS = range(12 if THOROUGH else 1)
 CONF = (
     *("PriorityWeightAge=100000", "PriorityWeightFairShare=100000", "PriorityMaxAge=100", "PriorityCalcPeriod=1"),
     *("PriorityWeightTRES=cpu=1000", "PreemptType=preempt/qos", "PreemptMode=requeue"),

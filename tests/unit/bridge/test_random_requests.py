@@ -28,6 +28,7 @@ from tests.support.bridge.request_helpers import (
     make_recorded_cluster,
     make_request_context,
 )
+from tests.thorough import THOROUGH
 
 STRINGS = (
     "", "x", "1", "1_1", "1_*", "1_[0-3]", "1_[", "1_[0-99999]", "9" * 30, "(" * 2000, "[", "n[1-4]", "n[1-65536]",
@@ -92,7 +93,7 @@ def apply_request(state: Cluster, msg_type: int, record: Any, uid: int) -> Clust
     return outcome.cluster
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(100 if THOROUGH else 20))
 def test_random_requests_break_neither_rules_nor_listings(seed):
     rng, state = random.Random(seed), make_recorded_cluster()
     for _ in range(30):

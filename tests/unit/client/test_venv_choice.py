@@ -119,6 +119,7 @@ def test_snapshot_has_no_environment(lab):
     ]
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("options", "text"),
     [

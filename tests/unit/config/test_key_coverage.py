@@ -34,7 +34,8 @@ def implemented_keys() -> set[str]:
 @cache
 def marked_keys() -> frozenset[str]:
     """Return the keys declared by `pytest.mark.keys` in all tests."""
-    return frozenset(name for path in TESTS.rglob("test_*.py") for name in _marks(ast.parse(path.read_text())))
+    sources = (path.read_text() for path in TESTS.rglob("test_*.py"))
+    return frozenset(name for source in sources if "mark.keys" in source for name in _marks(ast.parse(source)))
 
 
 def _marks(tree: ast.AST) -> Iterator[str]:

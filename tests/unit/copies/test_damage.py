@@ -19,6 +19,7 @@ from flurm.trees.stored import StoredTree
 from protocol.job_copies import OutputHeader
 from protocol.job_output import CHUNK_BYTES
 from tests.support.copies import HARMS, Holder, contents, send, write
+from tests.thorough import THOROUGH
 
 SIZES = (0, 1, 5000, MAX_PACKED_BYTES + 1, BLOB_BYTES, BLOB_BYTES + 1)
 
@@ -71,7 +72,7 @@ def test_damaged_head_gives_the_right_files_or_an_error(tree, holder, seed):
         assert [entry.path for entry in StoredTree(call, head.pages).entries()] == ["", "a"]
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(6 if THOROUGH else 2))
 def test_two_holders_with_different_damage_give_the_tree_and_repair_each_other(tree, holder, tmp_path, seed):
     fill(tree, rng := random.Random(seed))
     head, other = send(tree, holder.call), Holder(tmp_path / "other")

@@ -17,6 +17,7 @@ from flurm.trees.stored import StoredTree
 from flurm.trees.walking import Tree
 from tests.support.copies import contents, write
 from tests.support.instants import Following
+from tests.thorough import thorough_only
 
 pytestmark = [
     pytest.mark.skipif(not IS_LINUX, reason="needs inotify and /proc"),
@@ -77,6 +78,7 @@ def test_output_and_logs_need_no_freeze_and_a_quiet_directory_no_work(job, tree,
     assert not any(job.tick() for _ in range(60)) and job.job.freezes == 0
 
 
+@thorough_only
 @only_with_events
 def test_change_costs_one_page_of_a_large_listing(job, tree, holder):
     write(tree, {f"data/{number}": b"%d" % number for number in range(6000)})
@@ -114,6 +116,7 @@ def test_series_of_large_files_at_the_speed_of_a_disk_is_one_save(job, tree):
     assert job.run(40, save_shard) == {"old": b"1"} and len(job.run(30)) == 41
 
 
+@thorough_only
 @only_with_events
 @pytest.mark.parametrize("style", ["in place", "renamed", "rotated"])
 def test_large_checkpoints_in_quick_succession_are_separate_saves(job, tree, style):

@@ -10,9 +10,10 @@ from flurm.trees.calls import CopyError
 from flurm.trees.holders import mirror
 from tests.support.copies import Holder, send
 from tests.support.random_trees import change, describe
+from tests.thorough import THOROUGH
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(12 if THOROUGH else 3))
 def test_tree_arrives_as_it_was(tree, holder, tmp_path, seed):
     rng, restored, downloaded = random.Random(seed), tmp_path / "restored", tmp_path / "downloaded"
     for _ in range(3):

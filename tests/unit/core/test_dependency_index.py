@@ -15,6 +15,7 @@ from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.snapshot import dump, load
 from tests.support.core.world import ALICE, World, parse_job_target
+from tests.thorough import thorough_only
 
 JOB_COUNT = 2000
 CPU_BUDGET_S = 1.0
@@ -45,6 +46,7 @@ def test_job_end_is_fast_with_many_unrelated_dependents():
     assert world.job(last + 2 + JOB_COUNT).dependencies != ()
 
 
+@thorough_only
 def test_bulk_cancel_of_jobs_with_dependents_is_fast():
     world = make_world()
     prerequisites = [world.submit(hold=True) for _ in range(JOB_COUNT)]

@@ -22,6 +22,7 @@ from protocol.constants import NO_VAL
 from protocol.job_directory import MANIFEST_NAME, OWN_NAMES
 from protocol.messages import JobInfo
 from tests.support.code_snapshots import LocalSource, read_tree, snapshot_of, write_tree
+from tests.thorough import THOROUGH
 
 FILES = {"train.py": b"version 1", "results/loss": b"0.9"}
 
@@ -125,7 +126,7 @@ def test_file_from_no_snapshot_or_job_is_replaced_only_if_nothing_is_lost(job, t
     assert (job.fetch(), Path("model").read_text()) == (result != "weights", result)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(10 if THOROUGH else 3))
 def test_no_fetch_destroys_content_that_only_this_computer_has(job, seed):
     rng, elsewhere = random.Random(seed), {b"", *FILES.values()}
     for step in range(40):

@@ -51,6 +51,7 @@ def test_uv_keeps_the_packages_and_the_lock(lab, job, script):
     assert (job.directory / "uv.lock").read_bytes() == (lab.top / "uv.lock").read_bytes()
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("script", "expected"),
     [
@@ -73,6 +74,7 @@ def test_script_may_change_its_own_environment_but_no_other(lab, job, script, ex
     assert lab.submit("--extra gpu").run(LIST) == SUBMITTED
 
 
+@thorough_only
 @pytest.mark.parametrize("command", ["cd eval; uv run show.py", *slow("uv run eval/show.py")])
 def test_second_project_changes_nothing_in_the_first(lab, command):
     other = {

@@ -19,6 +19,7 @@ from tests.support.call_count import count_calls
 from tests.support.resources.gpu_site import GpuSite
 from tests.support.sched.builders import cluster_of
 from tests.support.scheduling.site import make_spec
+from tests.thorough import THOROUGH
 
 CLUSTER_LINES = (
     "NodeName=m[1-3] CPUs=4 RealMemory=1000", "NodeName=t1 CPUs=8 CoresPerSocket=4 ThreadsPerCore=2 RealMemory=2000",
@@ -128,7 +129,7 @@ def check_earliest_start(rng, timeline, oracle, shape):
     return start
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(12 if THOROUGH else 3))
 def test_successive_timelines_agree_with_brute_force(seed, monkeypatch):
     monkeypatch.setattr(profiles, "MAX_UNINDEXED_NODES", 1)
     if seed % 2:

@@ -108,6 +108,7 @@ def test_sole_pending_job_starts_by_its_forecast_time(jobs, mode):
             assert not site.job(job).is_pending
 
 
+@thorough_only
 @pytest.mark.parametrize("limit", [each for each in LIMITS if "grp_tres_mins" not in each], ids=str)
 @settings(deterministic_settings, max_examples=25 if THOROUGH else 2)
 @given(st.randoms(use_true_random=True))
@@ -126,6 +127,7 @@ def test_job_pending_on_idle_cluster_is_explained_as_unsatisfiable(limit, rng):
     ] == []
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "flags", ["FAIR_TREE", *(pytest.param(each, marks=thorough_only) for each in ("NO_FAIR_TREE", "DEPTH_OBLIVIOUS"))]
 )

@@ -16,6 +16,7 @@ from flurm.core.records.steps import StepSpec
 from flurm.core.select import placement
 from protocol.versions import Version
 from tests.support.scheduling.site import SchedulingSite, make_spec, run_hetjob
+from tests.thorough import thorough_only
 
 NODES = {"big": (2, 16, 2, 64_000, 8), "small": (1, 8, 1, 6_000, 2), "plain": (1, 4, 1, 4_000, 0)}
 """The sockets, cores per socket, threads per core, memory and GPUs of each node."""
@@ -242,6 +243,7 @@ def random_request(rng):
     return {"cpus": rng.randint(2, 5)} | gpus | {name: rng.choice(values) for name, values in choices.items()}
 
 
+@thorough_only
 @pytest.mark.parametrize("seed", range(6))
 def test_every_job_that_runs_without_the_defaults_runs_with_them(seed):
     rng = random.Random(seed)

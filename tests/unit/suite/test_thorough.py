@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from tests.support.xdist_scheduler import BATCH_SIZES, SlowFilesFirstScheduling
-from tests.thorough import ENV_VAR, PARTS, TESTS, find_part, list_part_files
+from tests.thorough import ENV_VAR, PARTS, TESTS, find_part, list_part_files, thorough_only
 
 
 def run_module(*args, cwd=TESTS.parent):
@@ -31,6 +31,7 @@ def collect(directory, file, source):
     return run_suite(directory, file, source, "--collect-only")
 
 
+@thorough_only
 def test_unmarked_old_machine_versions_and_deprecation_warnings_fail(tmp_path):
     source = """
 import warnings, pytest
@@ -62,6 +63,7 @@ def test_number(number): pass
     assert "test_number[1]" in output and "(2 deselected)" in output
 
 
+@thorough_only
 def test_file_without_part_fails_collection(tmp_path):
     result = collect(tmp_path, "test_new.py", "def test_something(): pass\n")
     assert result.returncode == pytest.ExitCode.INTERRUPTED
