@@ -282,6 +282,6 @@ def test_flurmdbd_recovers_from_each_thread_failure(tmp_path):
 def test_controller_exits_when_a_service_thread_exceeds_its_intensity():
     with Daemons(embedded_node=False) as cluster:
         timers = "__import__('sys').modules['flurm.otp.runtime.timers'].Timers"
-        cluster.evaluate(f"setattr({timers}, '_wait_for_next', lambda self: 1 / 0)")
+        cluster.evaluate(f"setattr({timers}, 'seconds_to_next', lambda self: 1 / 0)")
         assert cluster.controller.wait(TIMEOUT_S) > 0
         assert "ThreadFailedError" in cluster.log.read_text()
