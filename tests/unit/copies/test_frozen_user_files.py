@@ -86,6 +86,7 @@ def test_download_from_a_copy_gets_the_unchanged_files_from_the_snapshot(top, tm
     assert (read_tree(tmp_path / "got"), copier.totals.failures) == (stored.LEFT, 0)
 
 
+@pytest.mark.parametrize("top", [8], indirect=True)  # Later copies contain the unchanged files too.
 @pytest.mark.parametrize("is_changed", [False, True])
 def test_download_from_a_copy_gets_unchanged_inputs_from_the_earlier_job(top, tmp_path, is_changed):
     holder, earlier = Holder(top / "spool/copies", f"{stored.DIRECTORY}.0"), tmp_path / "earlier"
