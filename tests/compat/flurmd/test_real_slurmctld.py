@@ -8,7 +8,7 @@ from tests.support.flurmd.slurmctld_cluster import RELEASES, TIMEOUT_S, needs_sl
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
-pytestmark = needs_slurmctld
+pytestmark = [needs_slurmctld, thorough_only]
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -104,7 +104,6 @@ def test_an_epilog_that_fails_drains_the_node(slurm):
     slurm.wait_until_idle(TIMEOUT_S)
 
 
-@thorough_only
 def test_srun_works_under_controller_newer_than_node_version():
     with start_slurmctld_with_flurmd("26.05") as slurm:
         result = slurm.client("salloc -Q -N2 srun echo hello", user="alice")
@@ -118,7 +117,6 @@ def await_drained(slurm, node: str, reason: str) -> None:
         time.sleep(0.05)
 
 
-@thorough_only
 @pytest.mark.parametrize("slurm", [pytest.param("24.11", marks=pytest.mark.trixie)], indirect=True)
 def test_dynamic_nodes_are_reached_by_forwarding(slurm):
     for index in range(3):

@@ -7,7 +7,7 @@ from tests.support.scheduling import scenario
 from tests.support.scheduling.scenario import assert_matches_golden
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.slurm
+pytestmark = [pytest.mark.slurm, thorough_only]
 RECORDED = sorted(tuple(each.name.split(".", 1)) for each in (scenario.SCENARIO_DIR / "golden").iterdir())
 QUICK_CASES = {"priority.22.05"}
 CASES = [
@@ -27,7 +27,6 @@ def test_with_flurmd(name, release):
     assert_matches_golden(name, release, Deployment("embedded", controller="flurm"))
 
 
-@thorough_only
 class TestOtherDeployments:
     @pytest.mark.parametrize(("name", "release"), [
         ("gang", "22.05"), ("suspend", "24.11"), ("qos_limits", "22.05"), ("reserved_time", "24.11"),
@@ -43,7 +42,6 @@ class TestOtherDeployments:
         )
 
 
-@thorough_only
 @pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize(("name", "release"), RECORDED)

@@ -24,6 +24,7 @@ if THOROUGH:
 pytestmark = pytest.mark.slurm
 
 
+@thorough_only
 @pytest.mark.parametrize("release", RELEASES)
 def test_unprivileged_user_starts_flurm_and_uses_slurm_clients(release):
     with sandbox_without_munge(release) as sandbox:

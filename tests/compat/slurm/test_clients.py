@@ -31,7 +31,7 @@ def _is_selected(scenario: Scenario, release: str) -> bool:
     """Return whether this test run includes the scenario with the clients of `release`.
 
     Step scenarios are slow and the step tests run them with every release, so one release per node daemon is enough
-    here. Unless the run is thorough, only a third of the other scenarios run, each with one release, and none that
+    here. Unless the run is thorough, only a sixth of the other scenarios run, each with one release, and none that
     needs its own cluster.
     """
     if not THOROUGH and (scenario.conf or "fresh" in scenario.options):
@@ -39,7 +39,7 @@ def _is_selected(scenario: Scenario, release: str) -> bool:
     if len(scenario.nodes) == 1:
         if THOROUGH or not (scenario.applies_to("22.05") and scenario.applies_to("24.11")):
             return True
-        return release == {0: "22.05", 1: "24.11"}.get(zlib.crc32(scenario.name.encode()) % 6)
+        return release == {0: "22.05", 1: "24.11"}.get(zlib.crc32(scenario.name.encode()) % 12)
     return "thorough" not in scenario.options and release == ("24.11" if scenario.uses_slurmd else "22.05")
 
 

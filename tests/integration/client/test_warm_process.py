@@ -26,7 +26,7 @@ from tests.support.open_files import list_open_files
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = needs_launcher
+pytestmark = [needs_launcher, thorough_only]
 SUBMITTED = "Submitted batch job 7\n"
 SCRIPT = "#!/bin/sh\ntrue\n"
 ONE_JOB = "squeue -h -j 70000 -o %i"
@@ -171,7 +171,6 @@ def test_output_and_status_are_those_of_a_fresh_process(shared_site, script, sta
     assert shared_site.check(ONE_JOB) == "70000\n"
 
 
-@thorough_only
 def test_full_nonblocking_pipe_loses_no_output(shared_site):
     reader, writer = os.pipe2(os.O_NONBLOCK)
     os.set_blocking(reader, True)
@@ -230,7 +229,6 @@ def test_no_warm_process_starts_in_a_job_or_in_doubt(site, script):
     assert (site.check(script), site.fallbacks, site.processes()) == ("70000\n", 1, [])
 
 
-@thorough_only
 @pytest.mark.parametrize("command", ["squeue -i 100", "sinfo -i 100", "sbatch --wait --wrap true", "scontrol"])
 def test_long_command_gets_its_own_process_under_its_name(tmp_path, command):
     name = command.split()[0]
@@ -266,7 +264,6 @@ def test_query_is_repeated_if_the_worker_dies(site):
     assert (site.kill_worker_at(MessageType.REQUEST_NODE_INFO, "sinfo"), site.fallbacks) == ((2, "", 0), 1)
 
 
-@thorough_only
 def test_query_moves_to_a_fresh_process_if_one_of_its_threads_must_leave(tmp_path):
     (tmp_path / "sitecustomize.py").write_text(SQUEUE_WITH_A_THREAD)
     with Site(tmp_path, "-PXutf8") as site:
@@ -280,7 +277,6 @@ def test_site_plugin_runs_in_a_fresh_process(site):
     assert site.compare("sbatch --wrap true", fallbacks=1)[1].count("misspelled") == 1
 
 
-@thorough_only
 def test_cli_filter_runs_in_a_fresh_process(site):
     with (site.directory / "slurm.conf").open("a") as file:
         file.write("CliFilterPlugins=lua\n")
@@ -299,7 +295,6 @@ def test_stalled_command_delays_no_other_and_ends_with_its_launcher(site):
         wait_until(lambda: len(site.workers()) == 1)
 
 
-@thorough_only
 def test_commands_beyond_the_last_worker_use_fresh_processes(site):
     site.check(ONE_JOB)
     stalled = []
@@ -318,7 +313,6 @@ def test_submission_is_not_repeated_if_the_worker_dies(site):
     assert (process.returncode, len(site.jobs), site.fallbacks) == (1, 1, 0)
 
 
-@thorough_only
 def test_script_is_submitted_once_if_the_worker_dies_before_sending_it(site):
     process = site.spawn("exec sbatch")
     wait_until(lambda: "/memfd" in open_file_kinds(process.pid))
@@ -327,7 +321,6 @@ def test_script_is_submitted_once_if_the_worker_dies_before_sending_it(site):
     assert ([job.script for job in site.jobs], site.fallbacks) == ([SCRIPT], 1)
 
 
-@thorough_only
 def test_interrupted_sbatch_does_not_submit_half_a_script(site):
     process = site.spawn("(echo '#!/bin/sh'; exec sleep 100) | sbatch", start_new_session=True)
     wait_until(site.workers)
@@ -336,7 +329,6 @@ def test_interrupted_sbatch_does_not_submit_half_a_script(site):
     assert (site.check(ONE_JOB), site.jobs) == ("70000\n", [])
 
 
-@thorough_only
 @pytest.mark.parametrize("frozen", [Launchers.servers, Launchers.workers])
 def test_frozen_process_is_bypassed_and_does_not_submit_later(site, frozen):
     site.check(ONE_JOB)
@@ -356,7 +348,6 @@ def test_changed_configuration_applies_to_the_next_command(site):
     assert site.compare(ONE_JOB)[2] == 1
 
 
-@thorough_only
 @pytest.mark.parametrize("is_in_place", [False, True])
 def test_new_release_replaces_the_warm_process(tmp_path, is_in_place):
     shutil.copytree(Path(flurm.__file__).parent, tmp_path / "release/flurm")
@@ -375,7 +366,6 @@ def test_new_release_replaces_the_warm_process(tmp_path, is_in_place):
         assert (site.check("squeue -V"), site.fallbacks, len(site.servers())) == ("newer\n", 1, 1)
 
 
-@thorough_only
 def test_command_works_with_a_release_that_has_no_warm_process(tmp_path):
     shutil.copytree(Path(flurm.__file__).parent, tmp_path / "release/flurm")
     (tmp_path / "release/flurm/cli/warm/__main__.py").write_text("raise ImportError")
@@ -383,19 +373,16 @@ def test_command_works_with_a_release_that_has_no_warm_process(tmp_path):
         assert (site.check(f"PYTHONPATH=$PWD/release {ONE_JOB}"), site.fallbacks) == ("70000\n", 1)
 
 
-@thorough_only
 def test_warm_process_exits_when_idle(site):
     assert (site.check(f"FLURM_WARM=1 {ONE_JOB}"), site.fallbacks) == ("70000\n", 0)
     wait_until(lambda: not site.processes())
 
 
-@thorough_only
 def test_user_has_a_limited_number_of_warm_processes(site):
     site.check("for n in {100..108}; do (ulimit -Sn $n; squeue -V); done")
     assert (len(site.servers()), site.fallbacks) == (8, 1)
 
 
-@thorough_only
 def test_simultaneous_first_commands_start_one_server_and_submit_once_each(site):
     assert site.check("for n in {1..6}; do sbatch -J $n --wrap true & done; wait") == SUBMITTED * 6
     assert (sorted(job.name for job in site.jobs), len(site.servers())) == (list("123456"), 1)
@@ -467,7 +454,6 @@ PURE_CACHES = (
 """These depend only on their keys."""
 
 
-@thorough_only
 def test_worker_clears_every_cache_that_depends_on_the_host(tmp_path):
     commands = [
         "sbatch -H --wrap true",

@@ -12,6 +12,8 @@ from tests.support.faults import communication_matrix
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 
 class Message(NamedTuple):
     sender: str
@@ -75,7 +77,6 @@ def run_workload(cluster: RecordingCluster) -> None:
     cluster.fetch_json("/health")
 
 
-@thorough_only
 def test_all_messages_are_allowed_by_matrix(messages):
     violations = {
         message
@@ -85,7 +86,6 @@ def test_all_messages_are_allowed_by_matrix(messages):
     assert violations == set()
 
 
-@thorough_only
 def test_workload_covers_expected_component_pairs(messages):
     """These pairs must communicate for jobs and administrative commands to run."""
     pairs = {

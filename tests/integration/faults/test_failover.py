@@ -55,6 +55,7 @@ def test_longest_gap_includes_gaps_crossing_window_edges(ends_ms, gap):
     assert longest_gap_ms([[SimpleNamespace(job_id=1, ended_ms=at) for at in ends_ms]], 0, 100) == gap
 
 
+@thorough_only
 def test_repeated_leader_kills_lose_no_acknowledged_job():
     with HaCluster(**BENCHMARK_SETTINGS) as cluster:
         cluster.start_submitting(CLIENTS, 600)

@@ -13,6 +13,8 @@ from flurm.cli.setup.completion import cluster_names
 from tests.support.controller.terminal import Terminal
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 SHELLS = {
     "bash": ("bash --norc", "source ~/.local/share/bash-completion/completions/flurm"),
     "zsh": ("zsh -f", "fpath+=(~/.local/share/zsh/site-functions); autoload compinit; compinit -u"),
@@ -82,7 +84,6 @@ def test_job_name_is_sanitized_to_one_line(flurm, config):
     assert flurm("completion", "zsh", f"--line=flurm why --config={config} ").out == "1:pending: a $(touch x)?\n"
 
 
-@thorough_only
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_completes_in_real_shell(shell, config, tmp_path):
     if not (shutil.which(shell) and shutil.which("tmux")):

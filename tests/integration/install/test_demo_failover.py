@@ -40,7 +40,6 @@ def run_demo(command: list[str], while_jobs_run: Callable[[int], None] = lambda 
     return demo.returncode, output
 
 
-@thorough_only
 def test_demo_survives_the_loss_of_the_leader():
     already_installed = [f"VENV={sys.prefix}", f"--old-file={sys.prefix}/.runs", f"--old-file={sys.prefix}/.native"]
     status, output = run_demo(["make", "demo-failover", *already_installed])

@@ -29,6 +29,9 @@ from tests.support.node.harness import (
     wait_for_exit,
     wait_until,
 )
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 ROOT = Path(flurm.__file__).parent.parent
 

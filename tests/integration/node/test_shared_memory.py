@@ -11,6 +11,9 @@ from flurm.node.step_events import StepEnded
 from flurm.node.stepd.manager import OUT_OF_MEMORY
 from tests.support.node.harness import TIMEOUT_S, USER, batch_spec
 from tests.support.waiting import wait_until
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 FORK_POOL_SCRIPT = """exec python3 -c '
 import os, signal

@@ -40,6 +40,8 @@ from tests.support.otp.upgradable_app import COUNTER, UpgradableApp
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 
 def children():
     found = set()
@@ -112,7 +114,6 @@ def test_error_of_the_runtime_keeps_its_type(system):
     assert isinstance(down.value.reason.exception, NoProcess)
 
 
-@thorough_only
 def test_result_that_cannot_be_copied_crashes_the_actor(system):
     with pytest.raises(ProcessDown, match="cannot copy the result to another process"):
         system.call("a", "unpicklable")
@@ -130,7 +131,6 @@ def test_failed_init_leaves_no_os_process(how, reason):
     assert not children()
 
 
-@thorough_only
 @pytest.mark.parametrize(
     ("strategy", "epochs"), [(ONE_FOR_ONE, [1, 2, 1]), (REST_FOR_ONE, [1, 2, 2]), (ONE_FOR_ALL, [2, 2, 2])]
 )
@@ -141,7 +141,6 @@ def test_killed_os_process_is_restarted_by_the_strategy(strategy, epochs):
         assert system.call("b", "epoch") == 2
 
 
-@thorough_only
 def test_frozen_os_process_is_replaced_and_its_caller_is_told(system, monkeypatch):
     monkeypatch.setattr(os_process, "MAX_MISSED_TICKS", 2)
     os.kill(frozen := system.call("a", "pid"), signal.SIGSTOP)
@@ -240,7 +239,6 @@ def test_hot_upgrade_of_any_module_keeps_the_state(app):
     wait_until(lambda: len(children()) == 1)
 
 
-@thorough_only
 def test_code_change_migrates_the_state_in_both_directions(app):
     release = app.release("2", counter=MIGRATING_COUNTER)
     app.upgrader.dry_run(release)

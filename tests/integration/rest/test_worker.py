@@ -34,6 +34,8 @@ from tests.support.rest.server import OTHER, SLURM, SLURMDB, USER, RestServer
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 JOB_COUNT = 12
 JOBS, HISTORY = f"{SLURM}/jobs", f"{SLURMDB}/jobs?start_time=1&end_time=4000000000"
 LISTINGS = [
@@ -328,7 +330,6 @@ def test_worker_starts_after_a_hot_upgrade_that_changes_only_a_comment(server, m
     assert server.client().request("GET", JOBS).status == 200
 
 
-@thorough_only
 def test_new_code_gets_a_new_worker_that_exits_when_idle(server, monkeypatch, tmp_path):
     kill_workers()
     with stalled_listing(server) as stalled:

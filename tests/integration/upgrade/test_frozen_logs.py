@@ -37,7 +37,7 @@ def test_every_machine_version_of_a_release_is_frozen():
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("version", frozen_versions())
 def test_replay_gives_the_recorded_replies_and_states(version):
-    sample_step = 12 if version == frozen_versions()[-1] else 48
+    sample_step = 24 if version == frozen_versions()[-1] else 96
     logs = load_logs(version)[:: 1 if THOROUGH else sample_step]
     differences = [diff for log in logs if (diff := corpus.first_difference(log, version))]
     advice = f"{len(differences)} logs replay differently. A change to `apply` needs a new machine version."

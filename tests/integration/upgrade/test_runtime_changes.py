@@ -30,7 +30,7 @@ from tests.support.upgrade.releases import (
 )
 from tests.thorough import thorough_only
 
-pytestmark = pytest.mark.old_machine_version
+pytestmark = [pytest.mark.old_machine_version, thorough_only]
 
 SITE = """\
 ClusterName=site
@@ -128,7 +128,6 @@ def state_with_runtime_change(path):
     return apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name="debug", changes={"max_time_min": 77})).cluster
 
 
-@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit):
     assert len(states[commit]) > 20
@@ -164,7 +163,6 @@ def release_0_3_0(tmp_path_factory):
     return unpack_release(tmp_path_factory.mktemp(RELEASE_0_3_0), RELEASE_0_3_0)
 
 
-@thorough_only
 @pytest.mark.parametrize(
     ("lines", "expected_min"),
     [
@@ -182,7 +180,6 @@ def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_
     assert upgraded.partitions["debug"] == stored.partitions["debug"].with_(default_time_min=expected_min)
 
 
-@thorough_only
 @pytest.mark.parametrize("lost_mib", [0, 1])
 @pytest.mark.parametrize("lines", ["", "proportional_defaults = true"])
 def test_single_machine_of_the_previous_release_keeps_changes_also_with_new_hardware(
@@ -253,7 +250,6 @@ def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path)
     assert (cluster.partitions["debug"].max_time_min, cluster.settings.kill_wait_s) == (77, 30)
 
 
-@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, pytest.param(SECOND_RELEASE, marks=thorough_only)])
 @pytest.mark.parametrize("source", ["state", pytest.param("backup", marks=thorough_only)])
 def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(releases, commit, source):
@@ -282,7 +278,6 @@ def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(rele
 
 
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
-@thorough_only
 def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
     previous = unpack_release(tmp_path, RELEASE_0_4_0)
 

@@ -17,6 +17,9 @@ from flurm.web.pages.request import PageError
 from flurm.web.viewer import ANONYMOUS_UID
 from tests.support.waiting import wait_until
 from tests.support.web.harness import TIMEOUT_S, WebClient, make_site, token_of, with_many_jobs
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 
 def await_update(events, part: str, text: str) -> dict:

@@ -10,6 +10,8 @@ from flurm.simulation.tree.world import ClusterWorld, _capture_logs
 from tests.support.core.machine_versions import give_jobs_nice_from
 from tests.thorough import thorough_only
 
+pytestmark = thorough_only
+
 SECONDS = 40.0
 
 
@@ -52,7 +54,6 @@ def test_version_switches_at_same_entry_once_all_members_support_it(tmp_path: Pa
     assert is_new == sorted(is_new) and set(is_new) == {False, True}
 
 
-@thorough_only
 def test_nothing_is_proposed_until_a_live_version_is_active(tmp_path):
     world = ClusterWorld(Plan(11, seconds=15), tmp_path)
     seen = []

@@ -29,6 +29,7 @@ def placement(lab, *arguments, **options):
     return str(lab.snapshot.tree.root.relative_to(lab.root)), requested_snapshot(entries)[1], requested_venv(entries)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("options", "expected"),
     [

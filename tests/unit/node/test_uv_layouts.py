@@ -8,7 +8,7 @@ from tests.support.uv_projects.layouts import LAYOUTS, select_report
 from tests.support.venvs import needs_wheels
 from tests.thorough import thorough_only
 
-pytestmark = needs_git
+pytestmark = [needs_git, thorough_only]
 indexes, lab = jobs.indexes, jobs.lab
 QUICK = ("workspace_member", "gpu_build_with_uv_run")
 

@@ -18,6 +18,9 @@ from flurm.sched.policies import Backfill
 from tests.support.resources.gpu_site import DETECTED, GpuSite
 from tests.support.scheduling.properties import active_jobs, arrivals, assert_node_usage, deterministic_settings
 from tests.support.scheduling.site import ALICE, BEGIN_S, make_spec
+from tests.thorough import thorough_only
+
+pytestmark = thorough_only
 
 GRES_REQUESTS = [
     "gpu:1",
