@@ -241,7 +241,11 @@ class TreeAgainstModel(RuleBasedStateMachine):
         if not workers:
             return
         migrating, victim = data.draw(st.sampled_from(workers)), self.draw_process(data)
-        is_supervisor = victim in self.model.shape()
+        changed = {name for name, flags in code.flags.items() if flags != self.model.code.flags[name]}
+        # A parent that the upgrade does not suspend reacts at once, and may stop the victim's siblings.
+        may_stop_supervisor = victim in self.model.shape() or (
+            changed and self.model.find(victim).parent.spec.name not in changed
+        )
 
         def during_code_change() -> None:
             with pytest.raises(UpgradeError, match="another upgrade is in progress"):
@@ -260,7 +264,7 @@ class TreeAgainstModel(RuleBasedStateMachine):
         else:
             apply_change()
             self.upgrade_model(code)
-            self.model.in_order = not is_supervisor  # A supervisor that exits before migration uses the old order.
+            self.model.in_order = not may_stop_supervisor  # One that exits before its migration uses the old order.
         self.model.exit(victim, "killed" if kills else "abnormal")
         self.assert_matches_model()
 
