@@ -1,7 +1,7 @@
 """Pytest configuration shared by all tests.
 
-Hypothesis examples have no deadline, because test machines are noisy. In CI the examples are deterministic, so that a
-failure points to the change under test; elsewhere each run draws new ones.
+Hypothesis examples have no deadline, because test machines are noisy. They are deterministic, so that a failure
+points to the change under test. Only a thorough run outside CI draws new ones.
 
 The process-wide logging configuration is restored after each test. Every test must belong to a part of the suite (see
 tests/thorough.py). A test that runs the rules of an old machine version must be marked `old_machine_version`.
@@ -28,7 +28,7 @@ from tests.support.skip_summary import summarize_skips  # noqa: E402
 version_guard.install()
 # A warm process would outlive its test. See tests/support/client/launchers.py.
 os.environ["FLURM_WARM"] = "5" if os.environ.get("FLURM_TEST_WARM") == "1" else "0"
-settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
+settings.register_profile("flurm", deadline=None, derandomize=not THOROUGH or bool(os.environ.get("CI")))
 settings.load_profile("flurm")
 # Bypass `capsys`, so that late log lines from an earlier test's threads do not count as a command's output.
 structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stdout__))
