@@ -29,7 +29,7 @@ def run_with_mem_bind(bind_list):
     return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
 
 
-@pytest.mark.skipif(not Path("/proc/self/numa_maps").exists(), reason="needs NUMA support")
+@pytest.mark.skipif(not Path("/sys/devices/system/node/node0").exists(), reason="needs NUMA support and /sys")
 def test_kernel_applies_memory_binding():
     assert " bind:0 " in run_with_mem_bind("0").stdout
 
