@@ -8,7 +8,7 @@ from tests.support.flurmd.slurmctld_cluster import RELEASES, TIMEOUT_S, needs_sl
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
-pytestmark = [needs_slurmctld, thorough_only]
+pytestmark = [*needs_slurmctld, thorough_only]
 
 
 @pytest.fixture(scope="module", params=RELEASES)

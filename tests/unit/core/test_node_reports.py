@@ -1,4 +1,4 @@
-"""What the state keeps of the nodes' reports about their disks, GPUs and copies."""
+"""Tests of the nodes' reports about their disks, GPUs and copies, as the cluster state keeps them."""
 
 from flurm.core import commands as c
 from flurm.core import snapshot
