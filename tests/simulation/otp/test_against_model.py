@@ -264,7 +264,8 @@ class TreeAgainstModel(RuleBasedStateMachine):
         else:
             apply_change()
             self.upgrade_model(code)
-            self.model.in_order = not may_stop_supervisor  # One that exits before its migration uses the old order.
+            # A supervisor that exits before its migration stops its children in the old order.
+            self.model.in_order = not may_stop_supervisor
         self.model.exit(victim, "killed" if kills else "abnormal")
         self.assert_matches_model()
 
