@@ -21,6 +21,7 @@ from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
 from flurm.client.job_targets import array_task_ids, is_task_range, parse_job_target
 from flurm.client.read_ahead import ReadAhead
+from flurm.client.rerun.stored import find_submission
 from flurm.client.sync.expiry import directory_of
 from flurm.trees.listing import Head
 from flurm.trees.messages import Find
@@ -28,7 +29,7 @@ from flurm.trees.source import Selection
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
 from protocol import hostlist
-from protocol.job_options import reported_inputs
+from protocol.job_options import requested_options
 from protocol.messages import JobInfo
 
 MAX_CONCURRENT_NODES = 8
@@ -184,7 +185,11 @@ class JobDirectory:
 
 def open_inputs(job: JobInfo, controller: ControllerClient) -> Iterator[Input]:
     """Yield each `--from` of a job. Raises CommandError or RpcError."""
-    for earlier in reported_inputs(job.system_comment).from_jobs:
+    # The record of a purged job comes from accounting, which does not have its inputs.
+    if (submission := find_submission([job], controller)) is None:
+        return
+    request = submission.build_request([])
+    for earlier in requested_options(request.script, request.spank_job_env).from_jobs:
         directory = JobDirectory(fetch_jobs(earlier.job, controller)[0][0], controller, None)
         source = directory.find(earlier.path, lambda notice: None).source
         yield posixpath.join(job.work_dir or "", earlier.place), source, directory.select(earlier.path)

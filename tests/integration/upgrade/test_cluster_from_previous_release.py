@@ -59,6 +59,8 @@ def test_everything_survives_an_upgrade_with_one_machine_off(tmp_path):
         laptop.check(WORK, USER)
         for job in (*FINISHED, RUNNING):
             laptop.check(until_loop(f"flurm show {job} | grep -E 'JobDirCopy=(one|two|three)'"), USER)
+        one.check("flurm config set min_job_age=2")  # By the time of an upgrade, most jobs are only in the history.
+        laptop.check(until_loop("! flurm scontrol show job 4"), USER)
 
         def observe(client):
             quota = two.check("flurm sacctmgr -nP list assoc user=alice format=account,grptres")
