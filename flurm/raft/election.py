@@ -88,7 +88,7 @@ def campaign(me: Member, transfer: bool = False, successor: str | None = None) -
     me.become_follower(None)
     me.role = Role.CANDIDATE
     me.hard_state = HardState(me.term + 1, me.member, me.hard_state.identity)
-    me.following = FollowerState(me.commit_index)
+    me.following = FollowerState()
     me.ballot = Ballot(term=me.term, pre=False, transfer=transfer, successor=successor, votes={}, started_ms=me.now_ms)
     if not transfer:
         me.backoff.record_campaign()

@@ -63,8 +63,12 @@ class Ballot(msgspec.Struct):
 class FollowerState(msgspec.Struct):
     """A follower's replication state in the current term."""
 
-    verified_index: int
-    """The last index known to match the leader's log."""
+    verified_index: int = 0
+    """The last index of the leader's messages that matches this log.
+
+    It does not start at the commit index, because a leader with rolled-back storage may lack committed entries. That
+    leader would count its own entries at those indexes as stored, and not send the ones that reveal the conflict.
+    """
     leader_commit: int = 0
     round: int = 0
     reply_due: bool = False
@@ -201,7 +205,7 @@ class Member:
         self.supported_versions = (1, 1)
         self.required_version = 0
         self.machine_proposed = 0
-        self.following = FollowerState(0)
+        self.following = FollowerState()
         self.progress: dict[str, Progress] = {}
         self.round = 0
         self.rounds_sent: deque[tuple[int, int]] = deque()
@@ -425,7 +429,7 @@ class Member:
     def adopt_term(self, term: int) -> None:
         """Become a follower in a newer term whose leader is not yet known, and persist the term."""
         self.hard_state = HardState(term, None, self.hard_state.identity)
-        self.following = FollowerState(self.commit_index)
+        self.following = FollowerState()
         self.become_follower(None)
         self.save_hard_state()
 

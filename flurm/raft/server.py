@@ -249,7 +249,6 @@ class RaftServer(Member):
         self.commit_index = self.snapshot_index = event.snapshot_index
         self.recover_log(event.entries, event.configuration)
         self.durable_index = self.log.last_index
-        self.following.verified_index = self.commit_index
         assert self.log.last_term <= self.term, (
             f"the Raft log is in term {self.log.last_term}, ahead of this controller's saved term {self.term}"
         )

@@ -110,6 +110,30 @@ def test_member_keeps_committed_entries_that_the_leader_lacks(repeats_term, has_
     assert (cluster.hosts["a"].disk, cluster.hosts["a"].snapshot) == before
 
 
+@pytest.mark.parametrize("later_jobs", [0, 2, 9])
+def test_member_acknowledges_no_entry_of_a_leader_that_lacks_its_snapshot(later_jobs):
+    cluster = cluster_led_by_a()
+    copies = {name: cluster.copy_disk(name) for name in "bc"}
+    cluster.commit(b"job 1", b"job 2", b"job 3", b"job 4")
+    restart(cluster, "a")
+    cluster.elect("a")
+    cluster.dispatch("a", cluster.snapshot("a"))
+    cluster.isolated = {"a"}
+    restart(cluster, "a")
+    for name, copy in copies.items():
+        cluster.restart_from(name, *copy)
+    for _ in range(2):  # The leader's first message then names an entry of the snapshot's term, which tells nothing.
+        restart(cluster, "b")
+        cluster.elect("b")
+    cluster.commit(*[b"later"] * later_jobs)
+    cluster.run(PAST_TIMEOUT_MS)
+    restart(cluster, "a")  # Its own campaign would tell the others that they were rolled back.
+    cluster.isolated = set()
+    cluster.run(PAST_TIMEOUT_MS)
+    assert cluster["a"].status().has_conflict
+    assert cluster["b"].log.term_at(cluster["b"].progress["a"].match_index) != cluster["b"].term
+
+
 def test_uncommitted_entries_are_still_overwritten():
     cluster = cluster_led_by_a()
     cluster.isolated = {"a"}
