@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -36,7 +36,7 @@ from flurm.portable.directory_views import View
 from flurm.slurm.local_accounts import describe_local_user, local_uid_of
 from flurm.slurm.sanitize import restore_text
 from flurm.util.interpreter import package_environment
-from flurm.util.threads import format_thread_name
+from flurm.util.threads import create_thread_pool
 from protocol.auth import Identity
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -178,7 +178,7 @@ def _gather(uid: int, questions: dict[str, Callable[[], Answer]]) -> Iterator[di
         return answer
 
     slow, start_s = {name for name in questions if (uid, name) in _slow_hosts}, time.monotonic()
-    pool = ThreadPoolExecutor(MAX_PARALLEL_REQUESTS, format_thread_name("asks a node about a directory"))
+    pool = create_thread_pool("asks a node about a directory", MAX_PARALLEL_REQUESTS)
     try:
         waiting: dict[Future[Answer], str] = {
             pool.submit(ask, name): name for name in sorted(questions, key=slow.__contains__)

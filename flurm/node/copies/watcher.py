@@ -14,6 +14,7 @@ import signal
 import socket
 import threading
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, cast
 
@@ -36,6 +37,7 @@ from flurm.trees.source import TEMP_PREFIX
 from flurm.trees.walking import Tree
 from flurm.unpacking import submission_files
 from flurm.unpacking.watch_records import RecordFile, locate
+from flurm.util.threads import background_thread
 from protocol import job_directory as names
 from protocol.request import Request
 
@@ -180,7 +182,7 @@ class Watcher:
         self._record, self._was_watching = RecordFile(self._root, self._request["run"]), command.ending is None
         scratch, originals = locate(self._root).parent, load_originals(self._root)
         self._follower = Follower(open_tree(self._root), self, scratch, originals, self._request["outputs"])
-        self._thread = threading.Thread(target=self._listen, args=[self._follower], name="reads events", daemon=True)
+        self._thread = background_thread("reads events", partial(self._listen, self._follower))
         self._thread.start()
         return self._follower
 
