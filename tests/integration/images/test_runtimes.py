@@ -150,7 +150,7 @@ def test_container_shares_network_and_shared_memory(lab):
 
 
 def test_two_node_step_exchanges_keys_over_pmi2(lab):
-    output = lab.check(f"cd work; flurm srun -Q -N 2 --mpi pmi2 {IN_IMAGE} python3 pmi2.py")
+    output = lab.check(f"flurm srun -Q -N 2 --chdir ~/work --mpi pmi2 {IN_IMAGE} python3 pmi2.py")
     assert sorted(output.splitlines()) == ["0 node2", "1 node1"]
 
 
