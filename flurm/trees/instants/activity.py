@@ -3,6 +3,7 @@
 import contextlib
 import math
 import os
+import stat
 import threading
 import time
 from collections.abc import Collection, Iterable, Iterator
@@ -150,11 +151,20 @@ class Activity:
                 size = os.lstat(self._tree.locate(event.path)).st_size
         if event.kind is not Kind.WRITTEN and (event.path in self._tails or self._is_rewritten(event.path)):
             self._follow_appends(event, size)
-        self.saves.note(event, time.monotonic(), size)
+        if not self._is_touch(event):
+            self.saves.note(event, time.monotonic(), size)
         self.note_changed(event.path)
         self.disturbances += not is_log
         if event.kind in (Kind.WRITTEN, Kind.CLOSED) and len(self.written) < MAX_CHANGED_PATHS:
             self.written.add(event.path)
+
+    def _is_touch(self, event: Event) -> bool:
+        """Return whether an event has only touched an empty file, as a job does with its heartbeat file."""
+        if event.kind in (Kind.CHANGED, Kind.CLOSED) and event.path not in self.saves.open:
+            with contextlib.suppress(OSError):
+                status = os.lstat(self._tree.locate(event.path))
+                return stat.S_ISREG(status.st_mode) and not status.st_size
+        return False
 
     def _is_rewritten(self, path: str) -> bool:
         return path in self.saves.open and not self.saves.open[path].is_new

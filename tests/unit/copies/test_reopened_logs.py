@@ -1,4 +1,4 @@
-"""A log that is opened again for each line leaves the directory quiet. A file that is rewritten does not."""
+"""A heartbeat file, or a log that is opened again for each line, leaves the directory quiet. A rewrite does not."""
 
 import contextlib
 import json
@@ -36,5 +36,25 @@ def test_only_appending_text_leaves_room_for_an_instant(tmp_path, monkeypatch, k
         assert bool([*activity.saves.list_recent()]) == (kind != "appended")
 
         (tmp_path / "file").write_text("something else")
+        activity.read_events()
+        assert activity.saves.choose_instant(5, now_s[0]) is None
+
+
+TOUCHES = {"utime": lambda path: path.touch(), "open": lambda path: path.open("a").close()}
+
+
+@pytest.mark.parametrize("way", TOUCHES)
+def test_heartbeat_file_leaves_room_for_an_instant(tmp_path, monkeypatch, way):
+    now_s = [0.0]
+    monkeypatch.setattr(activity_module, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
+    activity = Activity(Tree(str(tmp_path)), (), Timing())
+    with contextlib.closing(activity.watches):
+        for _ in range(50):
+            now_s[0] += 0.1
+            TOUCHES[way](tmp_path / "heartbeat")
+            activity.read_events()
+        assert activity.saves.choose_instant(5, now_s[0]) is not None
+
+        (tmp_path / "marker").touch()  # A new empty file may be the start of a save.
         activity.read_events()
         assert activity.saves.choose_instant(5, now_s[0]) is None
