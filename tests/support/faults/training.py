@@ -89,4 +89,5 @@ class Training:
 
 def process_states(host: Host) -> set[str]:
     """Return the states, such as "T" for stopped, of the job's live processes on a host."""
-    return set(host.run("ps -u alice -o state=").stdout.split()) - {"Z"}
+    lines = host.run("ps -ww -u alice -o state=,args=").stdout.splitlines()
+    return {line[0] for line in lines if "flurm.node.zygote" not in line} - {"Z"}  # FLURM copies her output as alice.
