@@ -152,9 +152,12 @@ class LogWriter:
         result: Future[T] = Future()
         self._put(_Call(task, result))
         try:
-            return result.result(timeout_s)
+            return self._wait_for(result, timeout_s)
         finally:
             result.cancel()
+
+    def _wait_for[T](self, result: Future[T], timeout_s: float) -> T:
+        return result.result(timeout_s)
 
     def _put(self, request: _Request) -> None:
         """Queue a request for the Raft log writer thread, or raise queue.Full instead of blocking."""

@@ -30,7 +30,7 @@ from flurm.otp import Child, OtpError
 from flurm.otp.runtime.sim import SimClock, Simulation
 from flurm.raft import messages
 from flurm.raft.events import Received
-from flurm.simulation.tree.disk import SimDisk, SimStore
+from flurm.simulation.tree.disk import SimDisk, SimRLock, SimStore
 from flurm.simulation.tree.listener import SimListener
 from flurm.simulation.tree.network import SimExchange, SimNetwork, SimPeers
 from flurm.simulation.tree.scripts import SimScriptdClient
@@ -248,6 +248,7 @@ class SimController:
         env.machine_versions = lambda: self.machine_versions
         env.agents = lambda *_: SimAgentPool(self)  # type: ignore[assignment]
         env.script_runner_factory = lambda number, notify: SimScriptdClient(self, number, notify)  # type: ignore[assignment,return-value]
+        env.scrubber._round_lock = SimRLock(self.scheduler)  # type: ignore[assignment]
         env.service = ReadCheckingService(self.world.checker, env, handlers=HANDLERS, handlers_max=MAX_HANDLERS)
 
     def _sleep(self, seconds: float) -> None:

@@ -10,6 +10,7 @@ real log writer runs as a simulation task instead of a thread.
 import errno
 import os
 from collections.abc import Iterable
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
@@ -205,6 +206,13 @@ class SimLogWriter(LogWriter):
         self._queue.put(_make_stop_request())
         if not self._stopped.wait(timeout_s):
             raise StorageError(f"the log writer did not finish within {timeout_s:g} s: the device does not answer")
+
+    def _wait_for[T](self, result: Future[T], timeout_s: float) -> T:
+        """Wait in virtual time, because a real wait would stop the writer's task too."""
+        finished = SimEvent(self._sim_store.disk.scheduler)
+        result.add_done_callback(lambda _: finished.set())
+        finished.wait(timeout_s)
+        return result.result(0)
 
     def _run_until_stopped(self) -> None:
         """Write queued Raft log requests until told to stop, then signal that the writer has finished."""
