@@ -69,7 +69,7 @@ def _is_being_saved(root: Path, open_files: OwnOpenFiles, fd: int) -> bool:
     open_s = time.monotonic() - _first_seen_s.setdefault((status.st_dev, status.st_ino), time.monotonic())
     if role_of(path, read_start(fd), access, open_s, Timing()) is not Role.SAVE:
         return False
-    if (watched := watch_records.read(root)) is None:  # Nobody knows how long it has been open.
+    if not (watched := watch_records.read(root)) or watched.exempt is None:  # Nobody knows how long it has been open.
         return access != Access.UPDATE
     return os.path.relpath(path, os.path.realpath(root)) not in watched.exempt
 

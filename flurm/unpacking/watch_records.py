@@ -1,7 +1,8 @@
 """The findings of the watcher of a job's directory, for `flurm cp` and for the job's next run on the node.
 
 The record is the file `flurm-jobs/.watched-UID/job-12-5f3a9c`. The watcher keeps it locked until it has said how the
-run has ended. Functions run as the job's user.
+run has ended. The unpacker begins the record of a later run, which thereby shows whose files the directory has even if
+the job destroys the marker. Functions run as the job's user.
 """
 
 import contextlib
@@ -16,6 +17,7 @@ import msgspec
 from flurm.portable import processes
 from flurm.portable.machine import boot_id
 from flurm.unpacking import cache_files
+from flurm.util.atomic_write import replace_file
 
 VERDICT_TIMEOUT_S, POLL_INTERVAL_S = 20.0, 0.02
 
@@ -25,8 +27,8 @@ class WatchRecord(msgspec.Struct, frozen=True):
 
     run: int = -1
     boot: str = ""
-    exempt: list[str] = []
-    """Files that are open for writing, but are not being saved."""
+    exempt: list[str] | None = []
+    """Files that are open for writing, but are not being saved. None means that no watcher has looked."""
     cut: str = ""
     """The file in whose save the run has ended."""
 
@@ -43,7 +45,7 @@ def locate(directory: Path, *, creates_parent: bool = False) -> Path:
 
 
 def read(directory: Path, *, awaits_verdict: bool = False) -> WatchRecord | None:
-    """Return a directory's record, or None if it has had no watcher. A damaged record has only defaults."""
+    """Return a directory's record, or None if it has none. A damaged record has only defaults."""
     try:
         with locate(directory).open("rb") as file:
             deadline_s = time.monotonic() + VERDICT_TIMEOUT_S
@@ -54,6 +56,19 @@ def read(directory: Path, *, awaits_verdict: bool = False) -> WatchRecord | None
         return None
     except ValueError:
         return WatchRecord()
+
+
+def read_run(directory: Path) -> int | None:
+    """Return the last run that is known to have got a directory."""
+    return record.run if (record := read(directory)) and record.run >= 0 else None
+
+
+def begin(directory: Path, run: int) -> None:
+    """Record that a directory has been filled for a run. The job can do without, as long as it keeps the marker."""
+    if read_run(directory) != run:
+        with contextlib.suppress(OSError):
+            record = msgspec.json.encode(WatchRecord(run, identify_boot(), exempt=None))
+            replace_file(locate(directory, creates_parent=True), record, mode=0o600)
 
 
 def remove(directory: Path) -> None:

@@ -132,7 +132,8 @@ def output_paths(spool_dir: Path, job_id: int, root: str) -> list[str]:
 
 def watcher_request(copy: DirectoryCopy, record: dict[str, Any], outputs: list[str]) -> dict[str, Any]:
     """Return what a `Watcher` needs, given the spool's record of the directory."""
-    return record | {"run": copy.run, "marker": marker_text(copy.digest, copy.run).decode(), "outputs": outputs}
+    marker = marker_text(copy.digest, copy.run).decode()
+    return record | {"run": copy.run, "marker": marker, "was_filled": copy.is_filled, "outputs": outputs}
 
 
 def describe_run(copy: DirectoryCopy, node: str, outputs: list[str]) -> dict[str, Any]:

@@ -36,7 +36,7 @@ from flurm.trees.messages import Commit, Operation, decode, encode
 from flurm.trees.source import TEMP_PREFIX
 from flurm.trees.walking import Tree
 from flurm.unpacking import submission_files
-from flurm.unpacking.watch_records import RecordFile, locate
+from flurm.unpacking.watch_records import RecordFile, locate, read_run
 from flurm.util.threads import background_thread
 from protocol import job_directory as names
 from protocol.request import Request
@@ -174,7 +174,8 @@ class Watcher:
         return self._call(Thaw()).is_true
 
     def _is_filled(self) -> bool:
-        return is_filled(self._root, self._request["marker"].encode())
+        was_filled = self._request["was_filled"] or self._follower is not None
+        return is_filled(self._root, self._request["marker"].encode(), was_filled=was_filled)
 
     def _start(self, command: Look) -> Follower | None:
         if is_on_network_file_system(str(self._root)):
@@ -234,7 +235,9 @@ class PinWatcher(Watcher):
 
     def _is_filled(self) -> bool:
         marker = _read_marker(self._root)
-        is_earlier = (run := names.run_in_marker(marker or b"")) is not None and run < self._request["run"]
+        if (run := names.run_in_marker(marker or b"")) is None:
+            run = read_run(self._root)
+        is_earlier = run is not None and run < self._request["run"]
         return not is_earlier and marker not in (b"", names.UNPACKING, names.RESTORING)
 
     def _start(self, command: Look) -> Follower | None:
@@ -275,12 +278,19 @@ def _to_stop(ending: Ending) -> Stop:
     return Stop(times["exited_s"], ending.is_signaled, terminated_s, times.get("killed_s"))
 
 
-def is_filled(root: Path, marker: bytes) -> bool:
-    """Return whether a directory is that of the run with this marker. The job may have deleted or overwritten it."""
+def is_filled(root: Path, marker: bytes, *, was_filled: bool = False) -> bool:
+    """Return whether a directory is that of the run with this marker. The job may have deleted or overwritten it.
+
+    A wrong yes would make the directory count as the newest, and the run would not get the files of the last one.
+    """
     if (text := _read_marker(root)) is None:
-        return root.is_dir() and any(root.iterdir())
-    is_other = text in (b"", names.UNPACKING, names.RESTORING) or names.run_in_marker(text) is not None
-    return text == marker or not is_other
+        if not (root.is_dir() and any(root.iterdir())):
+            return False
+        text = _read_marker(root)  # The unpacker may have begun meanwhile.
+    if text in (b"", names.UNPACKING, names.RESTORING) or names.run_in_marker(text or b"") is not None:
+        return text == marker
+    run = names.run_in_marker(marker)
+    return was_filled or not run or read_run(root) == run  # Otherwise an earlier run has destroyed the marker.
 
 
 def _read_marker(root: Path) -> bytes | None:

@@ -96,6 +96,21 @@ def test_job_resumes_after_each_loss_and_an_old_directory_is_set_aside(lab, proj
     assert f"restored the job's directory on {second} from the copy on" in project.check(f"flurm logs {job}")
 
 
+@pytest.mark.parametrize("tidy", ["rm .flurm-snapshot", "echo mine > .flurm-snapshot"])
+def test_job_that_destroys_its_marker_returns_to_an_old_directory_with_its_newest_files(lab, project, tidy):
+    project.write("tidy.sh", tidy + RESUME)
+    job = project.submit("--sync --exclude node2,node3 sh tidy.sh 2")
+    for found, excluded in (("run 0", "node1,node3"), ("finds step0", "node2,node3")):
+        wait_for_copy(lab, job, found)
+        project.check(f"flurm pause {job}")
+        lab.wait_for(f"flurm why {job}", "lets it run again.")
+        project.check(f"flurm scontrol update JobId={job} ExcNodeList={excluded}; flurm continue {job}")
+    assert finish(lab, job)[1:] == [
+        "run 1 on node2 finds step0 in resume.sh state tidy.sh train.py",
+        "run 2 on node1 finds step1 in resume.sh state tidy.sh train.py",
+    ]
+
+
 @pytest.mark.parametrize("is_saving", [False, True])
 def test_job_that_returns_to_its_rebooted_node_finds_a_whole_checkpoint(lab, project, is_saving):
     job = project.submit(f"{RETRY} --nodelist node1 sh resume.sh 1")
