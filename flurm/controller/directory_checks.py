@@ -2,7 +2,7 @@
 
 Each node looks as the job's owner. Its view is compared with that of the submitting host, which comes from the client,
 or else from the node or controller on that host. A login host cannot be asked. Without its client's view, a directory
-counts where it is on a network file system.
+counts where it is on a network file system, or where several nodes have the same one, as with a container volume.
 
 A check blocks its thread, but for at most `TIMEOUT_S`. A node that does not answer in time keeps its earlier status.
 """
@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass, field
@@ -92,7 +93,12 @@ class Survey:
         """The known views of the submitted directory."""
         origin = self.job.script.origin
         views = [*filter(None, [*map(self._view, self.witnesses), View.parse(origin.view) if origin else None])]
-        return views or [view for view in map(self._view, self._without_witness()) if view and view.is_network]
+        if views:
+            return views
+        seen = [*filter(None, map(self._view, self._without_witness()))]
+        counts = Counter((view.kernel, view.device, view.inode) for view in seen if view.kernel)
+        network = [view for view in seen if view.is_network]
+        return network or [view for view in seen if counts[view.kernel, view.device, view.inode] > 1]
 
     @property
     def unanswered(self) -> int:

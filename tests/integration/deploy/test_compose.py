@@ -244,6 +244,12 @@ def test_compose_slurm_exporter_works_with_flurm(cluster):
     wait_until(lambda: not queries_without_data(cluster, dashboard_queries("slurm-exporter")), TIMEOUT_S)
 
 
+def test_slurms_sbatch_runs_a_project_on_the_shared_volume(cluster):
+    project = "mkdir project; cd project; echo 'echo from $(hostname)' > job.sh"
+    output = run_as_user(cluster, f"{project}; sbatch -Q --wait -w node-2 -o out --wrap 'sh job.sh'; cat out")
+    assert output == "from node-2\n"
+
+
 def test_job_over_its_memory_ends_alone_and_shared_memory_exceeds_the_default(cluster):
     script = "fallocate -l 100M /dev/shm/big && rm /dev/shm/big && until [ -e go ]; do sleep 0.5; done"
     other = run_as_user(cluster, f"sbatch --parsable -w node-1 --wrap '{script}'").strip()

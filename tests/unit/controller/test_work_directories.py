@@ -226,12 +226,27 @@ def test_held_job_powers_up_no_node(stopped):
     assert boot_requested_nodes(stopped) == []
 
 
-def test_slurm_command_on_a_login_host_trusts_only_a_network_file_system(world):
+def test_slurm_command_on_a_login_host_trusts_a_network_file_system_but_no_single_disk(world):
     job_id = world.sbatch("login", priority=0)
     world.tick()
     assert world.holders(job_id) == ["n1", "n3"]
     world.answers["n3"] = local("a3")
     assert "no node has it" in world.sbatch("login", work_dir="/q").text
+
+
+def test_slurm_command_on_a_login_host_trusts_a_volume_that_several_nodes_have(world):
+    world.answers = {"n1": local("a1"), "n2": local("a2"), "n3": local("a1")}
+    assert world.holders(world.sbatch("login", req_nodes="n3")) == ["n1", "n3"]
+    assert "it does not fit on n[1,3]" in world.sbatch("login", req_nodes="n2").text
+
+
+def test_job_on_a_volume_waits_for_the_second_node_that_has_it(world):
+    world.answers = {"n1": local("a1"), "n2": local("a2"), "n3": errno.ETIMEDOUT}
+    job_id = world.sbatch("login")
+    assert world.schedule() == []
+    world.answers["n3"] = local("a1")
+    world.tick(RECHECK_S)
+    assert world.schedule() == [job_id]
 
 
 def test_nothing_is_concluded_while_the_submitting_node_is_silent(world):
