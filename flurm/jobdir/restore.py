@@ -106,6 +106,10 @@ class Restorer:
         text = f"the last run ended while it was saving {sanitize_text(self._cut)}, which may be incomplete"
         return f"{text}; there is no recent copy to return to" if self._cut else ""
 
+    def record_filled(self, run: int) -> None:
+        """Record beside the directory that it has the newest files for this run."""
+        watch_records.begin(self._directory, run)
+
     def _differs_from(self, call: Call) -> bool:
         if not (head := call(GetHead())).pages:
             return False

@@ -20,7 +20,7 @@ from flurm.client.errors import CommandError, NotConfiguredError, RpcError
 from flurm.client.rerun.submission import keep_submission
 from flurm.client.sync.download import Download
 from flurm.jobdir.connecting import connect
-from flurm.unpacking import array_cache, watch_records
+from flurm.unpacking import array_cache
 from flurm.unpacking.filling import Source, fill, lock_directory, write_marker
 from flurm.util.disk_space import NoRoomError, room_for
 from protocol.job_directory import (
@@ -71,7 +71,7 @@ def unpack(
             inputs.link_data()
             notice = "\nflurm: ".join(filter(None, [notice, *inputs.notices]))
         if restorer:
-            watch_records.begin(directory, run)
+            restorer.record_filled(run)
         write_marker(marker, wanted)
         return notice
 
