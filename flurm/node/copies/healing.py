@@ -60,6 +60,8 @@ class Healer:
         self._away_since_s: dict[str, float] = {}
         self._origins: dict[str, str] = {}
         """The node that each held copy is from."""
+        self._orphans: set[str] = set()
+        """The held copies whose node has left. One that joins and leaves between two rounds changes no view."""
         self._partners: dict[JobFiles, str] = {}
         """Another node that had each held copy's files when it was last asked."""
         self._retry_s = math.inf
@@ -83,7 +85,9 @@ class Healer:
             name: _View(each.started_s, each.is_up, now_s - self._away_since_s.get(name, now_s) >= ledger.AWAY_S)
             for name, each in others.items()
         }
-        if views != self._views or now_s >= self._retry_s:
+        members, known = {"", self._node, *others}, self._orphans
+        self._orphans = {name for name, origin in self._origins.items() if origin not in members}
+        if views != self._views or self._orphans - known or now_s >= self._retry_s:
             self._retry_s, self._views = now_s + RETRY_S, views
             is_complete = self._check_own(others) & self._check_held(others, views)
             self._retry_s = math.inf if is_complete else self._retry_s
