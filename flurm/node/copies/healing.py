@@ -61,7 +61,7 @@ class Healer:
         self._origins: dict[str, str] = {}
         """The node that each held copy is from."""
         self._orphans: set[str] = set()
-        """The held copies whose node has left. One that joins and leaves between two rounds changes no view."""
+        """The held copies whose node has left. If it joined and left between two rounds, only these show it."""
         self._partners: dict[JobFiles, str] = {}
         """Another node that had each held copy's files when it was last asked."""
         self._retry_s = math.inf
@@ -85,9 +85,9 @@ class Healer:
             name: _View(each.started_s, each.is_up, now_s - self._away_since_s.get(name, now_s) >= ledger.AWAY_S)
             for name, each in others.items()
         }
-        members, known = {"", self._node, *others}, self._orphans
+        members, earlier_orphans = {"", self._node, *others}, self._orphans
         self._orphans = {name for name, origin in self._origins.items() if origin not in members}
-        if views != self._views or self._orphans - known or now_s >= self._retry_s:
+        if views != self._views or self._orphans - earlier_orphans or now_s >= self._retry_s:
             self._retry_s, self._views = now_s + RETRY_S, views
             is_complete = self._check_own(others) & self._check_held(others, views)
             self._retry_s = math.inf if is_complete else self._retry_s

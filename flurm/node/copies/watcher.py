@@ -281,7 +281,7 @@ def _to_stop(ending: Ending) -> Stop:
 def is_filled(root: Path, marker: bytes, *, was_filled: bool = False) -> bool:
     """Return whether a directory is that of the run with this marker. The job may have deleted or overwritten it.
 
-    A wrong yes would make the directory count as the newest, and the run would not get the files of the last one.
+    A filled directory is reported as the job's newest, after which the unpacker no longer restores the copy into it.
     """
     if (text := _read_marker(root)) is None:
         if not (root.is_dir() and any(root.iterdir())):
