@@ -9,7 +9,7 @@ Example:
     print(job.output())
 """
 
-__version__ = "0.5.0"
+__version__ = "0.6.0.dev0"
 
 TYPE_CHECKING = False  # Importing `typing` would take longer than the rest of this module.
 if TYPE_CHECKING:

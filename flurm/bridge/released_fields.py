@@ -102,6 +102,7 @@ _VERSION_8 = _VERSION_2 | {
         {_VERSION_2[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
         max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority""",
 }
+_VERSION_9 = _VERSION_8 | {Node: f"{_VERSION_8[Node]} unreleased_gpus"}
 
 
 def _attributes(record: type, stored_fields: str) -> dict[str, str]:
@@ -111,7 +112,10 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
 
 
 _VERSION_2_FIELDS = {record: _attributes(record, names) for record, names in _VERSION_2.items()}
-KNOWN_FIELDS = {8: {record: _attributes(record, names) for record, names in _VERSION_8.items()}}
+KNOWN_FIELDS = {
+    version: {record: _attributes(record, names) for record, names in table.items()}
+    for version, table in {8: _VERSION_8, 9: _VERSION_9}.items()
+}
 """For each live machine version except the newest, the attribute names of each record by stored name."""
 
 

@@ -52,6 +52,7 @@ VERSIONS: dict[int, MachineVersion] = {
     7: MachineVersion(_mark_upgraded),
     8: MachineVersion(),
     9: MachineVersion(),
+    10: MachineVersion(),
 }
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)

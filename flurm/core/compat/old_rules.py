@@ -255,6 +255,8 @@ VERSION_8 = rule_table(
     replace(runs.lacked_directory, v8.lacked_directory),
 )
 
+VERSION_9 = rule_table()
+
 OLD_RULES = {
     1: VERSION_1,
     2: VERSION_2,
@@ -264,5 +266,6 @@ OLD_RULES = {
     6: VERSION_6,
     7: VERSION_7,
     8: VERSION_8,
+    9: VERSION_9,
 }
 """The table of each supported version except the newest."""
