@@ -25,7 +25,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench examples specs docs/tools $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo demo-failover demo-resume run native compiled unit test thorough gpu goldens docs reference dist lint fmt types otp sim sim-raft bench bench-parts bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
+.PHONY: help demo demo-failover demo-resume run native compiled unit test lab root thorough gpu goldens docs reference dist lint fmt types otp sim sim-raft bench bench-parts bench-site bench-faults soak slurm compose images failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -105,6 +105,12 @@ compose: | $(READY)  # Podman and Docker Compose
 
 images:  # rootless Podman and a registry
 	@.ci/setup-debian podman crun conmon catatonit uidmap docker-registry
+
+root:
+	@[ "$$(id -u)" = 0 ] || { echo 'The lab needs root, because its machines are Linux namespaces.' >&2; exit 1; }
+
+lab: root compiled slurm $(TORCH) ## run the end-to-end tests on joined machines (needs root; e.g. ARGS='-k pause')
+	$(PY) -m pytest --lab -o timeout=600 $(TOGETHER) $(ARGS)
 
 thorough: compiled slurm $(if $(filter-out steps training,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) $(if $(filter-out web,$(PART)),,$(PROVIDER)) $(if $(filter-out hosts training images,$(PART)),,$(TORCH)) $(if $(filter-out hosts,$(PART)),,$(TENSORBOARD)) $(if $(filter-out gateway training,$(PART)),,$(WHEELS)) $(if $(filter-out compose,$(PART)),,compose) $(if $(filter-out images upgrade,$(PART)),,images) ## run all tests, including slow ones; PART=wire selects one area and PART=? lists the areas
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)

@@ -37,6 +37,10 @@ _PLAIN = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structl
 structlog.configure(processors=[*structlog.get_config()["processors"][:-1], _PLAIN])
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--lab", action="store_true", help="run only the end-to-end tests of `make lab`")
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Fail the collection of a test that belongs to no part."""
     find_part(metafunc.definition.path)
@@ -49,8 +53,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item not in deselected]
 
 
+def _is_in_selected_suite(item: pytest.Item) -> bool:
+    marks = {mark.name for mark in item.iter_markers()}
+    if item.config.getoption("lab"):
+        return "lab" in marks
+    return THOROUGH or marks.isdisjoint({"lab", "thorough"})
+
+
 def _is_deselected(item: pytest.Item) -> bool:
-    if not THOROUGH and item.get_closest_marker("thorough"):
+    if not _is_in_selected_suite(item):
         return True
     params = item.callspec.params if hasattr(item, "callspec") else {}
     return any(mark.kwargs["when"](**params) for mark in item.iter_markers("deselect"))

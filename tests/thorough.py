@@ -5,6 +5,9 @@
 follow the name: `python -m tests.thorough wire -x`. Every test belongs to one part, determined by its file or
 directory. A test without a part fails collection.
 
+Tests marked `@in_lab` are the end-to-end tests on joined machines that CI runs. `make test` leaves them out, a thorough
+run includes them, and `make lab` (`pytest --lab`) runs only them, with the few rounds of `make test`.
+
 Tests marked `goldens` check the recorded output against real Slurm and do not exercise FLURM. Run them after changing a
 scenario, a recorder or the Slurm packages: `make goldens`, which also accepts PART.
 """
@@ -21,6 +24,8 @@ THOROUGH = bool(os.environ.get(ENV_VAR))
 """Whether this is a thorough run, which includes slow tests and all rounds."""
 thorough_only = pytest.mark.thorough
 """Marks a slow test, which is deselected unless this is a thorough run."""
+in_lab = pytest.mark.lab
+"""Marks a test or case of `make lab`, also in a `thorough_only` module. Arguments name the pages that it covers."""
 tla_only = pytest.mark.deselect(when=lambda **_: not os.environ.get("FLURM_TLA"))
 """Marks a slow test of the TLA+ specifications themselves, which runs only in `make tla`."""
 

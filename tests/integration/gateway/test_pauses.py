@@ -10,7 +10,7 @@ from tests.support.hosts.laptop import USER, needs_firewall
 from tests.support.hosts.network import needs_hosts
 from tests.support.hosts.rebooting_lab import wait_for
 from tests.support.transcripts import ROOT, read_section
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
 lab, laptop, project = rebooting_lab.lab, rebooting_lab.laptop, laptop_lab.project
@@ -42,6 +42,7 @@ def test_paused_job_saves_and_continues_on_its_own_node(project):
     project.check("flurm cancel counter")
 
 
+@in_lab("README.md#pausing-a-run")
 def test_run_in_the_readme_continues_on_another_machine(lab, project) -> None:
     section = read_section("README.md", "Pausing a run")
     submit, pause, drain, resume, logs = re.findall(r"(?m)^\w+@\w+[#$] (.*)", section)

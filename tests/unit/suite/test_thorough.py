@@ -63,6 +63,27 @@ def test_number(number): pass
     assert "test_number[1]" in output and "(2 deselected)" in output
 
 
+@pytest.mark.parametrize(
+    ("thorough", "args", "expected"),
+    [("", [], ["quick"]), ("", ["--lab"], ["lab", "both"]), ("1", [], ["quick", "slow", "lab", "both"])],
+)
+def test_lab_tests_run_in_the_lab_and_in_a_thorough_run(tmp_path, monkeypatch, thorough, args, expected):
+    monkeypatch.setenv(ENV_VAR, thorough)
+    source = """
+from pytest import mark, param
+from tests.thorough import in_lab, thorough_only
+@mark.parametrize("kind", [
+    "quick",
+    param("slow", marks=thorough_only),
+    param("lab", marks=in_lab),
+    param("both", marks=[thorough_only, in_lab]),
+])
+def test_kind(kind): pass
+"""
+    output = run_suite(tmp_path, "unit/core/test_new.py", source, "--collect-only", *args).stdout
+    assert re.findall(r"test_kind\[(\w+)\]", output) == expected
+
+
 @thorough_only
 def test_file_without_part_fails_collection(tmp_path):
     result = collect(tmp_path, "test_new.py", "def test_something(): pass\n")
