@@ -68,7 +68,7 @@ class GetFaultTolerance(msgspec.Struct, Request[FaultTolerance]):
 
 
 class MayConvertFiles(msgspec.Struct, Request[bool]):
-    """A node's question whether it may convert the files of earlier releases, to which the cluster cannot return."""
+    """The question of a node of release 0.5.0 whether it may convert the files of 0.4.0. The answer is always yes."""
 
 
 class GetJobRuns(msgspec.Struct, Request[BatchScript]):

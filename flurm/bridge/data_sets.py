@@ -5,7 +5,6 @@ from msgspec.structs import replace
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.core import commands as c
-from flurm.core.compat.capabilities import supports_damaged_disks
 from flurm.core.effects import Done, Rejected
 from flurm.core.outcome import is_administrator
 from flurm.core.records.cluster import Cluster
@@ -85,7 +84,7 @@ def handle_node_request(request: wire.StorageRequest, context: Context) -> RpcRe
         return to_job_manager(c.EndShortages(ended, now_s=now_s))
     if full_disks.has_spool_recovered(cluster, node, request.spool_free_bytes, now_s):
         return to_job_manager(c.UpdateNode(0, node.name, "undrain", now_s=now_s))
-    if request.damage != cluster.damaged_disks.get(node.name, "") and supports_damaged_disks(cluster):
+    if request.damage != cluster.damaged_disks.get(node.name, ""):
         return to_job_manager(c.RecordDamagedDisk(node.name, request.damage, now_s=now_s))
     holdings = upkeep.Holdings(request.node, request.digests, request.room_bytes, request.declined)
     if revisions := upkeep.revise(cluster, holdings, now_s):
@@ -140,7 +139,7 @@ def list_damaged_disks(request: wire.ListDamagedDisks, context: Context) -> RpcR
 def record_damaged_snapshots(request: wire.ReportDamagedSnapshots, context: Context) -> RpcResponse | Action:
     """Record what a controller has found, unless that is known."""
     known = damaged_disks.describe(context.cluster, context.now_s).get(f"controller {request.controller}")
-    if known == request.text or not supports_damaged_disks(context.cluster):
+    if known == request.text:
         return Done()
     until_s = context.now_s + wire.DAMAGE_SHOWN_S
     return to_job_manager(c.RecordDamagedDisk(request.controller, request.text, until_s, now_s=context.now_s))

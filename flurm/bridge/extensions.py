@@ -22,7 +22,6 @@ from flurm.bridge.handler_results import Action, RpcResponse
 from flurm.bridge.jobs import copies, names, retained_jobs, run_history, waits
 from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
-from flurm.core.compat.capabilities import supports_file_conversions
 from protocol import extensions, job_copies
 from protocol.constants import MessageType
 from protocol.data_sets import DataRequest, ListDamagedDisks, ListFullDisks, ReportDamagedSnapshots, StorageRequest
@@ -75,7 +74,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     ListDamagedDisks: data_sets.list_damaged_disks,
     ReportDamagedSnapshots: data_sets.record_damaged_snapshots,
     StorageRequest: data_sets.handle_node_request,
-    extensions.MayConvertFiles: lambda _, context: extensions.encode_reply(supports_file_conversions(context.cluster)),
+    extensions.MayConvertFiles: lambda _, context: extensions.encode_reply(True),
     extensions.LookAtOwnDirectory: lambda request, context: request,  # The dispatcher starts a process for it.
     extensions.LocateGateways: gateway_location.handle_request,
     extensions.GetFaultTolerance: fault_tolerance.handle_request,

@@ -5,7 +5,6 @@ from collections.abc import Iterator, Set
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, to_job_manager
 from flurm.core.commands import ContinueJob, DrainNodes, PauseJob
-from flurm.core.compat.capabilities import supports_pauses
 from flurm.core.effects import Rejected
 from flurm.core.jobs import copies
 from flurm.core.jobs.targets import parse_target
@@ -17,13 +16,10 @@ from flurm.util.terminal_text import pluralize
 from protocol import pauses as wire
 
 MAX_NAMED_DATA_SETS = 5
-_TOO_OLD = Rejected(Refusal.NOT_SUPPORTED, "this needs FLURM 0.5.0 on all controllers; finish the upgrade first")
 
 
 def pause_or_continue(request: wire.Pause | wire.Continue, context: Context) -> Action:
     """Return the command for a job, whose rule checks the caller."""
-    if not supports_pauses(context.cluster):
-        return _TOO_OLD
     if context.cluster.federation is not None:
         return Rejected(Refusal.NOT_SUPPORTED, "the jobs of a federation cannot be paused")
     if (target := parse_target(request.job)) is None:
@@ -35,8 +31,6 @@ def pause_or_continue(request: wire.Pause | wire.Continue, context: Context) -> 
 def drain(request: wire.Drain, context: Context) -> Action:
     """Return the command that drains nodes. For a reboot, `flurm.controller.rpc.reboot_checks` then asks them."""
     cluster = context.cluster
-    if not supports_pauses(cluster):
-        return _TOO_OLD
     if not (names := known_nodes(cluster, request.nodes)):
         return Rejected(Refusal.INVALID_NODE_NAME, f"there is no node {request.nodes[:200]}; see `flurm nodes list`")
     if request.reboots and not request.is_forced and (outages := [*_describe_outages(set(names), context)]):

@@ -1,6 +1,6 @@
 """The configuration fields that older machine versions know.
 
-These tables are frozen. That of version 2 defines the portable digest in stored fingerprints. That of version 8 keeps
+These tables are frozen. That of version 2 defines the portable digest in stored fingerprints. That of version 9 keeps
 newer fields out of `Configure` during a rolling upgrade. Adding a machine version requires a table for its predecessor.
 """
 
@@ -83,7 +83,7 @@ _VERSION_2: dict[type, str] = {
         tres_billing_weights""",
 }
 """The stored field names of each record, in the order in which that release encodes them."""
-_VERSION_8 = _VERSION_2 | {
+_VERSION_9 = _VERSION_2 | {
     Configure: f"{_VERSION_2[Configure]} revision",
     ConfigRevision: "number text user_id author time_s summary",
     Settings: f"""
@@ -94,7 +94,9 @@ _VERSION_8 = _VERSION_2 | {
         room_for_cpu_jobs""",
     Mcs: "plugin enforced select private_data groups",
     QuarantineSettings: "min_users max_fraction hold_s weighs_successes",
-    Node: f"{_VERSION_2[Node]} job_boot topology configured_topology suspend_time_s displaced_from occupied_gpus",
+    Node: f"""
+        {_VERSION_2[Node]} job_boot topology configured_topology suspend_time_s displaced_from occupied_gpus
+        unreleased_gpus""",
     NodeConfig: f"{_VERSION_2[NodeConfig]} topology suspend_time",
     Partition: f"{_VERSION_2[Partition]} topology exclusive_topo",
     PreemptSettings: f"{_VERSION_2[PreemptSettings]} min_exempt_priority",
@@ -102,7 +104,6 @@ _VERSION_8 = _VERSION_2 | {
         {_VERSION_2[BackfillSettings]} interval_s max_time_s max_job_assoc max_job_user_part max_backfill_starts
         max_array_reservations one_reservation_per_job reserves_licenses prefers_busy_nodes hetjob_priority""",
 }
-_VERSION_9 = _VERSION_8 | {Node: f"{_VERSION_8[Node]} unreleased_gpus"}
 
 
 def _attributes(record: type, stored_fields: str) -> dict[str, str]:
@@ -112,10 +113,7 @@ def _attributes(record: type, stored_fields: str) -> dict[str, str]:
 
 
 _VERSION_2_FIELDS = {record: _attributes(record, names) for record, names in _VERSION_2.items()}
-KNOWN_FIELDS = {
-    version: {record: _attributes(record, names) for record, names in table.items()}
-    for version, table in {8: _VERSION_8, 9: _VERSION_9}.items()
-}
+KNOWN_FIELDS = {9: {record: _attributes(record, names) for record, names in _VERSION_9.items()}}
 """For each live machine version except the newest, the attribute names of each record by stored name."""
 
 

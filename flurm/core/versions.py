@@ -56,10 +56,10 @@ VERSIONS: dict[int, MachineVersion] = {
 }
 """The supported versions, numbered without gaps. Clusters older than the first one are refused."""
 NEWEST_VERSION = max(VERSIONS)
-OLDEST_LIVE_VERSION = 8
-"""The version of release 0.4.0. Under older ones, a controller replays its log but proposes and serves nothing."""
+OLDEST_LIVE_VERSION = 9
+"""The version of release 0.5.0. Under older ones, a controller replays its log but proposes and serves nothing."""
 OLD_PEERS_ADVICE = (
-    "other controllers run a release older than 0.4.0, which cannot work with this one. Upgrade all of them to 0.4.0 "
+    "other controllers run a release older than 0.5.0, which cannot work with this one. Upgrade all of them to 0.5.0 "
     "first, or stop all daemons and then start them with this release"
 )
 

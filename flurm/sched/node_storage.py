@@ -19,8 +19,6 @@ def without_unfit_nodes(cluster: Cluster, job: Job, shape: JobShape, layout: Nod
     """Return a job's shape without the nodes that have no room for it or cannot fetch its inputs."""
     full = [shortage.disk.node for shortage in shortages_of(cluster, job)]
     old = [name for name, node in cluster.nodes.items() if not fetches_inputs(cluster, node)] if job.spec.inputs else []
-    if any(item.needs_current_daemon for item in job.spec.inputs):
-        old += [name for name, node in cluster.nodes.items() if node.facts and not node.facts.places_inputs]
     return _without(
         _without(shape, cluster.mask_of(old), OLD_DAEMON_TEXT, layout), cluster.mask_of(full), DISK_FULL_TEXT, layout
     )

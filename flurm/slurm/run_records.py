@@ -54,12 +54,10 @@ class JobRuns(msgspec.Struct, kw_only=True):
     stall_timeout_s: int = 0
     gpu_usage: dict[int, tuple[int, int]] = {}
     """The mean utilization in percent and the peak memory in MiB, by run number. Only accounting knows them."""
-    full_disks: dict[int, FullDisk] = {}
-    """Only from a controller of 0.4.0, which sends `JobRun.full_disk` here, by run number."""
     overdrawn_by: dict[int, int] = {}
-    """`JobRun.overdrawn_by` by run number, in the reply only. A client of 0.4.0 would reject it in a run."""
+    """Only from a controller of 0.5.0, which sends `JobRun.overdrawn_by` here, by run number."""
     paused_runs: tuple[int, ...] = ()
-    """The numbers of the runs whose cause is PAUSED, in the reply only. For such a client, they are REQUEUED there."""
+    """Only from a controller of 0.5.0: the numbers of the PAUSED runs, whose cause it sends as REQUEUED."""
 
     @property
     def display_id(self) -> str:
@@ -90,9 +88,6 @@ class RunComment(msgspec.Struct, omit_defaults=True):
 
 def encode_reply_item(job: JobRuns) -> str:
     """Return one element of the controller's JSON reply."""
-    if paused := tuple(run.number for run in job.runs if run.cause is RunCause.PAUSED):
-        runs = tuple(run.with_(cause=RunCause.REQUEUED) if run.number in paused else run for run in job.runs)
-        job = msgspec.structs.replace(job, runs=runs, paused_runs=paused)
     return json.dumps(msgspec.to_builtins(job))
 
 
@@ -100,8 +95,6 @@ def decode_reply(text: str) -> list[JobRuns]:
     """Parse the controller's reply, a JSON array of the results of `encode_reply_item`."""
     jobs = msgspec.convert(json.loads(text), list[JobRuns], str_keys=True)
     for job in jobs:
-        if disks := job.full_disks:
-            job.runs, job.full_disks = tuple(run.with_(full_disk=disks.get(run.number)) for run in job.runs), {}
         if neighbors := job.overdrawn_by:
             job.runs = tuple(run.with_(overdrawn_by=neighbors.get(run.number, 0)) for run in job.runs)
             job.overdrawn_by = {}

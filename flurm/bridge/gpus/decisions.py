@@ -13,7 +13,6 @@ from flurm.bridge.gpus.samples import GpuSampleTable, NodeSamples, max_age_s, sa
 from flurm.config.records import Config
 from flurm.config.values import time_span_s
 from flurm.core.commands import EndIdleJob, EndOverdrawingJob, SetIdleWarning, SetOccupiedGpus
-from flurm.core.compat.capabilities import supports_gpu_handover
 from flurm.core.gpu_use import is_running
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import IdleGpus
@@ -45,7 +44,6 @@ class GpuJudge:
         timeout_s, leaders = time_span_s(config.idle_gpu_timeout), {}
         for node in filter(None, map(cluster.nodes.get, names)):
             occupied, unreleased = self._find_occupied(node, config, now_s)
-            unreleased = unreleased if supports_gpu_handover(cluster) else ()
             if (occupied, unreleased) != (node.occupied_gpus, node.unreleased_gpus):
                 yield SetOccupiedGpus(node.name, occupied, unreleased, now_s=now_s)
             yield from end_overdrawing_jobs(cluster, self._samples, node.name, now_s)

@@ -9,7 +9,6 @@ import secrets
 
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.identities import job_user_identity
-from flurm.core.compat.capabilities import supports_venv_selection
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JOB_ID_PLACEHOLDER, CodeSnapshot, JobSpec, Script
@@ -44,7 +43,7 @@ def with_code_snapshot(
     base = sanitize_text(re.sub("^~|%u", lambda match: values[match[0]], config.job_directory)).rstrip("/")
     directory = f"{base}/{job_directory_name(JOB_ID_PLACEHOLDER, secrets.token_hex(3))}"
     digest, inner = requested or (EMPTY_SNAPSHOT, "")
-    code = _with_venv(CodeSnapshot(digest, config.job_directory_is_shared), record, context)
+    code = _with_venv(CodeSnapshot(digest, config.job_directory_is_shared), record)
     if isinstance(code, Rejected):
         return code
     return spec.with_(code=code), script.with_(
@@ -52,7 +51,7 @@ def with_code_snapshot(
     )
 
 
-def _with_venv(code: CodeSnapshot, record: JobDescription, context: Context) -> CodeSnapshot | Rejected:
+def _with_venv(code: CodeSnapshot, record: JobDescription) -> CodeSnapshot | Rejected:
     if not (venv := requested_venv(record.spank_job_env)):
         return code
     if not is_inner_path(venv.encode(errors="replace")):
@@ -62,8 +61,4 @@ def _with_venv(code: CodeSnapshot, record: JobDescription, context: Context) -> 
     except ValueError as error:
         return Rejected(Refusal.INVALID_ARGUMENT, f"the job's resolved Python packages are malformed: {error}")
     arguments = requested_options(record.script, record.spank_job_env).uv_arguments()
-    if supports_venv_selection(context.cluster):
-        return code.with_(venv=venv, venv_arguments=arguments, venv_resolution=resolution)
-    if arguments:
-        return Rejected(Refusal.NOT_SUPPORTED, f"{arguments[0]} needs this release on all controllers")
-    return code.with_(venv=venv)  # The nodes check the lock, or resolve the requirements.
+    return code.with_(venv=venv, venv_arguments=arguments, venv_resolution=resolution)

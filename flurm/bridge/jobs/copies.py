@@ -7,7 +7,6 @@ from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.replies import rc_response
 from flurm.core.commands import RecordCopies
-from flurm.core.compat.capabilities import supports_naming_single_copies
 from flurm.core.effects import Done
 from flurm.core.jobs import copies
 from flurm.core.records.cluster import Cluster
@@ -56,8 +55,7 @@ def handle_report(report: wire.CopyReport, context: Context) -> RpcResponse | Ac
         # The cluster may have given the ID to another job.
         if (job := cluster.jobs.get(item.job_id)) and (job.script.job_dir or "").endswith(f"/{item.name}")
     )  # fmt: skip
-    job_ids = tuple(report.job_ids) if supports_naming_single_copies(cluster) else ()
-    count = CopyCount(report.jobs, report.single, report.reason, job_ids)
+    count = CopyCount(report.jobs, report.single, report.reason, tuple(report.job_ids))
     if not directories and count == cluster.copy_counts.get(report.node, CopyCount()):
         return Done()
     return to_job_manager(RecordCopies(report.node, directories, count, now_s=context.now_s))

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from flurm.bridge.context import Context
 from flurm.bridge.data_sets import refuse_if_unsupported
 from flurm.core.commands import SubmitJob
-from flurm.core.compat.capabilities import supports_input_places
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import iter_array_records
 from flurm.core.jobs.dependencies import FAILED, DependencyEvaluator, mark_whole_arrays
@@ -67,8 +66,6 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
         )
     except ValueError as error:
         return Rejected(Refusal.INVALID_ARGUMENT, str(error))
-    if any(item.needs_current_daemon for item in inputs) and not supports_input_places(context.cluster):
-        return Rejected(Refusal.NOT_SUPPORTED, f"this use of {feature} needs FLURM 0.5.0 on all controllers")
     if files and spec.kill_invalid_dependency is None:
         spec = spec.with_(kill_invalid_dependency=True)
     return spec.with_(inputs=inputs)

@@ -14,7 +14,6 @@ from flurm.bridge.jobs.one_node import fits_some_partition
 from flurm.bridge.nodes.identities import job_user_identity
 from flurm.config.addresses import is_loopback
 from flurm.core.commands import SubmitJob
-from flurm.core.compat.capabilities import supports_directory_nodes
 from flurm.core.effects import Rejected
 from flurm.core.jobs.work_directories import holders_mask
 from flurm.core.records.cluster import Cluster
@@ -43,7 +42,9 @@ def find_origin(
     `is_from_outside` means REST, the web UI or a laptop, whose users name a directory of the cluster.
     """
     work_dir = command.script.work_dir or ""
-    if not supports_directory_nodes(context.cluster) or command.spec.code or not work_dir.startswith("/"):
+    # A sibling in a federation could not check the directory.
+    is_checked = context.cluster.settings.has_lab_defaults and context.cluster.federation is None
+    if not is_checked or command.spec.code or not work_dir.startswith("/"):
         return None
     host = context.origin.host if context.origin else _name_client_host(record, command, context)
     if (note := wire.read_note(record.spank_job_env)) is not None:
@@ -174,7 +175,7 @@ def refuse(cluster: Cluster, command: SubmitJob, holders: int, unable: int) -> R
         remedies = "Send the directory along with `flurm submit --sync`, put it on a shared file system, or choose "
         remedies += "a directory with --chdir."
     if unable and could_run(cluster, command.spec, holders | unable):
-        remedies += f"\n{compress(cluster.names_in(unable))} cannot check it, because of slurmd or FLURM 0.4.0. "
+        remedies += f"\n{compress(cluster.names_in(unable))} cannot check it, because of slurmd. "
         remedies += f"If the directory there is the one that you mean, pass --chdir {shlex.quote(work_dir)}."
     text = f"{wire.REFUSAL_TEXT} ({work_dir}), and {problem}.\n{remedies}"
     return Rejected(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text)

@@ -22,7 +22,6 @@ from flurm.core.commands import (
     StepEnded,
     UpdateNode,
 )
-from flurm.core.compat.capabilities import supports_gpu_handover, supports_input_places
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes import dynamic
@@ -349,7 +348,7 @@ def _parse_registration(name: str, record: wire.NodeRegistration, context: Conte
         active_helper_features=_changeable_features(record.features_active, context.cluster),
         is_flurm=bool(record.flags & FLURMD_FLAG),
         restores_copies=bool(record.flags & COPIES_FLAG) and context.cluster.settings.has_lab_defaults,
-        places_inputs=bool(record.flags & INPUT_PLACES_FLAG) and supports_input_places(context.cluster),
+        places_inputs=bool(record.flags & INPUT_PLACES_FLAG),
         supervises_runs=bool(record.flags & SUPERVISION_FLAG),
         unpacks_code=bool(record.flags & CODE_FLAG),
         runs_images=bool(record.flags & IMAGES_FLAG),
@@ -387,7 +386,7 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Action:
     if script_end.restart_count is not None and (delay_s := report_delay_s(record.jobacct)):
         command = command.with_(ended_s=_ended_s(delay_s, context))
     job = context.cluster.jobs.get(command.job_id)
-    if job is not None and command.exit_status and supports_gpu_handover(context.cluster):
+    if job is not None and command.exit_status:
         command = command.with_(overdrawn_by=find_overdrawing_neighbor(job, context.gpu_samples, context.now_s))
     if _should_probe_nodes(command, context):
         command = command.with_(probe_nodes=True)

@@ -28,7 +28,6 @@ from flurm.controller.environment import ControllerEnvironment
 from flurm.controller.ha import proposals
 from flurm.controller.peers import PeerError, Responder
 from flurm.core import commands
-from flurm.core.compat import capabilities
 from flurm.core.effects import Done
 from flurm.core.records.name_case import ascii_lower
 from flurm.core.records.registry import Registry, Row
@@ -116,8 +115,8 @@ class EmbeddedBackend(AccountingBackend):
 
     @property
     def moves_jobs_from_default(self) -> bool:
-        """Whether all controllers let the jobs and usage of a user who leaves the account `default` follow them."""
-        return capabilities.supports_leaving_default(self._env.published.cluster)
+        """Whether the jobs and usage of a user who leaves the account `default` follow them."""
+        return True
 
     def registry(self) -> Registry:
         """Return the users, accounts, associations and QOS from the replicated cluster state."""

@@ -1,7 +1,7 @@
 """Reports controllers that are too old to run beside this one.
 
 A leader of this release activates `OLDEST_LIVE_VERSION` as soon as a majority supports it. If the cluster has a leader
-and stays at an older version, that leader or most of its followers run a release before 0.4.0.
+and stays at an older version, that leader or most of its followers run a release before 0.5.0.
 """
 
 import structlog

@@ -57,7 +57,7 @@ class NodeFacts(Record, frozen=True):
     serves_tls: bool = False
     """Whether the daemon accepts TLS with a certificate from the cluster's CA. False before machine version 8."""
     places_inputs: bool = False
-    """Whether the daemon takes inputs for which `JobInput.needs_current_daemon`. False before machine version 9."""
+    """Whether the daemon takes `flurm continue`, and --from with a target, an array or --now. Only 0.5.0 reads it."""
 
 
 class Reboot(Record, frozen=True):

@@ -49,11 +49,6 @@ class JobInput(Record, frozen=True):
     is_pinned: bool = False
     """Whether `source` had not ended at the submission, so that the job gets an instant of its files."""
 
-    @property
-    def needs_current_daemon(self) -> bool:
-        """Whether a node of release 0.4.0 would misread it. No such input exists before machine version 9."""
-        return bool(self.source_path or self.is_array or not self.needs_success)
-
 
 class FullDisk(Record, frozen=True):
     """A file system on a node that a run has filled, or that had no room for its directory and inputs."""

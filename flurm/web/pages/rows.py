@@ -6,7 +6,6 @@ from flurm.bridge.context import Context
 from flurm.bridge.info.jobs import job_run_time_s, time_limit_min, wire_job_state
 from flurm.bridge.info.requested import requested_cpus, requested_memory_mib
 from flurm.client.history.report import describe_end
-from flurm.core.compat.capabilities import supports_pauses
 from flurm.core.jobs import pauses
 from flurm.core.jobs.arrays import array_task_mask, format_job_id, format_squeue_id
 from flurm.core.jobs.targets import Target, format_tasks
@@ -184,5 +183,5 @@ def can_pause(job: Job, cluster: Cluster) -> bool:
     """Return whether the controller would pause a job."""
     is_restartable = bool(job.spec.requeue) and not (job.is_interactive or job.is_recurring or pauses.is_ending(job))
     is_whole = job.het_components[:1] in ((), (job.id,))
-    is_supported = supports_pauses(cluster) and cluster.federation is None
+    is_supported = cluster.federation is None
     return is_restartable and is_whole and is_supported and not (job.state.is_finished or is_paused(job))

@@ -1,15 +1,17 @@
-"""`flurm why` and `Job.history` of release 0.4.0, given the replies and accounting records of this release."""
+"""`flurm why` and `Job.history` of release 0.5.0, given the replies and accounting records of this release."""
 
 import json
 import subprocess
 import sys
 
+import pytest
+
 from flurm.bridge.jobs.run_history import accounting_comment
-from flurm.core.records.fault_tolerance import FaultTolerance
+from flurm.core.records.fault_tolerance import FaultTolerance, RunCause
 from flurm.core.records.storage import FullDisk
 from flurm.slurm.run_records import decode_reply, encode_reply_item
 from tests.support.resources.gpu_world import TIMEOUT_S, GpuWorld, sample
-from tests.support.upgrade.releases import RELEASE_0_4_0, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import RELEASE_0_5_0, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
 OLD_CLIENT = """
@@ -42,19 +44,26 @@ def test_current_client_gets_the_cause_and_the_evidence():
     assert job.runs == world.job(1).runs and job.runs[0].idle_gpus is not None
 
 
-def test_full_disk_of_a_run_survives_a_reply_from_and_to_the_previous_release(tmp_path):
+@pytest.mark.parametrize("change", [{"full_disk": FullDisk("n1", "/jobs")}, {"cause": RunCause.PAUSED}])
+def test_run_survives_a_reply_to_and_from_the_previous_release(tmp_path, change):
     (job,) = decode_reply(end_job_for_idle_gpus()[1])
-    job.runs = (job.runs[0].with_(full_disk=FullDisk("n1", "/jobs")),)
+    job.runs = (job.runs[0].with_(**change),)
     script = "from flurm.slurm.run_records import *; print(encode_reply_item(*decode_reply(input())))"
-    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_4_0)), sys.executable, "-c", script]
+    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_5_0)), sys.executable, "-c", script]
     item = subprocess.check_output(command, input=f"[{encode_reply_item(job)}]", text=True)
     assert decode_reply(f"[{item}]") == [job]
+
+
+def test_overdrawing_job_is_read_from_a_reply_of_the_previous_release():
+    (item,) = json.loads(end_job_for_idle_gpus()[1])
+    item["overdrawn_by"] = {item["runs"][0]["number"]: 7}
+    assert decode_reply(json.dumps([item]))[0].runs[0].overdrawn_by == 7
 
 
 @thorough_only
 def test_old_client_gets_the_cause(tmp_path):
     world, reply = end_job_for_idle_gpus()
-    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_4_0)), sys.executable, "-c", OLD_CLIENT]
+    command = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_5_0)), sys.executable, "-c", OLD_CLIENT]
     data = json.dumps([reply, accounting_comment(world.cluster, 1, 0)])
     result = subprocess.run(command, input=data, capture_output=True, text=True, check=False)
-    assert result.stdout.split() == ["0.4.0", "idle-gpus", "idle-gpus"], result.stderr
+    assert result.stdout.split() == ["0.5.0", "idle-gpus", "idle-gpus"], result.stderr

@@ -2,7 +2,6 @@
 
 from flurm.accounting.backend import AccountingBackend
 from flurm.accounting.store import AccountingStore
-from flurm.core.compat import capabilities
 from tests.support.accounting.harness import AccountingHarness
 from tests.support.core.shared_lab import SharedLab
 
@@ -20,4 +19,4 @@ class AccountingLab(SharedLab, AccountingHarness):
 
     @property
     def moves_jobs_from_default(self):
-        return capabilities.supports_leaving_default(self.cluster)
+        return True

@@ -22,6 +22,7 @@ SECOND_RELEASE = "95a7e4d2"
 RELEASE_0_2_0 = "4e07e61b"
 RELEASE_0_3_0 = "a40c0368"
 RELEASE_0_4_0 = "71b05555"
+RELEASE_0_5_0 = "e9e38522"
 """The only release whose daemons run beside the current ones."""
 CURRENT_SOURCE = Path(__file__).parents[3]
 PACKAGES = ("flurm", "protocol", "actors", "supervisors")

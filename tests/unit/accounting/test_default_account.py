@@ -172,13 +172,6 @@ def test_nothing_moves_without_fair_sharing(lab):
 
 
 @pytest.mark.old_machine_version
-def test_user_stays_while_a_controller_of_the_previous_release_would_not_move_his_jobs(lab):
-    lab.cluster = lab.cluster.with_(machine_version=8)
-    add_bob(lab, "vision")
-    assert accounts_of_bob(lab) == ["default", "vision*"]
-
-
-@pytest.mark.old_machine_version
 def test_version_8_leaves_jobs_in_default(lab):
     job_id, row = lab.sbatch(BOB), lab.registry().association("cluster", "default", "bob")
     lab.cluster = lab.cluster.with_(machine_version=8)

@@ -6,7 +6,6 @@ import pytest
 
 from flurm.api.options import to_sbatch_options
 from flurm.config import Config
-from flurm.core.versions import OLDEST_LIVE_VERSION
 from protocol.code_snapshots import requested_snapshot
 from protocol.job_options import requested_options
 from protocol.venvs import MAX_RESOLUTION_CHARS, RESOLUTION_PREFIX, requested_venv
@@ -190,14 +189,6 @@ def test_controller_refuses_a_selection_without_a_lock(lab):
 def test_controller_refuses_a_malformed_resolution(lab, text):
     entries = [f"_FLURM_CODE={'0' * 64}/", "_FLURM_VENV=uv.lock", RESOLUTION_PREFIX + text]
     assert "malformed" in lab.world.sbatch("", spank_job_env=entries)
-
-
-@pytest.mark.old_machine_version
-def test_cluster_with_an_older_controller_refuses_extras_and_lets_nodes_check_the_lock(lab):
-    lab.lock(WITH_BUILDS)
-    lab.world.cluster = lab.world.cluster.with_(machine_version=OLDEST_LIVE_VERSION)
-    assert "needs this release" in lab.world.sbatch("", spank_job_env=lab.describe("--extra gpu").spank_job_env)
-    assert "venv_resolution" not in lab.submit().code
 
 
 def test_requirements_are_resolved_once_for_all_nodes_and_runs(lab, indexes):

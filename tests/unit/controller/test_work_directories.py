@@ -159,7 +159,7 @@ def test_client_that_can_take_a_snapshot_waits_only_if_the_directory_is_mounted(
 
 def test_job_that_needs_an_old_daemon_is_refused_with_the_remedy(world):
     world.answers["n2"] = OLD_DAEMON
-    assert "n2 cannot check it, because of slurmd or FLURM 0.4.0" in world.sbatch(req_nodes="n2").text
+    assert "n2 cannot check it, because of slurmd" in world.sbatch(req_nodes="n2").text
     assert world.holders(world.sbatch(req_nodes="n2", submit_line="sbatch --chdir /p job.sh")) is None
 
 
@@ -318,13 +318,6 @@ def test_why_mentions_only_nodes_that_the_job_could_use_now(world):
 def test_site_with_a_slurm_conf_places_jobs_as_slurm_does():
     world = DirectoryWorld(LAB.with_(has_lab_defaults=False))
     assert world.holders(world.sbatch(view=local("a1"), req_nodes="n2")) is None
-
-
-@pytest.mark.old_machine_version
-def test_nothing_is_recorded_while_a_controller_runs_the_previous_release():
-    world = DirectoryWorld(begin=EMPTY_CLUSTER.with_(machine_version=8))
-    job = world.job(world.sbatch(view=local("a1")))
-    assert (job.spec.directory_nodes, job.script.origin, job.spec.spank_environment) == (None, None, ())
 
 
 @pytest.mark.old_machine_version

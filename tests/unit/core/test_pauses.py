@@ -7,7 +7,6 @@ import pytest
 from flurm.bridge.context import Context
 from flurm.bridge.extensions import forward_data
 from flurm.bridge.handler_results import ManagerCall
-from flurm.bridge.jobs.run_history import to_job_runs
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Done, Rejected, ScheduleSoon
@@ -19,7 +18,6 @@ from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.storage import DataVersion
 from flurm.sched.incremental.planner import IncrementalPlanner
 from flurm.sched.queue import queue_order
-from flurm.slurm.run_records import decode_reply, encode_reply_item
 from protocol.extensions import encode_request
 from protocol.pauses import Continue, Drain, Pause
 from protocol.versions import NEWEST
@@ -129,18 +127,6 @@ def test_array_pauses_its_running_and_pending_tasks_and_continues_only_those_nam
     assert (lab.schedule(), lab.state(first)) == ([], JobState.COMPLETED)
     ask(lab, Continue(f"{array}_[1,5]"))
     assert [lab.job(job_id).array.task_id for job_id in lab.schedule()] == [5]
-
-
-def test_client_of_the_previous_release_sees_a_paused_run_as_requeued(paused):
-    text = encode_reply_item(to_job_runs(paused.job(paused.id)))
-    assert '"paused"' not in text and decode_reply(f"[{text}]")[0].runs[0].cause is RunCause.PAUSED
-
-
-@pytest.mark.old_machine_version
-@pytest.mark.parametrize("message", [Pause("1"), Continue("1"), Drain("n1")])
-def test_request_waits_for_the_end_of_an_upgrade(lab, message):
-    lab.cluster = lab.cluster.with_(machine_version=8)
-    assert ask(lab, message, ROOT).code is Refusal.NOT_SUPPORTED
 
 
 def test_user_cannot_drain(lab):

@@ -208,14 +208,6 @@ def test_files_of_another_users_job_are_refused(world, text):
     assert "belongs to another user" in world.sbatch("#FLURM " + text.format(ended_job(world, user="bob")), **SYNC)
 
 
-@pytest.mark.parametrize("text", ["--continues {0},{0}", "--from {0}:a:b", "--from {0}:a --now"])
-def test_node_of_the_previous_release_gets_no_input_that_it_would_misread(text):
-    source = ended_job(world := DataWorld(nodes=1))
-    world.do(c.RegisterNode(now_s=world.now_s, name="n1", facts=world.node("n1").facts.with_(places_inputs=False)))
-    world.sbatch("#FLURM " + text.format(source), **SYNC)
-    assert world.schedule() == []
-
-
 def test_inputs_appear_in_the_working_directory(world):
     version = world.put()
     job_id = world.sbatch("#FLURM --data corpus", **SYNC)

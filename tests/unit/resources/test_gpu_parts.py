@@ -1,7 +1,5 @@
 """Parts of a GPU, and the room that GPU jobs leave for others, from the options to the scheduler and the samples."""
 
-import json
-
 import pytest
 
 from flurm.bridge.gpus.decisions import GpuJudge
@@ -320,21 +318,12 @@ def test_job_that_may_not_be_requeued_fails_during_an_overdraft():
     assert lab.exit(lab.start_neighbors()[0]) is JobState.FAILED
 
 
-@pytest.mark.old_machine_version
-def test_job_is_not_rerun_while_controllers_of_the_previous_release_remain():
-    lab = Lab([40_000])
-    modest, _ = lab.start_neighbors()
-    lab.cluster = lab.cluster.with_(machine_version=8)
-    assert lab.exit(modest) is JobState.FAILED
-
-
 def test_history_and_accounting_name_the_overdrawing_job():
     lab = Lab([40_000])
     modest, greedy = lab.start_neighbors()
     lab.exit(modest)
     reply = f"[{encode_reply_item(to_job_runs(lab.job(modest)))}]"
     assert [run.overdrawn_by for run in decode_reply(reply)[0].runs] == [greedy]
-    assert "overdrawn_by" not in json.loads(reply)[0]["runs"][0]  # A client of 0.4.0 would reject it.
     assert decode_comment(accounting_comment(lab.cluster, modest, 0)).overdrawn_by == greedy
 
 

@@ -68,11 +68,3 @@ def test_unreleased_gpu_is_withheld_and_explained_until_it_is_released(avoids_oc
     assert "the driver has not released 8,000 MiB of an ended job" in format_gpus(world.listing(), world.now_s)
     world.report(sample(0))
     assert world.schedule() == [job_id]
-
-
-@pytest.mark.old_machine_version
-def test_previous_machine_version_withholds_the_gpu_without_the_new_field():
-    world = GpuWorld()
-    world.cluster = world.cluster.with_(machine_version=8)
-    world.report(UNRELEASED)
-    assert (world.node("n1").occupied_gpus, world.log[-1].unreleased) == ((0,), ())

@@ -35,7 +35,6 @@ def collect(directory, file, source):
 def test_unmarked_old_machine_versions_and_deprecation_warnings_fail(tmp_path):
     source = """
 import warnings, pytest
-from flurm.core.compat import capabilities
 from tests.support.core.world import Cluster, World
 @pytest.fixture
 def old_world(): return World(begin=Cluster())
@@ -43,12 +42,11 @@ def test_newest(): World().start()
 @pytest.mark.old_machine_version
 def test_marked(old_world): pass
 def test_old_rule(old_world): pass
-def test_old_capability(): capabilities.supports_leaving_default(Cluster())
 def test_deprecated(): warnings.warn("gone soon", DeprecationWarning)
 """
     output = run_suite(tmp_path, "unit/core/test_new.py", source).stdout
-    assert re.findall(r"FAILED \S+::(\w+)", output) == ["test_old_rule", "test_old_capability", "test_deprecated"]
-    assert "supports_leaving_default ran at machine version 1" in output
+    assert re.findall(r"FAILED \S+::(\w+)", output) == ["test_old_rule", "test_deprecated"]
+    assert "ran at machine version 1" in output
 
 
 def test_slow_tests_and_inapplicable_parameters_are_deselected(tmp_path, monkeypatch):
