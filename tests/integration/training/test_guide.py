@@ -18,6 +18,12 @@ def test_guide_quotes_the_example():
     assert "def save_checkpoint(" in (EXAMPLE / "train.py").read_text()
 
 
+def test_guide_quotes_the_tested_callbacks():
+    callbacks = re.findall(r"```python\n(class .*?)```", (ROOT / "docs/user-guide/training.md").read_text(), re.S)
+    programs = "".join(file.read_text() for file in (ROOT / "tests/support/training/programs").glob("*.py"))
+    assert [callback in programs for callback in callbacks] == [True, True]
+
+
 @thorough_only
 @needs_torch
 def test_checkpoint_test_of_the_example_passes(tmp_path):

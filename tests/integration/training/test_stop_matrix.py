@@ -12,7 +12,7 @@ import pytest
 from tests.support.faults.training import needs_torch
 from tests.support.hosts.image_lab import needs_podman
 from tests.support.hosts.network import Network, needs_hosts
-from tests.support.training.cases import EXPORTED, PAIRWISE_CASES, PERIODIC_CASES, PROGRAMS, Ending, Wrapper
+from tests.support.training.cases import CASES, EXPORTED, PAIRWISE_CASES, PROGRAMS, Ending, Wrapper
 from tests.support.training.lab import TrainingLab
 from tests.support.training.runs import Matrix, parse_runs
 from tests.thorough import thorough_only
@@ -49,7 +49,7 @@ def is_skipped(item):
 @needs_hosts
 @needs_torch
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("case", [with_marks(case) for case in PAIRWISE_CASES + PERIODIC_CASES])
+@pytest.mark.parametrize("case", [with_marks(case) for case in CASES])
 def test_next_run_continues_from_the_newest_whole_save(matrix, case):
     outcome, undisturbed = matrix.outcomes[case].result(), matrix.undisturbed[case.program].result()
     print(outcome.describe())

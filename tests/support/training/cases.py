@@ -11,6 +11,11 @@ PROGRAMS = {
     # Without --multi_gpu, Accelerate needs MPI for several ranks. The program itself selects the CPU.
     "accelerate": "accelerate launch --multi_gpu --num_processes 2 --main_process_port {port} train_accelerate.py",
 }
+REMEDIED_PROGRAMS = {
+    "trainer_ddp": "torchrun --standalone --nproc-per-node 2 train_trainer_ddp.py",
+    "lightning_ddp": "python train_lightning_ddp.py",
+}
+"""Programs with two ranks and the manual's callbacks, because their libraries' own SIGTERM handlers can deadlock."""
 EXPORTED = "exporting the model"
 _LATER_LINES = f"echo {EXPORTED}\nrm -rf checkpoint.pt snapshot.pt out checkpoints step_*"
 
@@ -27,7 +32,7 @@ class Wrapper(enum.Enum):
 SCRIPTS = {
     Wrapper.SCRIPT: f"#!/bin/bash\n{{command}}\n{_LATER_LINES}",
     Wrapper.TEE: "#!/bin/bash\n{command} 2>&1 | tee train.log",
-    Wrapper.SRUN: f"#!/bin/bash\n#SBATCH --ntasks-per-node=1\nsrun {{command}}\n{_LATER_LINES}",
+    Wrapper.SRUN: f"#!/bin/bash\n#SBATCH --ntasks-per-node={{tasks}}\nsrun {{command}}\n{_LATER_LINES}",
 }
 """The batch scripts of the wrappers that have one."""
 
@@ -46,6 +51,7 @@ class Case(NamedTuple):
     moves: bool = False
     """Whether a stopped run must continue on another machine."""
     saves_on_sigterm: bool = True
+    tasks: int = 1
 
     def __str__(self) -> str:
         suffix = "" if self.saves_on_sigterm else "-periodic"
@@ -84,3 +90,9 @@ PERIODIC_CASES = [
     Case("torchrun", Wrapper.DIRECT, Ending.CANCELLATION, saves_on_sigterm=False),
 ]
 """Programs that save only at intervals, as the libraries do by default. Those with a slow save are stopped in it."""
+REMEDIED_CASES = [
+    Case("trainer_ddp", Wrapper.SCRIPT, Ending.PAUSE, moves=True),
+    Case("lightning_ddp", Wrapper.DIRECT, Ending.PAUSE),
+    Case("lightning_ddp", Wrapper.SRUN, Ending.CANCELLATION, tasks=2),
+]
+CASES = PAIRWISE_CASES + PERIODIC_CASES + REMEDIED_CASES

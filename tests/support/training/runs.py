@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from tests.support.faults.training import TORCH_BIN
-from tests.support.training.cases import PROGRAMS, SCRIPTS, Case, Ending, Wrapper
+from tests.support.training.cases import PROGRAMS, REMEDIED_PROGRAMS, SCRIPTS, Case, Ending, Wrapper
 from tests.support.training.lab import TrainingLab
 from tests.support.waiting import poll
 
@@ -79,11 +79,11 @@ class Trial:
     def submit(self, program_options: str = "") -> None:
         """Submit the job, and wait until it has a node."""
         case, options = self.case, "--sync --mem 4G --time 20m"
-        command = f"{PROGRAMS[case.program].format(port=next(_ports))} {program_options}"
+        command = f"{(PROGRAMS | REMEDIED_PROGRAMS)[case.program].format(port=next(_ports))} {program_options}"
         if not case.saves_on_sigterm:
             command += " --no-save-on-sigterm"
         if case.wrapper in SCRIPTS:
-            self.project.write("job.sh", SCRIPTS[case.wrapper].format(command=command))
+            self.project.write("job.sh", SCRIPTS[case.wrapper].format(command=command, tasks=case.tasks))
             command = "job.sh"
         elif case.wrapper is Wrapper.UV:
             command = f"uv run {command}"

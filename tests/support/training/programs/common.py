@@ -3,7 +3,6 @@
 import argparse
 import collections
 import hashlib
-import os
 import time
 
 import torch
@@ -21,7 +20,9 @@ class Progress:
     """The reports and the pace of one run. A run that has resumed takes no time, so that the test ends soon."""
 
     def __init__(self, first_step):
-        self.step_s = 0 if first_step else options.step_seconds
+        self._is_rank_0 = not torch.distributed.is_initialized() or torch.distributed.get_rank() == 0
+        # Only rank 0 sleeps, so that a signal finds the ranks at different points of a step.
+        self.step_s = options.step_seconds if self._is_rank_0 and not first_step else 0
         self._report("starting after step", first_step)
 
     def trained(self, step):
@@ -44,7 +45,7 @@ class Progress:
         return _Ballast(SLOW_SAVE_S if self.step_s else 0)
 
     def _report(self, event, value):
-        if os.environ.get("RANK", "0") == "0":
+        if self._is_rank_0:
             print(f"{event} {value} at {time.time():.3f}\n", end="", flush=True)
 
 

@@ -30,15 +30,17 @@ class Regression(lightning.LightningModule):
         self.progress.finished(self)
 
 
-def main():
+def train(*callbacks, devices=1):
     saver = ModelCheckpoint(
         "checkpoints", every_n_train_steps=SAVE_INTERVAL, save_last=True, save_on_exception=options.saves_on_sigterm
     )
-    trainer = lightning.Trainer(max_steps=STEPS, callbacks=[saver], accelerator="cpu", enable_progress_bar=False)
+    trainer = lightning.Trainer(
+        max_steps=STEPS, callbacks=[saver, *callbacks], accelerator="cpu", devices=devices, enable_progress_bar=False
+    )
     # Lightning does not restore a DataLoader's position, so only equal batches give an undisturbed run's weights.
-    dataset = torch.utils.data.ConcatDataset([make_dataset(BATCH_SIZE)] * 50)
+    dataset = [make_dataset(1)[0]] * (50 * BATCH_SIZE)
     trainer.fit(Regression(), torch.utils.data.DataLoader(dataset, BATCH_SIZE), ckpt_path="last")
 
 
 if __name__ == "__main__":
-    main()
+    train()

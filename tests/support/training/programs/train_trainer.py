@@ -32,21 +32,24 @@ class Report(TrainerCallback):
             self.progress.finished(model)
 
 
-def main():
+def make_trainer(*, enable_jit_checkpoint):
     args = TrainingArguments(
         "out",
         max_steps=STEPS,
         per_device_train_batch_size=BATCH_SIZE,
         save_steps=SAVE_INTERVAL,
         save_total_limit=2,
-        enable_jit_checkpoint=options.saves_on_sigterm,
+        enable_jit_checkpoint=enable_jit_checkpoint,
         use_cpu=True,
         disable_tqdm=True,
     )
     dataset = [{"inputs": inputs, "labels": labels} for inputs, labels in make_dataset(200)]
-    trainer = Trainer(Regression(), args, train_dataset=dataset, callbacks=[Report()])
+    return Trainer(Regression(), args, train_dataset=dataset, callbacks=[Report()])
+
+
+def train(trainer):
     trainer.train(resume_from_checkpoint=get_last_checkpoint("out") if Path("out").is_dir() else None)
 
 
 if __name__ == "__main__":
-    main()
+    train(make_trainer(enable_jit_checkpoint=options.saves_on_sigterm))
