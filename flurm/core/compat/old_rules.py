@@ -5,7 +5,7 @@ later versions, so a rule is listed only under the last version before it change
 """
 
 from flurm.core import configuration, pools, rejection_texts, request_dedup
-from flurm.core.compat import v2, v3, v4, v5, v6, v7, v8
+from flurm.core.compat import v2, v3, v4, v5, v6, v7, v8, v9
 from flurm.core.compat.dispatch import replace, rule_table
 from flurm.core.compat.v1 import configuration as v1_configuration
 from flurm.core.compat.v1 import dependencies as v1_dependencies
@@ -32,6 +32,7 @@ from flurm.core.jobs import (
     interactive,
     leaving_default,
     lifecycle,
+    pauses,
     plans,
     qos_lists,
     requeues,
@@ -255,7 +256,10 @@ VERSION_8 = rule_table(
     replace(runs.lacked_directory, v8.lacked_directory),
 )
 
-VERSION_9 = rule_table()
+VERSION_9 = rule_table(
+    replace(requeues.is_delayed, v9.is_delayed),
+    replace(pauses.without_requeue_delay, v9.without_requeue_delay),
+)
 
 OLD_RULES = {
     1: VERSION_1,

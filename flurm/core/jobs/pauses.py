@@ -8,8 +8,9 @@ job that a drain moves is paused without the hold.
 from collections.abc import Callable
 
 from flurm.core.commands import ContinueJob, PauseJob, UpdateJob
+from flurm.core.compat.dispatch import versioned
 from flurm.core.effects import Rejected, ScheduleSoon
-from flurm.core.jobs import arrays, fair_sharing, updates
+from flurm.core.jobs import arrays, fair_sharing, retries, updates
 from flurm.core.jobs.plans import stop_after_grace_time
 from flurm.core.jobs.submission import with_pending_reason
 from flurm.core.jobs.target_actions import apply_to_target
@@ -51,10 +52,25 @@ def continue_(cluster: Cluster, command: ContinueJob) -> Outcome:
     update = UpdateJob(command.user_id, target, priority=UNLIMITED, now_s=command.now_s)
 
     def release(now: Cluster, job: Job) -> Outcome:
-        return updates.update_record(now, job, update, cluster) if is_held_by_pause(job) else Outcome(now)
+        if not is_held_by_pause(job):
+            return Outcome(now)
+        return updates.update_record(now, without_requeue_delay(now, job, command.now_s), update, cluster)
 
     outcome = _apply_to_unfinished(cluster, target, release, command.now_s)
     return outcome._replace(effects=(*outcome.effects, ScheduleSoon()))
+
+
+@versioned
+def without_requeue_delay(cluster: Cluster, job: Job, now_s: int) -> Job:
+    """Let a job that was paused during its requeue delay start now. Any other begin time holds."""
+    # The time at which a job is queued is moved by a second if its previous run began in the same one.
+    is_requeue_delay = job.queued_s + cluster.settings.requeue_delay_s - job.spec.begin_s in (0, 1)
+    if not (job.runs and is_requeue_delay and job.spec.begin_s > now_s):
+        return job
+    on_last_nodes = job.with_(node_names=job.runs[-1].nodes, spec=job.spec.with_(begin_s=now_s))
+    if retries.needs_requeue_delay(cluster, on_last_nodes):
+        return job
+    return job.with_(spec=retries.after_revocation(cluster, on_last_nodes, now_s).spec)
 
 
 def is_held_by_pause(job: Job) -> bool:

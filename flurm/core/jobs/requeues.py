@@ -3,7 +3,7 @@
 from flurm.core.commands import RequeueJob
 from flurm.core.compat.dispatch import versioned
 from flurm.core.fencing.lost_runs import unconfirmed_nodes
-from flurm.core.jobs import lifecycle
+from flurm.core.jobs import lifecycle, retries
 from flurm.core.jobs.target_actions import apply_to_target
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, can_modify_job, rejected
@@ -40,7 +40,13 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return lifecycle.handle_launch_failure(cluster, job, command.now_s, Reason.LAUNCH_FAILURE)
     if command.launch_failed:
         return lifecycle.hold_failed_launch(cluster, job, command.now_s)
-    return lifecycle.requeue(cluster, job, command.now_s, hold=command.hold)
+    return lifecycle.requeue(cluster, job, command.now_s, hold=command.hold, delay=is_delayed(cluster, job))
+
+
+@versioned
+def is_delayed(cluster: Cluster, job: Job) -> bool:
+    """Return whether a requeue is followed by the requeue delay. A program may answer a pause by requeueing itself."""
+    return not job.is_paused or retries.needs_requeue_delay(cluster, job)
 
 
 def _stop_waiting(cluster: Cluster, job: Job, now_s: int) -> Outcome:

@@ -11,6 +11,7 @@ from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Done, Rejected, ScheduleSoon
 from flurm.core.jobs.fair_sharing import GRACE_S
+from flurm.core.jobs.targets import Target
 from flurm.core.jobs.timers import find_due_work
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, NodeFlag, Refusal
@@ -195,3 +196,58 @@ def test_second_reboot_counts_the_first_as_off(lab):
     lab.cluster = lab.cluster.with_(data_versions=lab.cluster.data_versions.set(version.id, version))
     assert ask(lab, Drain("n3", reboots=True), ROOT) == Done()
     assert "alice/corpus@1" in ask(lab, Drain("n2", reboots=True), ROOT).text
+
+
+def requeue(lab):
+    assert lab.do(c.RequeueJob(ALICE, Target(lab.id), now_s=lab.now_s)) == Done()
+    lab.finish_epilogs(lab.id)
+
+
+def with_requeue_delay(lab, **settings):
+    lab.cluster = lab.cluster.with_(settings=lab.cluster.settings.with_(requeue_delay_s=121, **settings))
+    lab.now_s += 10
+    return lab
+
+
+def starts_after(lab, steps):
+    """Pause, requeue and continue a job in some order, and return whether it then starts at once."""
+    for step in steps:
+        if step is requeue:
+            requeue(lab)
+        else:
+            assert ask(lab, step(str(lab.id))) == Done()
+    lab.now_s += 1
+    return lab.schedule() == [lab.id]
+
+
+REQUEUE_ORDERS = [(Pause, requeue, Continue), (Pause, Continue, requeue), (requeue, Pause, Continue)]
+
+
+@pytest.mark.parametrize("steps", REQUEUE_ORDERS)
+def test_continued_job_does_not_wait_out_a_requeue_delay(lab, steps):
+    assert starts_after(with_requeue_delay(lab), steps)
+
+
+@pytest.mark.parametrize("steps", REQUEUE_ORDERS)
+def test_continued_job_keeps_the_requeue_delay_that_an_old_slurmd_needs(lab, steps):
+    lab.set_daemon("n1", is_flurm=False)
+    assert not starts_after(with_requeue_delay(lab, prolog_repeats_from=1 << 16), steps)
+    assert lab.job(lab.id).spec.begin_s == lab.now_s + 120
+
+
+@pytest.mark.old_machine_version
+@pytest.mark.parametrize("steps", REQUEUE_ORDERS)
+def test_version_9_lets_a_continued_job_wait_out_a_requeue_delay(lab, steps):
+    lab.cluster = lab.cluster.with_(machine_version=9)
+    assert not starts_after(with_requeue_delay(lab), steps)
+
+
+@pytest.mark.parametrize("wait_s", [30, 3600])
+def test_continued_job_keeps_its_own_begin_time(lab, wait_s):
+    requeue(with_requeue_delay(lab))
+    begin_s = lab.now_s + wait_s
+    lab.update(lab.id, begin_s=begin_s)
+    waiting = lab.submit(begin_s=begin_s)
+    for job_id in (lab.id, waiting):
+        assert ask(lab, Pause(str(job_id))) == ask(lab, Continue(str(job_id))) == Done()
+        assert lab.job(job_id).spec.begin_s == begin_s
