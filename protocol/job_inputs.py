@@ -126,6 +126,14 @@ def pinned_versions(spank_job_env: Iterable[str | None]) -> dict[DataRef, str]:
     return dict(zip(refs, [*ids, *[""] * len(refs)], strict=False))
 
 
+def pin_version(ref: DataRef, earlier: Iterable[DataRef]) -> DataRef:
+    """Return the version that the earlier job had, unless `ref` names another version or data set."""
+    named = (old for old in earlier if old.name == ref.name and ref.owner in ("", old.owner))
+    # If the job had several versions, the one without a number was the current one.
+    pinned = max((old for old in named if ref.number in (0, old.number)), key=lambda old: old.number, default=ref)
+    return pinned._replace(target=ref.target)
+
+
 def describe_lost_version(ref: DataRef) -> str:
     """Say why a job cannot be submitted again."""
     place = f":{ref.target}" if ref.target else ""

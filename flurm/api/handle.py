@@ -350,14 +350,16 @@ class Job:
         Args:
             command: The command of the new job, as for `flurm.submit`, or `None` for the recorded one.
             env: Variables to set in addition to the recorded ones.
-            force: Whether to continue although the script names directories after `$SLURM_JOB_ID`.
+            force: Whether to continue although the new job might not find the saves, for example because they are
+                named after `$SLURM_JOB_ID`.
             **options: Options of `flurm.submit` that override the recorded ones, such as `time="8h"` or `sync=True`.
 
         Returns:
             This `Job` if it was paused, and otherwise the new one.
 
         Raises:
-            Error: The job is neither paused nor ended, has no directory, or is paused and would have to change.
+            Error: The job is neither paused nor ended, is paused and would have to change, lacks its directory or an
+                input, or has saves that the new job would miss.
 
         Example:
             longer = job.continue_(["python", "train.py", "--epochs=40"], time="8h")

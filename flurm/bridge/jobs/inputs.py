@@ -3,7 +3,7 @@
 The leader knows nothing about a purged job. The client checks such a source, and so does the node before it copies.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from flurm.bridge.context import Context
 from flurm.bridge.data_sets import refuse_if_unsupported
@@ -28,6 +28,7 @@ from protocol.job_inputs import (
     choose_version,
     describe_lost_version,
     input_paths,
+    pin_version,
     pinned_versions,
 )
 from protocol.job_options import JobOptions
@@ -57,7 +58,7 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
         return Rejected(Refusal.NOT_SUPPORTED, "only batch jobs can have --data and --from")
     try:
         earlier = pinned_versions(spec.spank_environment)
-        data = tuple(_pin(ref, earlier) for ref in data)
+        data = tuple(pin_version(ref, earlier) for ref in data)
         input_paths(data, files)
         inputs = (
             *([_resolve_continuation(options.continues, spec, context)] if options.continues else ()),
@@ -69,14 +70,6 @@ def with_inputs(spec: JobSpec, options: JobOptions, record: JobDescription, cont
     if files and spec.kill_invalid_dependency is None:
         spec = spec.with_(kill_invalid_dependency=True)
     return spec.with_(inputs=inputs)
-
-
-def _pin(ref: DataRef, earlier: Iterable[DataRef]) -> DataRef:
-    """Return the version that the earlier job had, unless `ref` names another version or data set."""
-    named = (old for old in earlier if old.name == ref.name and ref.owner in ("", old.owner))
-    # If the job had several versions, the one without a number was the current one.
-    pinned = max((old for old in named if ref.number in (0, old.number)), key=lambda old: old.number, default=ref)
-    return pinned._replace(target=ref.target)
 
 
 def _resolve_data(placed: DataRef, earlier: Mapping[DataRef, str], spec: JobSpec, context: Context) -> JobInput:

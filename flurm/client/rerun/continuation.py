@@ -1,6 +1,5 @@
 """Continuing a job. A paused one runs again under its ID, and an ended one as a new job that starts with its files."""
 
-import re
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -8,23 +7,20 @@ from typing import NamedTuple
 from flurm.client import jobs, pauses
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError
-from flurm.client.job_listing import find_directory_with_number
 from flurm.client.job_targets import array_task_ids
+from flurm.client.rerun.continuation_checks import ContinuationChecks
 from flurm.client.rerun.resubmission import Log, Overrides, Resubmission, fetch_records
 from flurm.client.sbatch.request import Script
 from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.script import parse_sweep
 from flurm.client.sync.expiry import directory_of
+from flurm.core.records.enums import Reason
 from flurm.slurm.provenance import CONTINUES, Link, Provenance, abbreviate_array_command
-from flurm.util.terminal_text import sanitize_text
 from protocol import earlier_nodes
 from protocol.hostlist import expand
-from protocol.job_inputs import FIRST_JOB_VARIABLE, Continuation
+from protocol.job_inputs import Continuation
 from protocol.job_options import SPANK_PREFIX, JobOptions, format_arguments, requested_options
 from protocol.messages import JobDescription, JobInfo
-
-MAX_EXAMINED_TASKS = 4
-_ID_VARIABLE = re.compile(r"SLURM_(ARRAY_)?JOB_?ID")
 
 
 class Changes(NamedTuple):
@@ -39,6 +35,13 @@ class Changes(NamedTuple):
 
 def continue_job(name: str, changes: Changes, controller: ControllerClient, log: Log) -> JobDescription | None:
     """Release a paused job and return None, or return the job to submit. Raises CommandError or RpcError."""
+    if (request := prepare_continuation(name, changes, controller, log)) is None:
+        pauses.continue_paused(name, controller)
+    return request
+
+
+def prepare_continuation(name: str, changes: Changes, controller: ControllerClient, log: Log) -> JobDescription | None:
+    """Check a job, and return the job to submit, or None if it is to be released. Raises CommandError or RpcError."""
     if not (records := fetch_records(name, controller)):
         raise CommandError(f"job {name} does not exist, or is no longer known")
     if all(map(jobs.has_ended, records)):
@@ -47,8 +50,16 @@ def continue_job(name: str, changes: Changes, controller: ControllerClient, log:
         raise CommandError(
             f"job {name} has not ended, so it continues as it is; to change it, first end it with `flurm cancel {name}`"
         )
-    pauses.continue_paused(name, controller)
+    if not any(map(_may_be_paused, records)):
+        raise CommandError(f"job {name} is not paused; see `flurm why {name}`")
     return None
+
+
+def _may_be_paused(job: JobInfo) -> bool:
+    """Return False unless a job is held. Only the controller knows whether a pause did that."""
+    is_held_by_user = jobs.is_pending(job) and jobs.reason_name(job.state_reason) == Reason.HELD_USER
+    is_plain_hold = is_held_by_user and not job.state_desc
+    return not (jobs.has_ended(job) or job.priority or is_plain_hold)
 
 
 def _build_continuation(
@@ -77,9 +88,8 @@ def _build_continuation(
     if changes.build_script is not None:
         script = changes.build_script(parse_sweep(request.script or ""))
         request.script, request.argv = script.text, [*script.argv]
-    if not changes.is_forced:
-        _check_directory_names(request.script or "", started, controller)
     request = earlier.complete(changes.overrides)
+    ContinuationChecks(request, controller, log, is_forced=changes.is_forced).check(name, started)
     command = abbreviate_array_command(changes.submit_line) if request.array_inx else changes.submit_line
     request.submit_line = Provenance(
         command, Provenance.parse(request.submit_line).git, Link(CONTINUES, job_id)
@@ -100,19 +110,3 @@ def _name_earlier_nodes(request: JobDescription, records: Sequence[JobInfo]) -> 
     ranges = {node: jobs.format_id_ranges(sorted(tasks)) for node, tasks in tasks_by_node.items()}
     others = (entry for entry in request.spank_job_env if entry and not entry.startswith(earlier_nodes.PREFIX))
     request.spank_job_env = [*others, earlier_nodes.format_entry(ranges)]
-
-
-def _check_directory_names(script: str, records: Sequence[JobInfo], controller: ControllerClient) -> None:
-    """Refuse a job that would look for its checkpoints under its new ID, and so silently start from the beginning."""
-    if FIRST_JOB_VARIABLE in script:  # Its directories rightly have the first job's ID.
-        return
-    variables = {match[0]: bool(match[1]) for match in _ID_VARIABLE.finditer(script)}
-    for job in records[:MAX_EXAMINED_TASKS]:
-        for variable, is_of_array in variables.items():
-            number = job.array_job_id if is_of_array else job.job_id
-            if number and (path := find_directory_with_number(job, number, controller)):
-                raise CommandError(
-                    f"the script uses {variable}, and job {jobs.format_job_id(job)} made {sanitize_text(path)}, which "
-                    f"a job with another ID would not find. Use ${FIRST_JOB_VARIABLE} instead, which `flurm continue` "
-                    "keeps, and give the changed script or command after --. --force continues nevertheless"
-                )

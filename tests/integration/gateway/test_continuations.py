@@ -8,7 +8,7 @@ from tests.support.hosts import laptop_lab, rebooting_lab
 from tests.support.hosts.laptop import USER, needs_firewall
 from tests.support.hosts.network import needs_hosts
 from tests.support.hosts.rebooting_lab import wait_for
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall, pytest.mark.timeout(600)]
 lab, laptop, project = rebooting_lab.lab, rebooting_lab.laptop, laptop_lab.project
@@ -85,11 +85,85 @@ def test_job_that_names_a_directory_after_its_id_needs_force(project):
     project.check(f"flurm continue {finish(project, "submit 'echo $SLURM_JOB_ID'")}")
 
 
+@in_lab("docs/user-guide/long-runs.md")
+def test_jobs_continue_together_unless_one_would_miss_its_save(project):
+    project.write("by_id.sh", "touch model-$SLURM_JOB_ID.pt")
+    by_id = finish(project, "submit sh by_id.sh")
+    by_path = finish(project, "submit 'echo 1 > last.pt; echo $PWD/last.pt > latest.txt'")
+    sound = finish(project, f"submit '{COUNT}; touch last.pt; echo $PWD > cwd.txt; echo $PWD/last.pt > train.log'")
+    paused = project.submit("--begin now+1hour true")
+    project.check(f"flurm pause {paused}")
+    assert f"made model-{by_id}.pt" in project.run(f"flurm continue {sound} {paused} {by_id}").stderr
+    assert f"latest.txt of job {by_path} names last.pt" in project.run(f"flurm continue {sound} {by_path}").stderr
+    assert "ContinuedBy" not in project.check(f"flurm show {sound}")
+
+    later, same = project.check(f"flurm continue {sound} --parsable {paused}").split()
+    project.check(f"flurm cancel {paused}; flurm wait {later}")
+    assert (output_of(project, later), same) == ([sound, sound], paused)
+
+
+def test_task_that_names_a_save_after_its_array_is_refused(project):
+    array = finish(project, "submit --array 1-2 'touch ${SLURM_ARRAY_JOB_ID}_$SLURM_ARRAY_TASK_ID.pt'")
+    assert f"job {array}_1 made {array}_1.pt" in project.run(f"flurm continue {array}_1").stderr
+
+
+def test_index_file_needs_force_or_a_relative_path(project):
+    first = finish(project, "submit 'echo 1 > last.pt; echo $PWD/last.pt > latest.txt'")
+    project.check(f"flurm continue {first} --force")
+    project.check(f"echo last.pt > ../latest.txt; flurm cp ../latest.txt {first}:latest.txt")
+    assert output_of(project, finish(project, f"continue {first} -- 'cat $(cat latest.txt)'")) == ["1"]
+
+
+def test_code_that_no_longer_uses_the_id_is_accepted(project):
+    project.write("save.sh", "touch model-$SLURM_JOB_ID.pt")
+    first = finish(project, "submit sh save.sh")
+    project.write("save.sh", "ls model-$FLURM_FIRST_JOB_ID.pt")
+    assert "uses SLURM_JOB_ID" in project.run(f"flurm continue {first}").stderr
+    assert output_of(project, finish(project, f"continue {first} --sync")) == [f"model-{first}.pt"]
+
+
+def test_save_is_found_behind_a_directory_with_many_files(project):
+    save = "mkdir data out; (cd data; seq -f f%g.png 3500 | xargs touch); touch out/a.pt; echo $PWD/out/a.pt > out/last"
+    first = finish(project, f"submit '{save}'")
+    assert "out/last of job" in project.run(f"flurm continue {first}").stderr
+    second = finish(project, f"continue {first} --force -- rm out/last")
+    assert "too many files in data" in project.run(f"flurm continue {second}").stderr
+
+
+def test_job_whose_directory_or_marker_is_gone_is_refused_even_with_force(project):
+    cleaned, unmarked = finish(project, "submit true"), finish(project, "submit rm .flurm-snapshot")
+    array = finish(project, "submit --array 1-6 true")
+    project.check(f"flurm clean {cleaned} {array}_6")
+    assert f"`flurm rerun {cleaned}`" in project.run(f"flurm continue --force {cleaned}").stderr
+    assert f"`flurm rerun {array}_6`" in project.run(f"flurm continue --force {array}").stderr
+    assert f"`--from {unmarked}:PATH --now`" in project.run(f"flurm continue --force {unmarked}").stderr
+
+
+def test_job_whose_data_set_is_gone_needs_another(project):
+    project.check("mkdir ../words; echo a > ../words/file; flurm data put words ../words")
+    other, first = finish(project, "submit true"), finish(project, "submit --data words cat words/file")
+    project.check("echo b > ../words/file; flurm data put words ../words; flurm data rm words@1")
+    refusal = project.run(f"flurm continue {other} {first}")
+    assert "--data words@VERSION" in refusal.stderr and not refusal.stdout
+    assert output_of(project, finish(project, f"continue {first} --data words@2")) == ["b"]
+
+
+def test_job_that_has_deleted_an_input_needs_its_source_or_a_replacement(project):
+    source = finish(project, "submit 'echo 7 > tokens'")
+    first = finish(project, f"submit --from {source}:tokens 'cat tokens; rm tokens'")
+    assert output_of(project, finish(project, f"continue {first}")) == ["7"]
+    project.check(f"flurm clean {source}")
+    assert f"`flurm cp PATH {first}:tokens`" in project.run(f"flurm continue {first}").stderr
+    project.check(f"echo 8 > ../tokens; flurm cp ../tokens {first}:tokens")
+    assert output_of(project, finish(project, f"continue {first}")) == ["8"]
+
+
 def test_job_that_cannot_be_continued_is_refused_with_advice(lab, project):
     plain, held = finish(project, "submit --no-sync true"), project.submit("--hold true")
     assert f"`flurm rerun {plain}`" in project.run(f"flurm continue {plain}").stderr
+    assert "is not paused" in project.run(f"flurm continue {held}").stderr
     assert f"`flurm cancel {held}`" in project.run(f"flurm continue {held} --time 5m").stderr
-    assert "only after --" in project.run(f"flurm continue {plain} {held}").stderr
+    assert "only after --" in project.run(f"flurm continue {plain} python train.py").stderr
     ended = finish(project, "submit true")
     for command in (f"continue {ended}", f"ls {ended}", f"data put stolen {ended}:train.py"):
         assert "belongs to another user" in lab.first.run(f"flurm {command}", "bob").stderr
@@ -122,8 +196,11 @@ def test_checkpoint_becomes_a_shared_data_set_and_is_listed(lab, project):
 
 def test_job_is_continued_and_listed_while_its_machine_is_off(lab, project):
     first = finish(project, f"submit -w gpu3 '{COUNT}'")
-    wait_for(project.host, f"flurm show {first}", "JobDirCopy=gpu", USER)
+    indexed = finish(project, "submit -w gpu3 'touch a.pt; echo $PWD/a.pt > latest'")
+    for job in (first, indexed):
+        wait_for(project.host, f"flurm show {job}", "JobDirCopy=gpu", USER)
     lab.hosts["gpu3"].power_off()
+    assert "names a.pt" in project.run(f"flurm continue {indexed}").stderr
     second = finish(project, f"continue {first} -w gpu2")
     assert output_of(project, second) == [first, first]
     assert "series" in project.check(f"flurm ls {first}")
