@@ -75,7 +75,7 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True):
     mtimes_ns: list[Annotated[int, msgspec.Meta(ge=0, le=MAX_MTIME_NS)]] = []
     """The modification time of each of the `paths`. Release 0.3.0 stored none."""
     modes: list[Annotated[int, msgspec.Meta(ge=0, le=0o777)]] = []
-    """The permissions of the directories and files. Release 0.4.0 stored none, and skips this field."""
+    """The permissions of the directories and files. Release 0.4.0 stored none."""
     marks: dict[int, bytes] = {}
     """For the files with hard links or holes, by their index, the `target` of their `flurm.trees.listing.Entry`."""
 

@@ -706,7 +706,7 @@ class GresFlag(IntFlag):
     ONE_SHARING = 0x400
     EXPLICIT = 0x1000
     FLURM_ALL_SHARING = 0x80000000
-    """Sent only by flurmd, whose earlier releases omit ONE_SHARING even where it applies."""
+    """Sent only by flurmd. Without it, a controller of release 0.5.0 assumes ONE_SHARING for `mps`."""
 
 
 class TaskDistribution(IntEnum):

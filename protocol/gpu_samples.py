@@ -108,7 +108,7 @@ class GpuInfo(msgspec.Struct, frozen=True):
     unavailable_fraction: float = 0
     """Replaces `free_fraction` if the node is down or drained, or the GPU is reserved."""
     is_reserved: bool = False
-    """Whether a reservation that has begun includes it. Release 0.4.0 could not decode a state for that."""
+    """Whether a reservation that has begun includes it. Release 0.5.0 cannot decode a state for that."""
 
     @property
     def label(self) -> str:

@@ -1,7 +1,7 @@
 """Requests that wait for a change, so that `flurm run`, `flurm logs --follow` and `flurm wait` need not poll.
 
-They only save time. A daemon that has too many of them answers EBUSY, and one of release 0.4.0 or of Slurm does not
-know them. After any error, the client polls for a while.
+They only save time. A daemon that has too many of them answers EBUSY, and Slurm's do not know them. After any error,
+the client polls for a while.
 """
 
 from typing import Annotated, Literal

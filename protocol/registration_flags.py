@@ -13,7 +13,10 @@ CODE_FLAG = 0x0400
 COPIES_FLAG = 0x0010
 """Registration flag: the daemon restores the copy of a job's directory."""
 INPUT_PLACES_FLAG = 0x0020
-"""Registration flag: the daemon continues jobs, and takes --from with a target, an array or --now."""
+"""Registration flag: the daemon continues jobs, and takes --from with a target, an array or --now.
+
+A controller of release 0.5.0 gives no such job to a node without it.
+"""
 IMAGES_FLAG, GPU_IMAGES_FLAG = 0x0200, 0x0100
 """Registration flags: the node has a working container runtime, and that runtime can pass GPUs to a container."""
 TLS_FLAG = 0x0080

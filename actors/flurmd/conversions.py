@@ -1,9 +1,10 @@
-"""The actor that converts what earlier releases have stored on this node, once no upgrade can roll back any more.
+"""The actor that converts what earlier releases have stored on this node.
 
 Infos    "convert", its own timer; Converted, from its thread
-Effects  asks the leader whether it may begin; runs `flurm.node.daemon.conversions`
+Effects  runs `flurm.node.daemon.conversions`
 
-It looks once after each start of the daemon, and is idle from then on.
+It looks once after each start of the daemon, and is idle from then on. The previous release reads what it converts, so
+an upgrade can still roll back.
 """
 
 from typing import Any
@@ -16,8 +17,8 @@ from flurm.node.daemon.environment import NodeEnvironment
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from flurm.util.linked_pool import LinkedPool
 
-POLL_S, RETRY_S = 5.0, 600.0
-"""The time between two questions to the leader, and after a failure."""
+START_DELAY_S, RETRY_S = 5.0, 600.0
+"""The time until the first attempt, and after a failure."""
 
 log = structlog.get_logger(__name__)
 
@@ -35,7 +36,7 @@ class Converter(GenServer[NodeEnvironment]):
 
     def init(self, args: dict[str, Any]) -> Ok:
         """Begin once the node has had time to register."""
-        self.send_after(POLL_S, "convert")
+        self.send_after(START_DELAY_S, "convert")
         return Ok(LinkedPool("converts stored files", 1))
 
     def handle_info(self, message: Any, state: LinkedPool) -> NoReply:
@@ -54,7 +55,8 @@ class Converter(GenServer[NodeEnvironment]):
     def _convert(self) -> None:
         result = Converted(RETRY_S)
         try:
-            result = Converted(None if conversions.convert(self.system) else POLL_S)
+            conversions.convert(self.system)
+            result = Converted(None)
         except (OSError, OtpError) as error:
             log.warning("cannot convert the files of an earlier release; will retry", reason=str(error))
         finally:

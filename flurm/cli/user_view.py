@@ -91,7 +91,7 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
         down = sum(map(_is_down, nodes))
         result["nodes"] = {"total": len(nodes), "up": len(nodes) - down, "down": down}
         result["unavailable_nodes"] = unavailable_nodes.summarize(map(_condition_of, nodes))
-        with suppress(CommandError, RpcError):  # The controller is Slurm's, or of an earlier release.
+        with suppress(CommandError, RpcError):  # The controller is Slurm's.
             if (single := get_single()).jobs:
                 result["single_copies"] = {"jobs": single.jobs, "reasons": single.reasons, "job_ids": single.job_ids}
             if full := get_full():

@@ -74,7 +74,7 @@ class JobWaits:
     def _send(self, request: AwaitJob) -> list[JobInfo] | None:
         try:
             return ask(self._controller.request, request).jobs
-        except CommandError:  # The controller or its gateway does not know the request.
+        except CommandError:  # slurmctld does not know the request.
             self._polls_until_s = math.inf
         except RpcError as error:  # The poll that follows reports whatever concerns the user.
             if error.is_transient or error.number == errno.EBUSY:

@@ -67,7 +67,7 @@ def _search(name: str, controller: ControllerClient) -> dict[int, bool]:
 def _search_queue(name: str, controller: ControllerClient) -> dict[int, bool]:
     try:
         named = ask(controller.request, FindNamedJobs(sanitize_text(name)))
-    except CommandError:  # slurmctld and 0.4.0 do not know the request.
+    except CommandError:  # slurmctld does not know the request.
         return _summarize(job_monitor.fetch_all_jobs(controller, controller.uid), name)
     return dict.fromkeys(named.finished, True) | dict.fromkeys(named.unfinished, False)
 

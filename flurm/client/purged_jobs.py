@@ -25,7 +25,7 @@ def fetch_retained_records(job_id: int, controller: ControllerClient) -> list[wi
     except RpcError as error:
         if error.is_transient or error.number == Errno.ESLURM_DB_CONNECTION:
             raise
-        return []  # The job is unknown, or the controller is Slurm or an earlier release.
+        return []  # The job is unknown, or the controller is Slurm.
 
 
 def fetch_finished_history(job_id: int, controller: ControllerClient) -> list[wire.JobInfo]:

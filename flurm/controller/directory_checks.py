@@ -109,7 +109,7 @@ class Survey:
 
     @property
     def unable(self) -> int:
-        """The mask of the nodes that can never answer, because they run slurmd or FLURM 0.4.0."""
+        """The mask of the nodes that can never answer, because they run slurmd or refuse the request."""
         refusing = [name for name, answer in self.answers.items() if name and _is_refusal(answer)]
         slurmd = [name for name, node in self.cluster.nodes.items() if node.facts and not node.facts.is_flurm]
         return self.cluster.mask_of([*refusing, *slurmd])

@@ -141,11 +141,6 @@ def hold_for_unknown_user(job: Job, reason: str, now_s: int) -> tuple[LaunchDone
     return _requeue_held(job, reason, "retries the launch", now_s)
 
 
-def hold_for_old_daemon(job: Job, reason: str, now_s: int) -> tuple[LaunchDone, UpdateJob]:
-    """Return the commands that requeue and hold a job that a node's daemon would run without its code snapshot."""
-    return _requeue_held(job, reason, "retries the launch once that daemon is upgraded and restarted", now_s)
-
-
 def note_unknown_user(job: Job, node: str, now_s: int, conflict: str | None = None) -> UpdateJob:
     """Return the command that records in a job's AdminComment that a node has refused its user.
 

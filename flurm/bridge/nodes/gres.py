@@ -35,7 +35,7 @@ MAX_DEVICES = 1024
 
 
 def parse_registered_devices(
-    gres_info: bytes, version: int, *, is_flurmd: bool = True, known: Devices = (), has_parts: bool = False
+    gres_info: bytes, version: int, *, known: Devices = (), has_parts: bool = False
 ) -> Devices:
     """Return the devices that a node reports in its registration, or none if the data is malformed.
 
@@ -61,7 +61,7 @@ def parse_registered_devices(
         links = tuple(int(item[:4]) if item.isdecimal() else 0 for item in line.links.split(",")) if line.links else ()
         device = device.with_(cores=parse_tasks(line.cpus or "", 1 << 16) or 0, links=links)
         if name in SHARED_GRES:
-            device = device.with_(one_sharing=_one_sharing(name, flags, is_flurmd=is_flurmd))
+            device = device.with_(one_sharing=_one_sharing(name, flags))
         for count in [line.count] if name in SHARED_GRES else [1] * min(line.count, MAX_DEVICES - numbered[name]):
             devices.append(device.with_(index=numbered[name], count=count))
             numbered[name] += 1
@@ -76,11 +76,11 @@ def _milligpus(gpus: list[Device], sizes_mib: list[str]) -> Iterator[Device]:
         yield gpu.with_(name=MILLIGPU, count=MILLIGPUS_PER_GPU, links=(), memory_mib=memory_mib)
 
 
-def _one_sharing(name: str, flags: int, *, is_flurmd: bool) -> bool | None:
+def _one_sharing(name: str, flags: int) -> bool | None:
     """Return whether a shared GRES is limited to one GPU, or None if it has the default mode."""
     if flags & GresFlag.ONE_SHARING:
         return None if name == MPS else True
-    return False if name == MPS and (flags & GresFlag.FLURM_ALL_SHARING or not is_flurmd) else None
+    return False if name == MPS else None
 
 
 def job_gres_states(job: Job, cluster: Cluster) -> list[wire.GresJobState]:

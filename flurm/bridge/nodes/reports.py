@@ -131,7 +131,6 @@ def register(record: wire.NodeRegistration, context: Context) -> Action:
         reported_gres=node_gres.parse_registered_devices(
             record.gres_info,
             context.version,
-            is_flurmd=bool(record.flags & FLURMD_FLAG),
             known=cluster.nodes[name].devices if name in cluster.nodes else (),
             has_parts=cluster.settings.has_lab_defaults,
         ),

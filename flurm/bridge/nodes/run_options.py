@@ -58,7 +58,7 @@ def run_options_of(job: Job, cluster: Cluster, now_s: int) -> RunOptions:
 
 
 def _add_venv(section: CodeSection, code: CodeSnapshot) -> None:
-    section["venv"] = restore_text(" ".join((code.venv or "", *code.venv_arguments)))
+    section["venv"] = restore_text(code.venv or "")
     if code.venv_arguments:
         section["venv_arguments"] = list(code.venv_arguments)
     if code.venv_resolution is not None:

@@ -1,6 +1,6 @@
 """Reading the submission that a job's node keeps (`flurm.unpacking.submission_files`), from there or from a copy.
 
-A node or a copy of release 0.4.0 has the shell's values too. They have expired all the same, so they are dropped here.
+A file that release 0.4.0 wrote has the shell's values too. They have expired all the same, so they are dropped here.
 """
 
 import contextlib

@@ -28,7 +28,7 @@ class ClusterConfig(msgspec.Struct, frozen=True):
     uses_tls: bool = False
     """Whether connections to the daemons on other hosts must use TLS (`flurm.net.transport`)."""
     plain_nodes: tuple[tuple[str, int], ...] = ()
-    """The exceptions: the addresses of nodes that run slurmd or an older release, or have no credential."""
+    """The exceptions: the addresses of nodes that run slurmd or have no credential."""
 
 
 def read_cache(state_dir: str | Path) -> ClusterConfig:

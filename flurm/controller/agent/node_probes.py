@@ -15,7 +15,7 @@ from flurm.controller.agent.messages import PingOnce
 from flurm.controller.base_environment import BaseEnvironment
 from flurm.controller.ha.membership import Membership
 from flurm.controller.names import NODE_AGENT, NODE_MANAGER
-from flurm.controller.peers import PeerError, PeerRemoteError
+from flurm.controller.peers import PeerError
 from flurm.core.nodes.reachability import SAMPLE_SIZE, ReachabilitySurvey, TransferBudget
 from flurm.otp import SystemPort
 
@@ -36,14 +36,11 @@ class ProbeNodes(msgspec.Struct, frozen=True):
 
 
 class ProbeResult(msgspec.Struct, frozen=True):
-    """The nodes that answered when the controller `peer` pinged them for the leader.
-
-    `reached` is None if the peer's release does not know the call.
-    """
+    """The nodes that answered when the controller `peer` pinged them for the leader."""
 
     survey: ReachabilitySurvey
     peer: str
-    reached: frozenset[str] | None
+    reached: frozenset[str]
 
 
 def serve_probe(system: SystemPort[BaseEnvironment], payload: bytes, respond: Callable[[bytes], None]) -> None:
@@ -88,7 +85,7 @@ class PeerCheck(msgspec.Struct):
 
     survey: ReachabilitySurvey | None = None
     expected_results: int = 0
-    reached: dict[str, frozenset[str] | None] = {}
+    reached: dict[str, frozenset[str]] = {}
     budget: TransferBudget = msgspec.field(default_factory=TransferBudget)
     transferring_until_s: float = 0.0
 
@@ -149,13 +146,11 @@ class PeerCheck(msgspec.Struct):
 def _request_probe(system: SystemPort[BaseEnvironment], survey: ReachabilitySurvey, peer: str) -> None:
     """Ask the controller `peer` to ping a sample of nodes, and send the result to the node manager."""
     config, peers = system.env.config, system.env.peers
-    reached: frozenset[str] | None = frozenset()
+    reached: frozenset[str] = frozenset()
     try:
         assert peers is not None
         timeout_s = config.tcp_timeout + config.message_timeout + MARGIN_S
         reached = _names_decoder.decode(peers.call(peer, PROBE_CALL, msgspec.msgpack.encode(survey.sample), timeout_s))
-    except PeerRemoteError:
-        reached = None
     except (PeerError, msgspec.DecodeError) as error:
         log.info("controller did not report which nodes it reaches", peer=peer, reason=str(error))
     finally:

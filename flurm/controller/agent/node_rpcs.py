@@ -288,22 +288,6 @@ def _hold_if_user_unusable(task: AgentTask, attempt: int, cluster: Cluster, env:
     )
 
 
-def _hold_if_code_unsupported(
-    task: AgentTask, attempt: int, cluster: Cluster, env: BaseEnvironment
-) -> TaskResult | None:
-    """Return a result that holds the job if a node's flurmd would ignore its code snapshot, otherwise None."""
-    job = cluster.jobs[task.job_id]
-    old = (name for name in job.node_names if (facts := cluster.nodes[name].facts) and not facts.unpacks_code)
-    if (name := next(old, None)) is None:
-        return None
-    reason = f"flurmd on {name} does not support --sync"
-    log.warning("job cannot be launched; holding it", job=job.id, reason=reason)
-    commands = owner.hold_for_old_daemon(job, reason, _now_s(env))
-    return TaskResult(
-        task, attempt, reached=False, done=True, error=reason, commands=commands, outcome=LaunchOutcome.JOB_FAULT
-    )
-
-
 def _launch_prolog(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
     """Ask a node to run a job's prolog.
 
@@ -365,8 +349,6 @@ def _launch_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env
         return refusal
     if job.spec.needs_supervision and not is_supervised(job, cluster):
         return TaskResult(task, attempt, reached=True, done=False, error="a node of the job has not registered yet")
-    if job.spec.code is not None and (refusal := _hold_if_code_unsupported(task, attempt, cluster, env)):
-        return refusal
     if output_directory.should_wait_for_directory(job, node, _now_s(env)):
         return TaskResult(
             task,

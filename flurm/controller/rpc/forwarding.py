@@ -85,7 +85,7 @@ class ForwardedRequest(msgspec.Struct, frozen=True):
     origin: Origin | None = None
     """The host whose ids are in `data` and belong in the reply. `uid` and `gid` are already cluster ids."""
     is_from_outside: bool = False
-    """Whether the first controller got it over HTTP or from its gateway. Release 0.4.0 does not say so."""
+    """Whether the first controller got it over HTTP or from its gateway."""
 
     def __repr__(self) -> str:
         """Describe the request for a crash report or a trace, without its content, which may hold secrets."""

@@ -37,7 +37,7 @@ def _find_problem(env: BaseEnvironment, name: str) -> str | None:
     except ProtocolError as error:
         return f"the answer of {name} cannot be read: {error}"
     if isinstance(reply, int):
-        return f"{name} runs slurmd or FLURM 0.4.0; drain it without --reboot, and reboot it yourself"
+        return f"{name} runs slurmd; drain it without --reboot, and reboot it yourself"
     return (
         f"no enabled systemd service starts FLURM on {name}, so it would not come back; drain it without --reboot, "
         "reboot it yourself, start FLURM there and run `flurm resume`"

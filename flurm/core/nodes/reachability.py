@@ -26,18 +26,15 @@ class ReachabilitySurvey(msgspec.Struct, frozen=True):
         """The sample of silent and responsive nodes that each other controller pings for the leader."""
         return (*_sample(self.silent), *_sample(self.responsive))
 
-    def better_leader(self, reached: Mapping[str, Collection[str] | None], still_silent: Collection[str]) -> str | None:
+    def better_leader(self, reached: Mapping[str, Collection[str]], still_silent: Collection[str]) -> str | None:
         """Return the peer controller that reaches the most nodes, if it reaches more than the leader.
 
-        `reached` has the sampled nodes that answered each peer, or None for a peer whose release cannot ping for the
-        leader. Such a peer is only chosen if the leader reaches no node at all, when it cannot do worse. `still_silent`
-        has the nodes that still do not answer the leader.
+        `reached` has the sampled nodes that answered each peer, and `still_silent` the nodes that still do not answer
+        the leader.
         """
-        gains = {peer: self._gain(names, still_silent) for peer, names in sorted(reached.items()) if names is not None}
+        gains = {peer: self._gain(names, still_silent) for peer, names in sorted(reached.items())}
         if gains and max(gains.values()) > 0:
             return max(gains, key=gains.__getitem__)
-        if not self.responsive and all(name in still_silent for name in self.silent):
-            return min(reached.keys() - gains.keys(), default=None)
         return None
 
     def _gain(self, reached: Collection[str], still_silent: Collection[str]) -> float:

@@ -43,7 +43,7 @@ class NodeFacts(Record, frozen=True):
     confines: tuple[str, ...] = ()
     """The resources that flurmd constrains with cgroups: "devices", "memory"."""
     supervises_runs: bool = False
-    """Whether the daemon implements fencing, stall detection and time limits. slurmd and older flurmd do not."""
+    """Whether the daemon implements fencing, stall detection and time limits. slurmd does not."""
     unpacks_code: bool = False
     """Whether the daemon implements --sync. False before machine version 7."""
     restores_copies: bool = False

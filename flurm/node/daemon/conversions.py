@@ -9,28 +9,13 @@ from pathlib import Path
 from flurm.node import job_directory
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.user_file_ops import request_file_op
-from flurm.node.data_sets.leader import ask_leader
-from flurm.trees.calls import CopyError
-from protocol.extensions import MayConvertFiles
 
 DIRECTORIES_PER_PROCESS = 100
 
 
-def convert(system: NodeSystem) -> bool:
-    """Convert everything, or return False if that has to wait. Raises OSError or OtpError."""
+def convert(system: NodeSystem) -> None:
+    """Move the submissions that releases up to 0.4.0 kept in jobs' directories. Raises OSError or OtpError."""
     spool_dir = Path(system.env.settings.spool_dir)
-    if not job_directory.list_records(spool_dir):
-        return True
-    try:
-        if not ask_leader(system.env.controllers, MayConvertFiles()):
-            return False
-    except CopyError:  # A controller of release 0.4.0 refuses the request.
-        return False
-    _move_submissions_out(spool_dir, system)
-    return True
-
-
-def _move_submissions_out(spool_dir: Path, system: NodeSystem) -> None:
     by_owner = defaultdict[tuple[int, int, tuple[int, ...]], list[str]](list)
     for record in job_directory.load_records(spool_dir):
         by_owner[record["uid"], record["gid"], tuple(record["gids"])].append(record["path"])

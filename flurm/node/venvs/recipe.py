@@ -174,7 +174,7 @@ class RequirementsRecipe(Recipe):
 
 def load_recipe(code: CodeSection) -> Recipe:
     """Return the recipe of a job. Raises OSError."""
-    suffix = "".join(f" {word}" for word in code.get("venv_arguments", []))
+    suffix = "".join(f" {word}" for word in code.get("venv_arguments", []))  # From a controller of 0.5.0.
     file = Path(code["directory"], code["venv"].removesuffix(suffix))
     return (LockRecipe if file.name == LOCK_NAME else RequirementsRecipe)(code, file)
 

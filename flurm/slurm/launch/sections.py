@@ -11,9 +11,9 @@ class CodeSection(TypedDict):
     digest: str
     directory: str
     venv: NotRequired[str]
-    """The snapshot's file that describes the job's Python environment, followed by the `venv_arguments`.
+    """The snapshot's file that describes the job's Python environment.
 
-    A node of release 0.4.0, which would ignore those, thus fails the job instead of installing other packages.
+    A controller of release 0.5.0 appends the `venv_arguments`, each after a space.
     """
     venv_arguments: NotRequired[list[str]]
     venv_resolution: NotRequired[str]

@@ -33,7 +33,7 @@ def test_samples_are_weighted_by_the_number_of_nodes_that_they_represent():
 
 
 def test_node_that_has_answered_meanwhile_causes_no_transfer():
-    assert ReachabilitySurvey(("n1",), ()).better_leader({"c2": ["n1"], "c3": None}, still_silent=()) is None
+    assert ReachabilitySurvey(("n1",), ()).better_leader({"c2": ["n1"], "c3": []}, still_silent=()) is None
 
 
 def test_transfer_budget_is_refilled_only_by_a_long_term():

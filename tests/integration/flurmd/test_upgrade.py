@@ -17,6 +17,7 @@ from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
     RELEASE_0_3_0,
     RELEASE_0_4_0,
+    RELEASE_0_5_0,
     SECOND_RELEASE,
     pythonpath_prefix,
     unpack_release,
@@ -54,7 +55,13 @@ def old_cluster(tmp_path, commit):
 
 @pytest.mark.parametrize(
     ("commit", "restart"),
-    [(SECOND_RELEASE, True), (RELEASE_0_3_0, True), (RELEASE_0_4_0, True), (RELEASE_0_4_0, False)],
+    [
+        (SECOND_RELEASE, True),
+        (RELEASE_0_3_0, True),
+        (RELEASE_0_4_0, True),
+        (RELEASE_0_5_0, True),
+        (RELEASE_0_5_0, False),
+    ],
 )
 def test_steps_of_previous_release_can_be_signalled_and_report_their_exit_codes(old_cluster, restart):
     cluster = old_cluster

@@ -7,7 +7,7 @@ import pytest
 
 from flurm.controller.join.tokens import decode_unverified
 from tests.support.hosts.network import TIMEOUT_S, JoinCommands, Network, needs_hosts, patched
-from tests.support.upgrade.releases import RELEASE_0_4_0, SECOND_RELEASE, pythonpath_prefix, unpack_release
+from tests.support.upgrade.releases import RELEASE_0_5_0, SECOND_RELEASE, pythonpath_prefix, unpack_release
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(600)]
@@ -98,7 +98,7 @@ def test_ordinary_user_builds_a_personal_cluster():
 def test_configuration_and_tokens_of_an_earlier_release_keep_working(tmp_path):
     old, previous = (
         f"{shlex.join(pythonpath_prefix(unpack_release(tmp_path / commit, commit)))} python -m"
-        for commit in (SECOND_RELEASE, RELEASE_0_4_0)
+        for commit in (SECOND_RELEASE, RELEASE_0_5_0)
     )
     with Network(tmp_path) as network:
         head, *nodes = (network.add(name) for name in ("head", "n1", "n2", "n3", "n4", "n5", "n6"))

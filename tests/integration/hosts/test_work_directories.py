@@ -9,7 +9,7 @@ from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.hosts.project import Project
 from tests.support.hosts.separate_homes import SeparateHomes
 from tests.support.rest.server import SLURM
-from tests.support.upgrade.releases import RELEASE_0_4_0, unpack_release
+from tests.support.upgrade.releases import RELEASE_0_5_0, unpack_release
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -281,7 +281,7 @@ def test_tasks_have_their_own_directories_where_root_has_started_a_single_machin
 
 
 def test_node_and_commands_of_the_previous_release_keep_working(tmp_path):
-    previous = f"PYTHONPATH={unpack_release(tmp_path, RELEASE_0_4_0)}"
+    previous = f"PYTHONPATH={unpack_release(tmp_path, RELEASE_0_5_0)}"
     with Network(tmp_path, has_slurm=False) as network:
         controller, old, new = (network.add(name) for name in ("ctl", "old", "new"))
         join = controller.init().node
@@ -290,7 +290,7 @@ def test_node_and_commands_of_the_previous_release_keep_working(tmp_path):
         project = Project(new, "shared")
         assert project.check("flurm srun hostname") == "new\n"
         pinned = project.run("flurm srun -w old hostname")
-        assert pinned.exit and "old cannot check it" in pinned.stderr, pinned
+        assert pinned.exit and "does not fit on new" in pinned.stderr, pinned
         assert project.check(f"flurm srun -w old --chdir {project.path} hostname") == "old\n"
         assert check_in(controller, project.path, f"{previous} flurm run -w new python train.py") == "version 1"
         assert check_in(old, project.path, f"{previous} flurm run python train.py") == "version 1"

@@ -1,6 +1,6 @@
-"""`flurm upgrade --cluster` takes a loaded lab of the real 0.4.0 to this release, while one machine is off.
+"""`flurm upgrade --cluster` takes a loaded lab of the real 0.5.0 to this release, while one machine is off.
 
-The machines share no files, and alice has another uid on each. One of her two laptops stays on 0.4.0.
+The machines share no files, and alice has another uid on each. One of her two laptops stays on 0.5.0.
 """
 
 import pytest
@@ -11,7 +11,7 @@ from tests.support.hosts.laptop import USER, add_laptop, needs_firewall
 from tests.support.hosts.named_users import MOUNT_HOMES, check_as, install_accounts
 from tests.support.hosts.network import Network, needs_hosts
 from tests.support.upgrade.packages import Packages
-from tests.support.upgrade.releases import RELEASE_0_4_0
+from tests.support.upgrade.releases import RELEASE_0_5_0
 from tests.support.waiting import until_loop
 from tests.thorough import thorough_only
 
@@ -42,7 +42,7 @@ QUERIES = (
 
 
 def test_everything_survives_an_upgrade_with_one_machine_off(tmp_path):
-    packages = Packages(tmp_path, RELEASE_0_4_0)
+    packages = Packages(tmp_path, RELEASE_0_5_0)
     with Network(tmp_path, has_slurm=False, programs=packages.programs) as network:
         hosts = one, two, three = [network.add(name) for name in ("one", "two", "three")]
         for uid, host in enumerate(hosts, 2001):
@@ -84,7 +84,6 @@ def test_everything_survives_an_upgrade_with_one_machine_off(tmp_path):
         laptop.check(f"python -m pip install -q --no-deps --ignore-installed {packages.wheel}")
         assert flurm.__version__ in laptop.check("flurm --version", USER)
         assert observe(laptop) == before
-        # A copy of 0.4.0 lacks the files that its job got through --from.
         laptop.check("flurm cp 4:out passed; flurm cp 1:out original; diff -r passed original", USER)
 
         boot(three)

@@ -15,8 +15,8 @@ from tests.support.faults.daemons import BASE_STATE_MASK, Daemons
 from tests.support.upgrade.next_release import make_release
 from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
-    RELEASE_0_3_0,
     RELEASE_0_4_0,
+    RELEASE_0_5_0,
     pythonpath_prefix,
     unpack_release,
 )
@@ -59,8 +59,8 @@ def test_rejected_upgrade_is_not_treated_as_a_timeout(cluster, tmp_path):
 @pytest.mark.parametrize(
     ("commit", "exit_status", "text"),
     [
-        (RELEASE_0_4_0, 0, "method: restart in place"),
-        pytest.param(RELEASE_0_3_0, 1, "run an intermediate release first", marks=thorough_only),
+        (RELEASE_0_5_0, 0, "method: restart in place"),
+        pytest.param(RELEASE_0_4_0, 1, "run an intermediate release first", marks=thorough_only),
     ],
 )
 def test_only_the_previous_release_accepts_the_current_code(tmp_path_factory, commit, exit_status, text):

@@ -1,4 +1,4 @@
-"""A loaded cluster of the real release 0.4.0 or 0.3.0 is upgraded as the manual says, and its features keep working."""
+"""A loaded cluster of the real release 0.5.0 or 0.3.0 is upgraded as the manual says, and its features keep working."""
 
 import contextlib
 import json
@@ -16,7 +16,7 @@ from tests.support.hosts.laptop import USER, add_laptop, log_in, needs_firewall
 from tests.support.hosts.network import TIMEOUT_S, Network, needs_hosts
 from tests.support.transcripts import ROOT
 from tests.support.upgrade.released_lab import Installations, ReleasedLab
-from tests.support.upgrade.releases import RELEASE_0_3_0, RELEASE_0_4_0
+from tests.support.upgrade.releases import RELEASE_0_3_0, RELEASE_0_5_0
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
@@ -82,7 +82,7 @@ ADD_SLACK = f"echo {SLACK}{notification_services.PATHS['slack']} | flurm notify 
 
 
 def test_upgrade_changes_no_job_history_setting_or_default(tmp_path):
-    installations = Installations(tmp_path, RELEASE_0_4_0)
+    installations = Installations(tmp_path, RELEASE_0_5_0)
     installations.install_release()
     with Network(tmp_path, programs=installations.programs) as network:
         lab, release = ReleasedLab(network, tmp_path), installations.release
@@ -177,7 +177,7 @@ def upgrade_one_controller(lab, release):
     first.check(f"flurm backup create backup.tar.gz; flurm release make --version {flurm.__version__} {release}")
     first.check(f"flurm upgrade --timeout {TIMEOUT_S} {release}")
     lab.wait_for("flurm cluster transfer-leadership ctl1; flurm cluster status | grep 'ctl1 .*leader'", host=first)
-    assert releases(lab) == (8, [flurm.__version__, "0.4.0", "0.4.0"])
+    assert releases(lab) == (9, [flurm.__version__, "0.5.0", "0.5.0"])
 
 
 def upgrade_all_hosts(lab, release):

@@ -12,6 +12,7 @@ from tests.support.upgrade.releases import (
     RELEASE_0_2_0,
     RELEASE_0_3_0,
     RELEASE_0_4_0,
+    RELEASE_0_5_0,
     SECOND_RELEASE,
     MixedCluster,
     unpack_release,
@@ -21,7 +22,7 @@ from tests.thorough import thorough_only
 
 @pytest.fixture(scope="module")
 def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return unpack_release(tmp_path_factory.mktemp("previous-release"), RELEASE_0_4_0)
+    return unpack_release(tmp_path_factory.mktemp("previous-release"), RELEASE_0_5_0)
 
 
 def start_gated_job(cluster: MixedCluster, name: str) -> int:
@@ -73,11 +74,11 @@ def test_jobs_keep_running_through_upgrade_from_previous_release(previous_releas
 
 
 @thorough_only
-@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE, RELEASE_0_2_0, RELEASE_0_3_0])
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE, RELEASE_0_2_0, RELEASE_0_3_0, RELEASE_0_4_0])
 def test_jobs_of_an_older_release_survive_when_all_daemons_are_stopped_for_the_upgrade(tmp_path, commit):
     old = unpack_release(tmp_path, commit)
     with MixedCluster(old, old) as cluster:
-        script = "true" if commit in (RELEASE_0_2_0, RELEASE_0_3_0) else "#FLURM was a comment in this release"
+        script = "#FLURM was a comment in this release" if commit in (FIRST_RELEASE, SECOND_RELEASE) else "true"
         running, held = start_gated_job(cluster, "running"), cluster.client.submit(script, priority=0)
         cluster.restart_all(CURRENT_SOURCE)
         assert finish_gated_job(cluster, running, "running") == (JobState.FAILED, 3)

@@ -19,7 +19,7 @@ SECRET = "s3cr3t-4711"
 
 
 @thorough_only
-def test_old_file_is_withheld_at_once_and_moves_out_when_no_rollback_is_possible(tmp_path):
+def test_old_file_is_withheld_at_once_and_moves_out(tmp_path):
     old, jobs = unpack_release(tmp_path / "old", RELEASE_0_4_0), tmp_path / "jobs"
     project = write_tree(tmp_path / "project", {"train.sh": 'echo "$1 $LR $TOKEN" | tr -d 3'})
     with MixedCluster(old, old, job_directory=str(jobs), job_retention="0", min_job_age=1) as cluster:
@@ -35,15 +35,13 @@ def test_old_file_is_withheld_at_once_and_moves_out_when_no_rollback_is_possible
         old_files = list(jobs.glob(f"job-*/{SUBMISSION_NAME}"))
         assert len(old_files) == 2 and SECRET in old_files[0].read_text()
 
-        cluster.restart_node(CURRENT_SOURCE)
+        cluster.restart_all(CURRENT_SOURCE)
         cluster.wait_until("the job is purged", lambda: not cluster.client.jobs())
         for source in (SUBMISSION_NAME, ".*", "."):
             run(CURRENT_SOURCE, f"cp 1_1:{source} fetched/")
         assert (project / "fetched/train.sh").exists() and not list(project.rglob(SUBMISSION_NAME))
         assert run(CURRENT_SOURCE, "results 1 --csv").splitlines()[2].startswith("1_2,b,")
-        assert all(path.exists() for path in old_files)
 
-        cluster.restart_controller(CURRENT_SOURCE)
         cluster.wait_until("the old files are gone", lambda: not any(path.exists() for path in old_files))
         assert not [path for path in jobs.rglob("*") if path.is_file() and SECRET.encode() in path.read_bytes()]
         assert "took TOKEN from the shell" in run(CURRENT_SOURCE, "rerun 1_2")

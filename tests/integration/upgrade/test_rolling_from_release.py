@@ -1,4 +1,4 @@
-"""Three controllers of the real release 0.4.0 are upgraded one at a time. Older ones must all be stopped."""
+"""Three controllers of the real release 0.5.0 are upgraded one at a time. Older ones must all be stopped."""
 
 import contextlib
 import re
@@ -14,8 +14,8 @@ from tests.support.faults.ha_cluster import BIN_DIR, NODES, HaCluster, ha_skip_r
 from tests.support.slurm.sandbox import CLUSTER_DIR
 from tests.support.upgrade.releases import (
     CURRENT_SOURCE,
-    RELEASE_0_3_0,
     RELEASE_0_4_0,
+    RELEASE_0_5_0,
     pythonpath_prefix,
     unpack_release,
 )
@@ -101,7 +101,7 @@ class UpgradingCluster(HaCluster):
 @pytest.mark.timeout(900)
 @thorough_only
 def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_path):
-    old, old_version, newest = unpack_release(tmp_path, RELEASE_0_4_0), 8, versions.NEWEST_VERSION
+    old, old_version, newest = unpack_release(tmp_path, RELEASE_0_5_0), 9, versions.NEWEST_VERSION
     with UpgradingCluster(old) as cluster:
         long_jobs = [cluster.submit(f"-w {node}", gate_path="/mnt/root/end") for node in NODES]
         cluster.submit(f"-d afterok:{long_jobs[0]}")
@@ -150,7 +150,7 @@ def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_pat
 @thorough_only
 @pytest.mark.timeout(600)
 def test_controller_refuses_clients_beside_older_ones_and_serves_once_a_majority_is_restarted(tmp_path):
-    with UpgradingCluster(unpack_release(tmp_path, RELEASE_0_3_0)) as cluster:
+    with UpgradingCluster(unpack_release(tmp_path, RELEASE_0_4_0)) as cluster:
         held = cluster.submit("-H")
         cluster.make_leader("c2")
         cluster.kill("c1", signal.SIGTERM)
@@ -173,4 +173,4 @@ def test_controller_refuses_clients_beside_older_ones_and_serves_once_a_majority
         cluster.wait_until("c1 serves", lambda: cluster.is_serving("c1"))
         cluster.run_short_jobs()
         assert cluster.command("squeue -h -o %i") == str(held)
-        assert cluster.status("c1")["machine_version"] == versions.OLDEST_LIVE_VERSION  # c3 might run 0.4.0.
+        assert cluster.status("c1")["machine_version"] == versions.OLDEST_LIVE_VERSION  # c3 might run 0.5.0.

@@ -24,6 +24,7 @@ from tests.support.upgrade.releases import (
     PACKAGES,
     RELEASE_0_3_0,
     RELEASE_0_4_0,
+    RELEASE_0_5_0,
     SECOND_RELEASE,
     pythonpath_prefix,
     unpack_release,
@@ -182,12 +183,13 @@ def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_
 
 @pytest.mark.parametrize("lost_mib", [0, 1])
 @pytest.mark.parametrize("lines", ["", "proportional_defaults = true"])
-def test_single_machine_of_the_previous_release_keeps_changes_also_with_new_hardware(
-    tmp_path, monkeypatch, lines, lost_mib
+@pytest.mark.parametrize("commit", [RELEASE_0_4_0, RELEASE_0_5_0])
+def test_single_machine_of_an_earlier_release_keeps_changes_also_with_new_hardware(
+    tmp_path, monkeypatch, commit, lines, lost_mib
 ):
     path = tmp_path / "flurm.toml"
     path.write_text(f'[flurm]\nstate_dir = "state"\n{lines}\n')
-    stored = states_written_by(unpack_release(tmp_path, RELEASE_0_4_0), [path])[path]
+    stored = states_written_by(unpack_release(tmp_path, commit), [path])[path]
     (before,) = stored.nodes.values()
     monkeypatch.setattr("flurm.config.machine.total_memory", lambda: before.real_memory_mib - lost_mib << 20)
     upgraded = restart(versions.switch_version(restart(stored, path), versions.NEWEST_VERSION), path)
@@ -231,8 +233,8 @@ def test_stating_defaults_is_not_an_edit(tmp_path, line):
 def test_the_previous_release_decodes_the_command_of_its_machine_version(site, tmp_path):
     command = configure.build_configure_command(load_config(site), now_s=1, keep_changes=True)
     script = "import sys; from flurm.core.commands import decode; decode(sys.stdin.buffer.read())"
-    decode = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_4_0)), sys.executable, "-c", script]
-    assert subprocess.run(decode, input=c.encode(for_machine_version(command, 8)), check=False).returncode == 0
+    decode = [*pythonpath_prefix(unpack_release(tmp_path, RELEASE_0_5_0)), sys.executable, "-c", script]
+    assert subprocess.run(decode, input=c.encode(for_machine_version(command, 9)), check=False).returncode == 0
 
 
 def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
@@ -279,7 +281,7 @@ def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(rele
 
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
-    previous = unpack_release(tmp_path, RELEASE_0_4_0)
+    previous = unpack_release(tmp_path, RELEASE_0_5_0)
 
     class UpgradingCluster(HaCluster):
         def start(self, name, release_dir=previous):
@@ -308,7 +310,9 @@ def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
             assert three.command("sinfo -h -p debug -o %l") == "1:18:00"
         upgrade("c2")
         upgrade("c3")
-        three.wait_until("version 9 is active", lambda: three.status("c1").get("machine_version", 0) >= 9)
+        three.wait_until(
+            "the newest version is active", lambda: three.status("c1").get("machine_version") == versions.NEWEST_VERSION
+        )
         three.wait_until(
             "the leader has stored its fingerprint",
             lambda: {member["configuration"] for member in three.status("c1").get("members", ())} == {"same"},

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.faults.ha_cluster import HaCluster, ha_skip_reason
 from tests.support.slurm.sandbox import CLUSTER_DIR
-from tests.support.upgrade.releases import RELEASE_0_4_0, unpack_release
+from tests.support.upgrade.releases import RELEASE_0_5_0, unpack_release
 from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))]
@@ -26,7 +26,7 @@ class MixedControllers(HaCluster):
 
 @thorough_only
 def test_wiped_controller_rejoins_peers_of_the_previous_release_and_can_be_downgraded(tmp_path):
-    with MixedControllers(unpack_release(tmp_path, RELEASE_0_4_0)) as three:
+    with MixedControllers(unpack_release(tmp_path, RELEASE_0_5_0)) as three:
         three.wait_until("c2 votes", lambda: "does not vote" not in three.warning_of_c2())
         three.kill("c3")
         three.wait_for_leader(("c1", "c2"), other_than="c3")

@@ -2,9 +2,7 @@
 
 import pytest
 
-from flurm.controller.peers import PeerRemoteError
 from flurm.core.records.enums import NodeState
-from flurm.simulation.tree.network import SimPeers
 from flurm.simulation.tree.plan import NODES, Plan
 from flurm.simulation.tree.world import ClusterWorld
 
@@ -101,14 +99,3 @@ def test_leadership_stops_moving_when_the_fault_follows_the_leader(site):
         site.isolate(site.leader)
         site.advance(1)
     assert site.down_nodes and 3 <= site.term - term <= 9
-
-
-def test_leader_that_reaches_no_node_yields_to_a_peer_of_an_earlier_release(site, monkeypatch):
-    def call(peers, to, kind, *arguments, real=SimPeers.call, **options):
-        if kind == "ping nodes":
-            raise PeerRemoteError("unknown call", sent=True)
-        return real(peers, to, kind, *arguments, **options)
-
-    monkeypatch.setattr(SimPeers, "call", call)
-    site.isolate(site.leader)
-    assert site.nodes_down_within(50) == set()

@@ -103,7 +103,7 @@ EXTRA_MESSAGES = (
     ("call", "flurm_node_manager", "status"),
     ("cast", "flurm_node_manager", m.Reconfigured()),
     ("cast", "flurm_node_manager", ProbeNodes(frozenset({"n1"}), lambda _: None)),
-    ("info", "flurm_node_manager", ProbeResult(ReachabilitySurvey(("n1",), ()), "c2", None)),
+    ("info", "flurm_node_manager", ProbeResult(ReachabilitySurvey(("n1",), ()), "c2", frozenset())),
     ("cast", "flurm_node_agent", m.Reconfigured()),
     ("cast", "flurm_health_scheduler", m.Reconfigured()),
     ("cast", "flurm_directory_checker", m.CheckDirectories()),

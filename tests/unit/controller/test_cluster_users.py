@@ -77,7 +77,7 @@ def test_uid_without_a_usable_name_is_refused(users, identity):
         users.translate(identity)
 
 
-def test_uid_without_a_name_is_a_cluster_uid_while_a_node_of_the_previous_release_remains(world, users):
+def test_uid_without_a_name_is_a_cluster_uid_until_every_host_has_reported_its_accounts(world, users):
     world.cluster = world.cluster.with_(directory=(d := world.cluster.directory).with_(hosts=d.hosts.delete("n2")))
     assert users.translate(Identity(ALICE, ALICE)) == Identity(ALICE, ALICE)
 

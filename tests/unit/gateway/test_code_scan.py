@@ -3,7 +3,6 @@
 import os
 import zlib
 
-import msgspec
 import pytest
 
 from flurm.cli.job_commands import parse_job_args
@@ -56,17 +55,6 @@ def test_file_may_grow_but_not_change_before_its_upload(tmp_path):
     (tmp_path / "log").write_text("two")
     with pytest.raises(FileChangedError):
         list(snapshot.read_chunks([digest]))
-
-
-def test_previous_release_can_read_a_manifest_with_more_fields(tmp_path):
-    class OldManifest(msgspec.Struct, array_like=True):
-        directories: list[bytes]
-        files: list[File]
-        links: list[tuple[bytes, bytes]]
-
-    snapshot = snapshot_of(tmp_path, {"lib/a.py": ""})
-    old = msgspec.msgpack.decode(zlib.decompress(snapshot.packed_manifest), type=OldManifest)
-    assert old == OldManifest([b"lib"], [empty(b"lib/a.py")], [])
 
 
 def empty(path):

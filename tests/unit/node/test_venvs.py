@@ -13,6 +13,7 @@ from flurm.core.records.jobs import CodeSnapshot
 from flurm.core.records.nodes import NodeFacts
 from flurm.node.job_directory import remove_tree
 from flurm.node.venvs.activation import VenvError, activate
+from flurm.node.venvs.recipe import load_recipe
 from flurm.node.venvs.store import Store
 from protocol.venvs import BUILD_FAILED
 from tests.support.code_snapshots import write_tree
@@ -185,6 +186,12 @@ def test_requirements_may_include_files_and_the_project(node):
     assert not list(node.shared_layers()[0].rglob("model*"))
     write_tree(node.project, {"needs/base.txt": "dep==2"})
     assert node.run(3, SHOW, venv="needs/gpu.txt") == "2 b"
+
+
+def test_arguments_that_a_controller_of_0_5_0_appends_are_not_part_of_the_file_name(node):
+    directory = str(write_tree(node.project, {"uv.lock": ""}))
+    code = {"directory": directory, "work_dir": directory, "venv": "uv.lock --no-dev", "venv_arguments": ["--no-dev"]}
+    assert load_recipe(code).file == node.project / "uv.lock"
 
 
 def test_layer_is_removed_with_the_last_directory_that_used_it(node):
