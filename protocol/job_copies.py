@@ -10,7 +10,7 @@ import msgspec
 from protocol.request import Request
 
 MAX_HOLDERS, MAX_REPORTED, MAX_TEXT_CHARS = 16, 500, 300
-MAX_NAMED_JOBS, MAX_ASKED = 20, 2000
+MAX_NAMED_JOBS, MAX_ASKED, MAX_NOTICE_CHARS = 20, 2000, 2000
 BEHIND = "the copy is more than ten minutes behind"
 """The start of the `problem` of a directory whose changes have long been in no generation."""
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
@@ -117,6 +117,8 @@ class CopyReport(msgspec.Struct, Request[None], omit_defaults=True):
     reason: _Text
     job_ids: Annotated[list[_Count], msgspec.Meta(max_length=MAX_NAMED_JOBS)] = []
     """The latest of the single ones."""
+    held: Annotated[list[JobFiles], msgspec.Meta(max_length=MAX_REPORTED)] = []
+    """Copies that it has of the directories of unfinished jobs, whose own nodes are down or gone."""
 
 
 class SendAgain(msgspec.Struct, Request[bytes]):
@@ -148,6 +150,11 @@ class PinFiles(msgspec.Struct, Request[Pinned], frozen=True):
     run: _Count = 0
     path: Annotated[str, msgspec.Meta(max_length=4096)] = ""
     copy_name: _Text = ""
+    generation: _Text = ""
+    """The digest of the copy's generation, if that is not the current one."""
+    dropped: Annotated[list[Annotated[str, msgspec.Meta(max_length=4096)]], msgspec.Meta(max_length=MAX_REPORTED)] = []
+    notice: Annotated[str, msgspec.Meta(max_length=MAX_NOTICE_CHARS)] = ""
+    """The cut files that the pin's readers leave out, and what they are told."""
 
 
 class JobFiles(msgspec.Struct, frozen=True, array_like=True):

@@ -11,7 +11,7 @@ SUBMISSION_NAME = ".flurm-submission"
 ORIGINALS_NAME = ".flurm-originals"
 """The versions of the files as they were put there before the job started."""
 EARLIER_NAME = ".flurm-earlier"
-"""The directory with the files that were here before those of a later run were restored."""
+"""The name under which `flurm cp` fetches what a restore has set aside (`flurm.unpacking.earlier_files`)."""
 OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME, ORIGINALS_NAME, EARLIER_NAME)
 """FLURM's own files in a job directory, which are left out of snapshots and of `flurm cp`."""
 CACHE_NAMES, CACHE_REASON = ("CACHEDIR.TAG", "pyvenv.cfg", "conda-meta"), "it is a cache or a Python environment"

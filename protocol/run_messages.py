@@ -33,6 +33,10 @@ class OutputOpened(RunMessage, Request[None], frozen=True):
     stderr_bytes: _Count
 
 
+class ScriptExited(RunMessage, Request[None], frozen=True):
+    """A node's report that a batch script has exited. Its result follows once the job's files are on disk."""
+
+
 class DiskFull(RunMessage, Request[None], frozen=True):
     """A node's report that a disk had no room for a run, or with no `needed_bytes`, that a failed run has filled it."""
 
@@ -46,4 +50,4 @@ class TimeLeftQuery(RunMessage, Request[TimeLeft], frozen=True):
     """A node's question whether a run has really exceeded its time limit."""
 
 
-RunReport = TimeLeftQuery | RunTimedOut | OutputOpened | DiskFull
+RunReport = TimeLeftQuery | RunTimedOut | OutputOpened | DiskFull | ScriptExited

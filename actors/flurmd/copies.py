@@ -1,6 +1,7 @@
 """The actor that keeps a second copy of this node's job directories and output on another machine.
 
-Casts    StepLaunched and JobStopped, from the steps actor; SendAgain, from a holder; HeldAlone, from the scrubber
+Casts    StepLaunched and JobStopped, from the steps actor; SendAgain, from a holder; HeldAlone and HeldForOthers,
+         from the scrubber
 Infos    "tick" and "expire", its own timers; Contact, RoundsDone and Synced, from its threads
 Effects  asks the controller for holders and reports to it; runs rounds of `flurm.node.copies`; syncs the directories of
          ended jobs; deletes expired copies and pins
@@ -24,7 +25,7 @@ from flurm.node import job_directory, spool
 from flurm.node.copies import durability, outputs, peers, pins, service, short_jobs
 from flurm.node.copies.directories import DirectorySender
 from flurm.node.copies.ledger import Ledger, OutputCopy, Round
-from flurm.node.copies.states import DirectoryCopy, Effect, Ending, Failed, Postponed, Stage
+from flurm.node.copies.states import DirectoryCopy, Effect, Ending, Failed, Postponed
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.daemon.job_directories import sync_directories
@@ -38,8 +39,8 @@ MAX_ROUNDS, MAX_CATCHING_UP = 256, 8
 """The limits on all rounds, and on the watchers that are started for jobs that have already ended."""
 GROUP_INTERVAL_S, NEWS_INTERVAL_S = 0.25, 0.5
 """The least time between the rounds of a group, and between reports, so that each serves several jobs of an array."""
-SYNC_DELAY_S, COPIED_SYNC_DELAY_S = 1.0, 30.0
-"""How long after its end a directory is synced. One that a holder has can wait for the kernel to write it."""
+SYNC_DELAY_S, SYNC_RETRY_DELAY_S = 1.0, 30.0
+"""How long after its end a directory is synced if its stepd has not done so, and after a failure of that."""
 
 Group = tuple[type, int | None]
 """The kind and the owner of copies that share rounds: a user's output, or the directories of a user's short jobs."""
@@ -126,6 +127,8 @@ class Copier(GenServer[NodeEnvironment]):
             case m.HeldAlone(reasons):
                 state.has_news |= reasons != state.ledger.held_alone
                 state.ledger.held_alone = reasons
+            case m.HeldForOthers(copies):
+                state.ledger.held_for_others, state.has_news = copies, True
             case SendAgain():
                 if sender := state.senders.get(state.ledger.note_damage(message) or ""):
                     sender.forget_holder()
@@ -177,17 +180,19 @@ class Copier(GenServer[NodeEnvironment]):
         state.has_news |= launch.rank is not None
 
     def _on_stop(self, stop: m.JobStopped, state: State) -> None:
-        if name := state.directories.pop(stop.job_id, None):
+        name = state.directories.pop(stop.job_id, None)
+        if (
+            name and durability.find(self._spool_dir, name) is durability.Durability.UNSYNCED
+        ):  # Its stepd has failed to.
             state.unsynced[name] = self.monotonic_s()
-        ending = Ending(stop.ended_s or time.time(), stop.is_clean, stop.is_lost, stop.is_signaled, stop.stop_times)
+        ending = Ending(stop.ended_s or time.time(), stop.is_clean, stop.is_lost, stop.is_signaled)
         state.ledger.note_end(stop.job_id, stop.restart_count, ending)
 
     def _start_sync(self, state: State) -> None:
         """Sync all ended jobs' directories at once, if one of them is due."""
 
         def is_due(name: str) -> bool:
-            is_copied = getattr(state.ledger.copies.get(name), "stage", None) in (Stage.COPIED, Stage.SHARED)
-            return self.monotonic_s() - state.unsynced[name] >= (COPIED_SYNC_DELAY_S if is_copied else SYNC_DELAY_S)
+            return self.monotonic_s() - state.unsynced[name] >= SYNC_DELAY_S
 
         def run(ended_s: dict[str, float]) -> None:
             names: list[str] = []
@@ -210,12 +215,12 @@ class Copier(GenServer[NodeEnvironment]):
                 with contextlib.suppress(OSError):
                     durability.forget(self._spool_dir, name)
             else:
-                state.unsynced[name] = self.monotonic_s() + COPIED_SYNC_DELAY_S
+                state.unsynced[name] = self.monotonic_s() + SYNC_RETRY_DELAY_S
 
     def _start_ticking(self, state: State) -> None:
         has_stale_count = state.last_report is not None and state.last_report.jobs
         if not state.is_ticking and (
-            state.ledger.copies or state.ledger.held_alone or state.unsynced or has_stale_count
+            state.ledger.copies or state.ledger.holds_news or state.unsynced or has_stale_count
         ):
             state.is_ticking = True
             self.send_after(TICK_S if state.ledger.has_work and state.ledger.holders != {} else IDLE_TICK_S, "tick")
@@ -227,7 +232,7 @@ class Copier(GenServer[NodeEnvironment]):
         if state.is_in_contact or now_s - state.contact_s < interval_s:
             return
         has_stale_count = state.last_report is not None and state.last_report.single
-        report = ledger.build_report(node, now_s) if ledger.holders or ledger.held_alone or has_stale_count else None
+        report = ledger.build_report(node, now_s) if ledger.holders or ledger.holds_news or has_stale_count else None
         request = FindHolders(node, ledger.holders_in_use())
         state.is_in_contact, state.contact_s, state.has_news = True, now_s, False
         state.contacts.submit(self._contact, request, None if report == state.last_report else report)
@@ -252,7 +257,7 @@ class Copier(GenServer[NodeEnvironment]):
             state.ledger.note_steps(contact.job_ids, contact.started_s)
         if contact.report is not None:
             state.ledger.note_reported(contact.report, self.monotonic_s())
-            state.last_report = msgspec.structs.replace(contact.report, directories=[])
+            state.last_report = msgspec.structs.replace(contact.report, directories=[], held=[])
         self._execute_effects(state)
 
     def _start_rounds(self, state: State) -> None:
@@ -310,9 +315,7 @@ class Copier(GenServer[NodeEnvironment]):
     def _execute_effects(self, state: State) -> None:
         effects, state.ledger.effects = state.ledger.effects, []
         for copy, effect in effects:
-            if effect is Effect.CONCLUDE and copy.ending and copy.key in state.senders:
-                state.senders[copy.key].conclude(copy.ending)
-            elif effect is Effect.RELEASE and copy.key in state.senders:
+            if effect is Effect.RELEASE and copy.key in state.senders:
                 state.senders.pop(copy.key).close()
 
 

@@ -5,8 +5,8 @@ Calls    Launch, LaunchProlog -> Errno | 0; Terminate -> TerminateResult; GetJob
          ListSteps -> tuple[StepKey]; ListHeldGpus -> set[str]; Attach -> dict[task, pid]; ResolveComponent -> job ID
 Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEvents, SrunEventsDelivered,
          GpusMeasured, GpusReleased
-Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent, StepOverdue, StepOpenedOutput and StepAbortRequested;
-         PrologFinished, AllocationChecked, EpilogFinished; GpusMeasured, as a timeout
+Infos    the launcher's StepEnded, StepFailedToStart, TaskEvent, StepOverdue, StepOpenedOutput, StepSyncing and
+         StepAbortRequested; PrologFinished, AllocationChecked, EpilogFinished; GpusMeasured, as a timeout
 Effects  starts, signals and terminates steps; runs prologs and epilogs; sends reports to the reporter and task
          events to the srun notifier; removes expired job directories
 
@@ -16,8 +16,8 @@ The logic is in `flurm.node.daemon`: step_launch, step_completion and prolog_epi
 import json
 import time
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
+from signal import SIGTERM
 from typing import Any
 
 import structlog
@@ -39,6 +39,7 @@ from flurm.node.step_events import (
     StepOpenedOutput,
     StepOverdue,
     StepStarted,
+    StepSyncing,
     TaskEvent,
     WaitingStep,
 )
@@ -48,7 +49,7 @@ from flurm.portable.machine import boot_id
 from flurm.slurm.launch.return_codes import LAUNCH_TIMED_OUT
 from flurm.slurm.launch.spec import BATCH_STEP, NO_VAL, SignalTarget, StepKey
 from protocol.constants import Signal
-from protocol.run_messages import OutputOpened, TimeLeft
+from protocol.run_messages import OutputOpened, ScriptExited, TimeLeft
 
 SWEEP_INTERVAL_S = 600.0
 SHUTDOWN_NOTICE_S = 2.0
@@ -162,6 +163,8 @@ class StepTracker(GenServer[NodeEnvironment]):
                 time_limits.start_query(message, self.system.env.controllers, state.launcher)
             case StepOpenedOutput(key, run, stdout_bytes, stderr_bytes):
                 self.cast(m.REPORTER, reports.run_report(OutputOpened(key.job_id, run, stdout_bytes, stderr_bytes)))
+            case StepSyncing(key, run):
+                self.cast(m.REPORTER, reports.run_report(ScriptExited(key.job_id, run)))
             case TaskEvent():
                 state.srun_events.add(message)
             case StepEnded(interrupted=True):
@@ -299,19 +302,41 @@ class StepTracker(GenServer[NodeEnvironment]):
         job = state.jobs.get(request.job_id)
         if job is None or not job.running:
             return False
-        signal = partial(state.launcher.signal, request.job_id, request.signum, is_pause=request.is_pause)
-        if request.target is None:
-            signal(only=lambda key: key.is_srun_step)
-            return True
         step_id = BATCH_STEP if request.target is SignalTarget.SCRIPT else request.step_id
-        matches: StepFilter = lambda key: step_id in (NO_VAL, key.step_id)  # noqa: E731
-        if request.signum == Signal.TERM_KILL:
-            return state.launcher.terminate(request.job_id, self.system.env.settings.kill_wait_s, only=matches)
-        return signal(request.target, only=matches)
+
+        def is_addressed(key: StepKey) -> bool:
+            return key.is_srun_step if request.target is None else step_id in (NO_VAL, key.step_id)
+
+        if request.target is not None and request.signum == Signal.TERM_KILL:
+            return state.launcher.terminate(request.job_id, self.system.env.settings.kill_wait_s, only=is_addressed)
+        stopped = _begin_stop(request, job, is_addressed, state.launcher) if request.is_stop else set()
+        is_reached = state.launcher.signal(
+            request.job_id,
+            request.signum,
+            request.target or SignalTarget.ALL,
+            only=lambda key: is_addressed(key) and key not in stopped,
+            is_pause=request.is_pause,
+        )
+        return is_reached or bool(stopped) or request.target is None
 
     def _active_steps(self, state: State) -> list[StepKey]:
         """Return the keys of the steps that are running or have unacknowledged results."""
         return sorted(key for job in state.jobs.values() for key in (*job.running, *job.unacknowledged))
+
+
+def _begin_stop(request: m.Signal, job: NodeJob, is_addressed: StepFilter, launcher: Launcher) -> set[StepKey]:
+    """Have a job's steps save and stop, and return those that need no signal now.
+
+    A job's --signal still reaches the steps that it is meant for. If that is the script, the script stops its steps.
+    """
+    is_for_script = request.target is SignalTarget.SCRIPT
+    stopped = set()
+    # The script comes first, because it must be held before its srun returns.
+    for key in sorted(job.running, key=lambda key: not key.is_batch):
+        is_warned = is_for_script or (request.signum != SIGTERM and is_addressed(key))
+        if launcher.begin_stop(key, is_pause=request.is_pause, is_warned=is_warned) and not is_warned:
+            stopped.add(key)
+    return stopped
 
 
 def _killed_by_shutdown(steps: Sequence[RunningStep | FinishedStep | WaitingStep], state: State) -> set[StepKey]:

@@ -121,6 +121,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.ScheduleCronJobs: scrontab.schedule_next_runs,
     c.LaunchDone: lifecycle.handle_launch_done,
     c.BatchEnded: lifecycle.handle_batch_ended,
+    c.RecordScriptExit: run_reports.record_script_exit,
     c.RecordOutputStart: run_reports.record_output_start,
     c.RecordOutputEnd: run_reports.record_output_end,
     c.RecordCopies: copies.record,

@@ -543,6 +543,13 @@ class RecordOutputStart(Command, frozen=True):
     stderr_start: int
 
 
+class RecordScriptExit(Command, frozen=True):
+    """Stop the clock of a run whose script has exited, and whose node is syncing its files. Reply: Done."""
+
+    job_id: int
+    run: int
+
+
 class RecordOutputEnd(Command, frozen=True):
     """Record where the output of an ended run stops in the job's files. Reply: Done."""
 
@@ -1205,7 +1212,7 @@ FEDERATION_MEMBERSHIP_COMMANDS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | WakeWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | SetPendingSignals | PrologDone
-    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart | RecordCopies
+    | NodesProbed | PrologAccepted | RecordOutputEnd | RecordOutputStart | RecordCopies | RecordScriptExit
     | ExpireJobs | PurgeJobs | WakeJobs | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | RevokeLogin | EnrolHost | RotateKeys | DeliverKeys

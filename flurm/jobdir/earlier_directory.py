@@ -1,10 +1,8 @@
 """The directory of a job that another continues, laid over the snapshot of the new one."""
 
-import contextlib
 import errno
 import hashlib
 import os
-import shutil
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
@@ -15,10 +13,12 @@ from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
 from flurm.client.cp.node_files import NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
-from flurm.client.cp.places import Located, Place, locate
+from flurm.client.cp.places import Located, Place, locate_latest
+from flurm.client.cp.whole_saves import choose_instant
 from flurm.client.errors import CommandError
 from flurm.trees import listing
 from flurm.trees.calls import CopyError
+from flurm.trees.removing import remove_path
 from flurm.trees.source import read_file
 from flurm.trees.writing import Writer
 from protocol.code_snapshots import CHUNK_BYTES
@@ -83,7 +83,7 @@ class EarlierDirectory:
             return bool(head.labels.get("is_final")) or not place.nodes.find_holders(place.node).is_origin_up
 
         try:
-            located = locate(place, self._selection, accepts)
+            located = choose_instant(locate_latest(place, self._selection, accepts), self._selection)
         except NoDirectoryError:
             return None
         is_unfinished = read_file(located.source, MARKER_NAME, len(RESTORING))[1] in (UNPACKING, RESTORING)
@@ -120,12 +120,3 @@ def _write_over(writer: Writer, root: str, entry: listing.Entry, pieces: Iterabl
         remove_path(path)
     for offset, data in pieces:
         writer.write(entry, offset, data)
-
-
-def remove_path(path: Path) -> None:
-    """Delete a file, link or directory, if it exists. Raises OSError."""
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            path.unlink()

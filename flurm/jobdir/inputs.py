@@ -16,13 +16,14 @@ from flurm.client.connection import ControllerClient
 from flurm.client.cp.node_files import NodeFiles, NodeOffError
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.source_jobs import list_sources
-from flurm.jobdir.earlier_directory import EarlierDirectory, remove_path
+from flurm.jobdir.earlier_directory import EarlierDirectory
 from flurm.jobdir.node_part import UnreachableError
 from flurm.jobdir.source_files import JobFiles
 from flurm.portable.files import sync_file_system
 from flurm.slurm.launch.sections import InputSection
 from flurm.trees import listing
 from flurm.trees.calls import CopyError
+from flurm.trees.removing import remove_path
 from flurm.trees.walking import Tree
 from flurm.util.disk_space import NoRoomError, free_bytes, room_for
 from protocol.data_sets import CacheData

@@ -7,11 +7,15 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import open_inputs
+from flurm.client.cp.job_source import JobSource
 from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
-from flurm.client.cp.places import ClientNodes, Located, Place, locate
+from flurm.client.cp.places import ClientNodes, Located, Place, locate_latest
 from flurm.client.cp.transfer import Copier, open_local
+from flurm.client.cp.whole_saves import choose_instant
 from flurm.client.errors import CommandError
 from flurm.client.sync.expiry import directory_of
 from flurm.trees.calls import CopyError
@@ -19,6 +23,7 @@ from flurm.trees.listing import OMITTED, ORIGINAL, Head
 from flurm.trees.source import Selection, read_file
 from flurm.trees.stored import StoredTree
 from flurm.trees.walking import Tree
+from flurm.unpacking import verdict_records
 from protocol.hostlist import expand
 from protocol.job_directory import MARKER_NAME, ORIGINALS_NAME, run_in_marker
 from protocol.job_inputs import JobPath
@@ -41,7 +46,7 @@ class Part(ABC):
     def __init__(self, source: JobPath, located: Located, selection: Selection) -> None:
         """Measure the files. `size` is 0 if the directory lacks the path."""
         self.node, self.rank = located.place.node, located.place.rank
-        self._source, self._located, self._selection = source, located, selection
+        self._source, self._located, self._selection, self.notice = source, located, selection, located.notice
         self.size = located.source.measure(selection) if located.found.identity else 0
 
     def fetch(self, staging: Path, notify: Callable[[str], None]) -> Path:
@@ -58,7 +63,7 @@ class Part(ABC):
         if copier.totals.failures or (self._located.copy and notices and not fetched.exists()):
             problem = next((text for text in notices if text.startswith("cannot")), notices[0])
             raise (UnreachableError if self._located.copy else CommandError)(f"--from {self._source}: {problem}")
-        for text in notices:
+        for text in filter(None, [self.notice, *notices]):
             notify(f"--from {self._source}: {text}")
         return fetched
 
@@ -104,7 +109,7 @@ class NodePart(Part):
     def list_originals(self, fetched: Path) -> set[str]:
         """Return the files in the result of `fetch` that are as the job received them, relative to its parent."""
         if copy := self._located.copy:
-            return list_stored_originals(StoredTree(copy.call, copy.head.pages), self._selection)
+            return list_stored_originals(StoredTree(copy.call, copy.head.latest_pages), self._selection)
         try:
             versions = json.loads(read_file(self._located.source, ORIGINALS_NAME, _MAX_ORIGINALS_BYTES)[1])
             parent = self._selection.directory or "."
@@ -117,15 +122,19 @@ class NodePart(Part):
     def _locate(self, place: Place, own_node: str) -> Located:
         def is_final(head: Head) -> bool:  # An earlier copy may lack results.
             is_latest = head.labels["run"] >= self._job.restart_cnt
-            return bool(head.labels.get("is_final")) and head.remains is None and is_latest
+            return bool(head.labels.get("is_final")) and is_latest
 
-        local = open_local(Path(place.root))
+        local = JobSource(open_local(Path(place.root)), place.root)
         if own_node not in expand(self._job.nodes) and self._is_visible(place.root):  # It is on shared storage.
-            return Located(place, local, local.find(self._selection))
-        located = locate(place, self._selection, is_final)
-        if located.notice and not located.copy:
-            raise UnreachableError(f"--from {self._source}: {located.notice}")
-        return located._replace(source=local) if own_node == place.node and not located.copy else located
+            found = replace(local.find(self._selection), verdict=verdict_records.read_verdict(Path(place.root)))
+            return choose_instant(Located(place, local, found), self._selection)
+        latest = locate_latest(place, self._selection, is_final)
+        if latest.found.is_doubted:
+            raise UnreachableError(f"--from {self._source}: {latest.notice}")
+        if own_node == place.node and not latest.copy:
+            latest = latest._replace(source=local)
+        # Which machine has the last files is of no interest.
+        return choose_instant(latest._replace(notice=""), self._selection)
 
     def _is_visible(self, root: str) -> bool:
         try:

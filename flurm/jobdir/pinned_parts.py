@@ -15,19 +15,24 @@ from msgspec.structs import replace
 from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
+from flurm.client.cp.job_source import JobSource, locate_in
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
-from flurm.client.cp.places import CopySource, Located, Place, exchange_with
+from flurm.client.cp.places import CopySource, Located, Place, exchange_with, open_copy
+from flurm.client.cp.whole_saves import choose_instant, judge_listing
 from flurm.client.errors import CommandError
 from flurm.client.output.copy_source import describe_age
 from flurm.jobdir.node_part import Part, UnreachableError, list_stored_originals
 from flurm.slurm.launch.sections import PinSection
+from flurm.trees import holders
 from flurm.trees.blobs import digest_of
 from flurm.trees.calls import direct
+from flurm.trees.listing import is_within
+from flurm.trees.live import LiveTree
 from flurm.trees.messages import GetHead
 from flurm.trees.source import Selection
 from flurm.trees.stored import StoredTree
 from flurm.util.terminal_text import sanitize_text
-from protocol.job_copies import PinFiles
+from protocol.job_copies import MAX_NOTICE_CHARS, PinFiles
 from protocol.job_directory import OWN_NAMES
 from protocol.job_inputs import JobPath
 from protocol.messages import JobInfo
@@ -45,14 +50,27 @@ class PinnedPart(Part):
         # A pin of a directory has only the path, after any links. One of a copy has everything.
         top = head.labels.get("top")
         self._stored = StoredTree(call, head.pages, "/" if top else place.root, OWN_NAMES)
-        selection, files = Selection("", top) if top else wanted, CopySource(place, self._stored)
-        origin = place.node if top else f"the copy on {holder}"
-        self._notice = f"--from {source}: these are the files of {origin} as they were {describe_age(head.made_s)}"
-        super().__init__(source, Located(place, files, files.find(selection)), selection)
+        selection, origin = Selection("", top) if top else wanted, place.node if top else f"the copy on {holder}"
+        dropped = head.labels.get("dropped", [])
+        if top:
+            path = locate_in(place.root, wanted, wanted.pattern)
+            dropped = [
+                posixpath.join(top, each.removeprefix(path).lstrip("/")).rstrip("/")
+                for each in dropped
+                if is_within(each, path)
+            ]
+        unfinished = judge_listing(self._stored)
+        files = JobSource(CopySource(place, self._stored), self._stored.root, [*dropped, *unfinished.cut])
+        notices = [
+            f"these are the files of {origin} as they were {describe_age(head.made_s)}",
+            head.labels.get("notice", ""),
+            f"{', '.join(unfinished.cut)} was still being saved, and is left out" if unfinished.cut else "",
+        ]
+        notice = sanitize_text("; ".join(filter(None, notices)))
+        super().__init__(source, Located(place, files, files.find(selection), notice=notice), selection)
 
     def fetch(self, staging: Path, notify: Callable[[str], None]) -> Path:
         """Create `staging`, and return where the files are in it, if any."""
-        notify(self._notice)
         with contextlib.suppress(FileNotFoundError):
             super().fetch(staging, notify).rename(staging / self._name)
         return staging / self._name
@@ -87,8 +105,8 @@ class Pins:
     def _find(self, rank: int, is_first: bool) -> Part | None:
         """Return an existing pin. Unless this `is_first` to ask, a node that is off may have it."""
         places, missing = self._places[rank], None
-        holders = ((place, holder) for place in places for holder in place.list_holders())
-        for place, node in chain(((place, place.node) for place in places), holders):
+        stores = ((place, holder) for place in places for holder in place.list_holders())
+        for place, node in chain(((place, place.node) for place in places), stores):
             try:
                 if part := self._ask(node, place, self._request(place)):
                     return part
@@ -103,16 +121,34 @@ class Pins:
         path = posixpath.join(self._selection.directory, self._selection.pattern)
         run = 0 if place.rank or jobs.is_pending(self._job) else self._job.restart_cnt
         try:
-            from_node = replace(request, directory_name=place.name, rank=place.rank, run=run, path=path)
-            if part := self._ask(place.node, place, from_node):
-                return part
+            if not (cut := self._find_cut(place)) or not cut.copy:
+                request = _with_choice(request, cut)
+                from_node = replace(request, directory_name=place.name, rank=place.rank, run=run, path=path)
+                if part := self._ask(place.node, place, from_node):
+                    return part
         except NodeOffError as error:
-            off = error
-        if copy := next((copy for copy in place.find_copies() if copy.head.pages), None):
-            return self._ask(copy.holder, place, replace(request, copy_name=place.copy_name))
+            cut, off = None, error
+        if chosen := cut if cut and cut.copy else self._choose_copy(place):
+            assert chosen.copy is not None
+            digest = holders.digest_of(chosen.copy.head.latest_pages)
+            from_copy = replace(_with_choice(request, chosen), copy_name=place.copy_name, generation=digest)
+            return self._ask(chosen.copy.holder, place, from_copy)
         if off:
             raise UnreachableError(f"--from {self._source}: the files are only on {off}")
         return None
+
+    def _find_cut(self, place: Place) -> Located | None:
+        """Return the whole instant of a directory whose run has ended in a save, or None for any other."""
+        source = JobSource(LiveTree(place.call), place.root)
+        with contextlib.suppress(NoDirectoryError):
+            found = source.find(self._selection)
+            if found.verdict.cut or (found.is_in_use and jobs.is_finished(self._job)):
+                return choose_instant(Located(place, source, found), self._selection)
+        return None
+
+    def _choose_copy(self, place: Place) -> Located | None:
+        copies = (open_copy(place, copy, self._selection) for copy in place.find_copies() if copy.head.latest_pages)
+        return next((choose_instant(located, self._selection) for located in copies), None)
 
     def _request(self, place: Place) -> PinFiles:
         key = repr((self._section["job_id"], self._section["token"], self._source.job, self._source.path, place.rank))
@@ -120,11 +156,15 @@ class Pins:
 
     def _ask(self, node: str, place: Place, request: PinFiles) -> Part | None:
         files = NodeFiles(self._controller, node)
-        try:
-            while (reply := files.ask(request)).is_pending:
-                time.sleep(POLL_S)
-        except NoDirectoryError:  # It runs release 0.4.0.
-            return None
+        while (reply := files.ask(request)).is_pending:
+            time.sleep(POLL_S)
         if reply.error:
             raise CommandError(sanitize_text(f"--from {self._source}: {node}: {reply.error}"))
         return PinnedPart(self._source, place, self._selection, node, reply.name) if reply.name else None
+
+
+def _with_choice(request: PinFiles, chosen: Located | None) -> PinFiles:
+    """Return a request whose pin remembers what a verdict has changed, for all who read it."""
+    if chosen is None:
+        return request
+    return replace(request, dropped=[*chosen.source.dropped], notice=chosen.notice[:MAX_NOTICE_CHARS])

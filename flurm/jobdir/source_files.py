@@ -24,8 +24,7 @@ from flurm.jobdir.pinned_parts import Pins
 from flurm.slurm.launch.sections import PinSection
 from flurm.trees import listing
 from flurm.trees.calls import CopyError
-from flurm.trees.source import TEMP_PREFIX
-from flurm.trees.walking import Tree
+from flurm.trees.walking import TEMP_PREFIX, Tree
 from flurm.util.terminal_text import sanitize_text
 from protocol.constants import EXTERN_STEP, NO_VAL
 from protocol.dbd_constants import JobCondFlag
@@ -50,7 +49,8 @@ class JobFiles:
         self._first, *self._others = parts
         self.size = sum(part.size for part in parts)
         if not self.size:
-            raise CommandError(f"--from {source}: job {source.job} has left no {source.path}")
+            notices = "".join(f"; {part.notice}" for part in parts if part.notice)
+            raise CommandError(f"--from {source}: job {source.job} has left no {source.path}{notices}")
 
     def copy_to(self, destination: Path, notify: Callable[[str], None]) -> None:
         """Create `destination`, in a directory that exists. `notify` gets what is left out."""

@@ -21,7 +21,7 @@ from flurm.client.rerun.submission import keep_submission
 from flurm.client.sync.download import Download
 from flurm.jobdir.connecting import connect
 from flurm.unpacking import array_cache
-from flurm.unpacking.filling import Source, fill, lock_directory, write_marker
+from flurm.unpacking.filling import FILLED, Source, fill, lock_directory, write_marker
 from flurm.util.disk_space import NoRoomError, room_for
 from protocol.job_directory import (
     INPUTS_VARIABLE,
@@ -30,6 +30,7 @@ from protocol.job_directory import (
     is_array_task,
     marker_text,
     rank_of,
+    run_in_marker,
 )
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ def unpack(
     digest: str,
     directory: Path,
     run: int,
-    open_restorer: Callable[[], Restorer] | None = None,
+    open_restorer: Callable[[bytes], Restorer] | None = None,
     inputs: Inputs | None = None,
 ) -> str:
     """Fill a job's directory for one run, unless another task has done so. Raises CommandError or OSError.
@@ -58,29 +59,53 @@ def unpack(
                 inputs.check_links()
             return ""
         fill_as = partial(fill, source, str(directory), marker, inputs=inputs, has_copy=open_restorer is not None)
-        restorer, notice = open_restorer() if open_restorer and run else None, ""
-        if restorer and restorer.is_needed(previous):
-            aside = restorer.set_aside(previous)
-            write_marker(marker, RESTORING)
-            with inputs.removed_if_no_room() if inputs else contextlib.nullcontext():
-                notice = restorer.restore(partial(fill_as, RESTORING)) + aside
+        if run:
+            notice = _prepare_later_run(directory, run, marker, previous, fill_as, open_restorer, inputs)
         else:
             fill_as(previous)
-            notice = restorer.describe_torn_file() if restorer else ""
+            notice = ""
         if inputs:
             inputs.link_data()
             notice = "\nflurm: ".join(filter(None, [notice, *inputs.notices]))
-        if restorer:
-            restorer.record_filled(run)
         write_marker(marker, wanted)
         return notice
 
 
-def _open_restorer(text: str, directory: Path) -> Restorer:
-    from flurm.jobdir.restore import Place, Restorer  # A first run need not wait for these imports.
+def _prepare_later_run(
+    directory: Path,
+    run: int,
+    marker: int,
+    previous: bytes,
+    fill_as: Callable[[bytes], None],
+    open_restorer: Callable[[bytes], Restorer] | None,
+    inputs: Inputs | None,
+) -> str:
+    """Give a directory the newest whole files of the earlier runs, and return the notice about them."""
+    from flurm.jobdir.restore import Filling, keep_uncopied  # A first run need not wait for these imports.
+    from flurm.unpacking import watch_records
+
+    if open_restorer is None:
+        fill_as(previous)
+        notice = keep_uncopied(directory, run_in_marker(previous))
+    else:
+        filling = Filling(
+            begin=partial(write_marker, marker, RESTORING),
+            fill=partial(fill_as, RESTORING),
+            keep=partial(fill_as, previous),
+            mend=partial(fill_as, FILLED),
+        )
+        with inputs.removed_if_no_room() if inputs else contextlib.nullcontext():
+            notice = open_restorer(previous).prepare(filling)
+    watch_records.begin(directory, run)  # The verdict on the earlier run then no longer counts.
+    return notice
+
+
+def _open_restorer(text: str, directory: Path, marker: bytes) -> Restorer:
+    from flurm.jobdir.newest_files import Position  # A first run need not wait for these imports.
+    from flurm.jobdir.restore import Restorer
 
     job_id, node, nodes, outputs = json.loads(text)
-    return Restorer(connect(), Place(job_id, node, rank_of(node, nodes) or 0, outputs), directory)
+    return Restorer(connect(), Position(job_id, node, rank_of(node, nodes) or 0, outputs), directory, marker)
 
 
 def _open_inputs() -> Inputs | None:

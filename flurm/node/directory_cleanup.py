@@ -9,9 +9,11 @@ import os
 import stat
 import threading
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from flurm.node.job_directory import remove_tree
+from flurm.unpacking import earlier_files
 
 Result = dict[str, Any]
 """Fields of `protocol.directory_cleanup.Directory`."""
@@ -59,7 +61,7 @@ def _measure(path: str, result: Result) -> None:
     if not stat.S_ISDIR(top.st_mode):
         return
     result.update(identity=f"{top.st_ino} {top.st_ctime_ns}", size=top.st_blocks * 512)
-    pending, linked = [path], set[int]()
+    pending, linked = [path, *map(str, filter(None, [earlier_files.find(Path(path))]))], set[int]()
     while pending:
         try:
             with os.scandir(pending.pop()) as entries:

@@ -8,8 +8,6 @@ import contextlib
 import errno
 import json
 import os
-import shutil
-import stat
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -20,7 +18,8 @@ from flurm.node import output_records, spool
 from flurm.node.copies import durability
 from flurm.node.venvs.store import Store
 from flurm.portable.files import list_mount_points, sync_file_system
-from flurm.unpacking import cache_files, submission_files, watch_records
+from flurm.trees.removing import remove_path
+from flurm.unpacking import cache_files, earlier_files, submission_files, verdict_records, watch_records
 from flurm.util.disk_space import free_bytes
 from flurm.util.interpreter import package_environment
 from protocol.job_directory import INPUTS_VARIABLE, MARKER_NAME, NO_ROOM_STATUS, is_array_task, marker_text
@@ -59,6 +58,7 @@ def unpack_code(plan: StepPlan) -> Unpacked:
     links = (Path(input_dir, item["path"]) for item in inputs if item["data_id"])
     with contextlib.suppress(OSError), open(f"{directory}/{MARKER_NAME}", "rb") as marker:
         if marker.read(256) == marker_text(digest, run) and all(map(Path.exists, links)):
+            verdict_records.reopen(Path(directory))
             return Unpacked()
     if not may_use_cache(plan):
         return _run_unpacker(plan)
@@ -75,6 +75,7 @@ def _run_unpacker(plan: StepPlan) -> Unpacked:
     arguments = [code["digest"], directory, str(plan["run"]["number"])]
     if "nodes" in code:
         outputs = [str(Path(plan["work_dir"], str(path))) for path in (plan.get("stdout"), plan.get("stderr")) if path]
+        outputs += code.get("earlier_outputs", [])
         arguments.append(json.dumps([plan["job_id"], plan["node"], code["nodes"], outputs]))
     # The job's own variables, such as PYTHONPATH, must not affect the program. It finds the cluster as srun would.
     if slurm_conf := plan["programs"].get("slurm_conf"):
@@ -104,11 +105,13 @@ def _run_unpacker(plan: StepPlan) -> Unpacked:
 
 
 def record(spool_dir: Path, plan: StepPlan) -> None:
-    """Record in the spool that a step's job uses its directory, if it has one. Raises OSError."""
+    """Record in the spool that a step's job uses its directory, if any, and complete its plan. Raises OSError."""
     if (code := plan.get("run", {}).get("code")) is not None:
         (spool_dir / RECORDS_DIR).mkdir(0o700, exist_ok=True)
         owner = {"uid": plan["uid"], "user": plan["user"], "gid": plan["gid"], "gids": plan["gids"]}
         save(spool_dir, owner | {"job_id": plan["job_id"], "path": code["directory"], "ended_s": None})
+        if plan["run"]["number"] and (paths := output_records.load_paths(spool_dir, plan["job_id"])):
+            code["earlier_outputs"] = [str(Path(paths["work_dir"], paths[name])) for name in ("stdout", "stderr")]
 
 
 def save(spool_dir: Path, entry: dict[str, Any]) -> None:
@@ -149,20 +152,16 @@ def remove_tree(request: dict[str, Any], block_fd: int) -> None:
     Store(path := Path(request["path"])).remove_job()
     cache_files.remove(path)
     submission_files.remove(path)
+    verdict_records.remove(path)
     watch_records.remove(path)
+    with contextlib.suppress(FileNotFoundError):
+        remove_path(earlier_files.locate(path))
     if path.is_symlink() or not path.is_dir():
         return
     prefix = os.fsencode(os.path.realpath(path)) + b"/"
     if any((point + b"/").startswith(prefix) for point in list_mount_points()):
         raise OSError(errno.EBUSY, "a file system is mounted in it")  # Such as a data set, with sshfs.
-    shutil.rmtree(path, ignore_errors=True)
-    if path.exists():  # Package managers make their directories read-only.
-        path.chmod(stat.S_IRWXU)
-        for parent, names, _ in os.walk(path):
-            for child in (Path(parent, name) for name in names):
-                if not child.is_symlink():
-                    child.chmod(stat.S_IRWXU)
-        shutil.rmtree(path)
+    remove_path(path)
 
 
 def write_free_bytes(request: dict[str, Any], block_fd: int) -> None:

@@ -283,6 +283,14 @@ class Launcher:
         """
         return self._send_command(job_id, {"do": "terminate", "grace_s": grace_s, "reason": reason}, only)
 
+    def begin_stop(self, key: StepKey, *, is_pause: bool, is_warned: bool) -> bool:
+        """Have a step save and stop, and return whether its stepd can. If it `is_warned`, its own signal follows."""
+        if not (spool.read_record(self.spool_dir / key.name, spool.STARTED) or {}).get("can_stop"):
+            return False
+        reason = "" if is_pause else "DUE TO PREEMPTION"
+        command = {"do": "stop", "reason": reason, "is_pause": is_pause, "is_warned": is_warned}
+        return self._send_command(key.job_id, command, key.__eq__)
+
     def suspend(self, job_id: int, *, only: StepFilter = _any_step) -> bool:
         """Send SIGTSTP, then SIGSTOP after two seconds, to the job's matching steps; return whether any matched."""
         return self._send_command(job_id, {"do": "suspend"}, only)

@@ -8,11 +8,14 @@ its PID and start time, which is checked before signalling it.
 import contextlib
 import os
 import signal
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from flurm.portable import processes as table
+
+_POLL_INTERVAL_S = 0.0005
 
 
 class Process(int):
@@ -36,6 +39,12 @@ def start_time(pid: int) -> int | None:
     """Return a process's start time in system units, or None if it is gone or a zombie."""
     info = table.get_process_info(pid)
     return None if info is None or info.has_ended else info.start
+
+
+def is_alive(process: int) -> bool:
+    """Return whether a process has not exited. A `Process` must also have its recorded start time."""
+    start = start_time(process)
+    return start is not None and start == getattr(process, "start", start)
 
 
 def descendants(pid: int) -> list[int]:
@@ -79,6 +88,31 @@ def signal_all(pids: Iterable[int], signum: int) -> int:
         with contextlib.suppress(PermissionError):
             signalled += table.send_signal(pid, signum, partial(_is_same_process, pid))
     return signalled
+
+
+def stop_in_order(pids: Iterable[int], deadline_s: float) -> bool:
+    """Stop processes, which come parents first, and return whether all stand still by a monotonic time.
+
+    A process gets SIGSTOP only once its parent stands still or time is up. A shell with job control would otherwise
+    see its command stop, and go on to the next.
+    """
+    moving: set[int] = set()
+    for pid in pids:
+        if (info := table.get_process_info(pid)) and info.parent in moving:
+            moving = _await_stop(moving, deadline_s)
+        if signal_all([pid], signal.SIGSTOP):
+            moving.add(pid)
+    return not _await_stop(moving, deadline_s)
+
+
+def _await_stop(pids: set[int], deadline_s: float) -> set[int]:
+    """Return the processes that still run at the deadline."""
+    while True:
+        states = ((pid, table.get_process_info(pid)) for pid in pids)
+        pids = {pid for pid, info in states if info and not (info.is_stopped or info.has_ended)}
+        if not pids or time.monotonic() >= deadline_s:
+            return pids
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def exceeds_memory(pids: Sequence[int], limit_mib: int) -> bool:

@@ -1,28 +1,24 @@
 """A job's directory as one end of `flurm cp`, in a process that runs as the job's user."""
 
-import contextlib
 import errno
 import os
 import time
 from functools import partial
-from itertools import batched
 from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
 
-from flurm.portable.files import sync_files
 from flurm.trees import live
 from flurm.trees import messages as m
-from flurm.trees.calls import CopyError, answer
+from flurm.trees.calls import answer
 from flurm.trees.instants.open_files import Access, OwnOpenFiles, Role, Timing, read_start, role_of
-from flurm.trees.listing import DIRECTORY, FILE
-from flurm.trees.source import Selection
+from flurm.trees.listing import Verdict
 from flurm.trees.walking import is_open_for_writing
-from flurm.unpacking import submission_files, watch_records
-from protocol.job_directory import OWN_NAMES
+from flurm.unpacking import earlier_files, submission_files, verdict_records, watch_records
+from protocol.job_directory import EARLIER_NAME, OWN_NAMES
 
-FILES_PER_SYNC, MAX_REMEMBERED = 200, 1000
+MAX_REMEMBERED = 1000
 _first_seen_s: dict[tuple[int, int], float] = {}
 """When this process first found each file open that it is waiting for, by device and inode."""
 
@@ -40,13 +36,19 @@ def _perform(directory: dict[str, Any], root: Path, request: m.DirectoryRequest)
         raise OSError(errno.EROFS, "the directory may only be read")
     if isinstance(request, m.Read) and request.is_submission and (path := submission_files.find(root)):
         return _read_submission(path, request)
+    if isinstance(request, m.DirectoryRead) and _names_earlier_files(request) and (earlier := earlier_files.find(root)):
+        return live.perform(live.Directory(earlier), request)
     served = live.Directory(root, OWN_NAMES, partial(_is_being_saved, root, OwnOpenFiles()), is_open_for_writing)
     reply = live.perform(served, request)
-    if isinstance(request, m.Find):
-        if directory.get("needs_sync"):
-            _sync(root, Selection(request.path, request.pattern))
-        return replace(reply, is_doubted=directory.get("is_doubted", False))
+    if isinstance(request, m.Find) and "is_in_use" in directory:  # Otherwise it is only a job's working directory.
+        is_in_use, is_doubted = directory["is_in_use"], directory["is_doubted"]
+        verdict = Verdict() if is_in_use or is_doubted else verdict_records.read_verdict(root)
+        return replace(reply, is_doubted=is_doubted, is_in_use=is_in_use, verdict=verdict)
     return reply
+
+
+def _names_earlier_files(request: m.DirectoryRead) -> bool:
+    return (request.path or request.pattern).partition("/")[0] == EARLIER_NAME
 
 
 def _read_submission(path: Path, request: m.Read) -> m.Page:
@@ -72,20 +74,3 @@ def _is_being_saved(root: Path, open_files: OwnOpenFiles, fd: int) -> bool:
     if not (watched := watch_records.read(root)) or watched.exempt is None:  # Nobody knows how long it has been open.
         return access != Access.UPDATE
     return os.path.relpath(path, os.path.realpath(root)) not in watched.exempt
-
-
-def _sync(root: Path, selection: Selection) -> None:
-    """Make what is selected durable, without waiting for anybody else's data."""
-    try:
-        tree, entries = live.open_sources(root / selection.directory, selection)
-        paths = (entry.path for entry in entries if entry.kind in (FILE, DIRECTORY))
-        for batch in batched(paths, FILES_PER_SYNC, strict=False):
-            with contextlib.ExitStack() as opened:
-                fds = []
-                for path in batch:
-                    with contextlib.suppress(PermissionError, FileNotFoundError):  # The reader reports it.
-                        fds.append(fd := tree.open(path))
-                        opened.callback(os.close, fd)
-                sync_files(fds)
-    except OSError as error:
-        raise CopyError(error.errno or errno.EIO, f"cannot sync {selection.pattern}: {error.strerror}") from None

@@ -156,6 +156,12 @@ def list_running_steps(spool: Path, job_id: int) -> dict[Path, dict[str, Any]]:
     return steps
 
 
+def list_unfinished_steps(spool: Path, job_id: int) -> list[str]:
+    """Return the names of a job's steps that have tasks and no result, including those that have yet to start."""
+    names = (name for name in os.listdir(spool) if name.startswith(f"{_STEP_PREFIX}{job_id:05d}."))
+    return [name for name in names if not (name.endswith("extern") or (spool / name / STATUS).exists())]
+
+
 def read_pulls(spool: Path, job_id: int) -> list[dict[str, Any]]:
     """Return the image and the user of each pull that a job's steps are waiting for."""
     steps = spool.glob(f"{_STEP_PREFIX}{job_id:05d}.*")

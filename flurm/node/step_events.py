@@ -70,6 +70,13 @@ class StepOpenedOutput(msgspec.Struct, frozen=True):
     stderr_bytes: int
 
 
+class StepSyncing(msgspec.Struct, frozen=True):
+    """The event that a batch script has exited, and its files take a while to reach the disk."""
+
+    key: StepKey
+    run: int
+
+
 class StepStarted(msgspec.Struct, frozen=True):
     """The event that a step is running. `pid` is the process of its script."""
 
@@ -94,8 +101,6 @@ class StepEnded(msgspec.Struct, frozen=True):
     interrupted: bool = False
     cause: str | None = None
     """Why the stepd itself ended the step, if it did: "stall" or "timeout"."""
-    stop_times: dict[str, float] = {}
-    """When its tasks had exited (`exited_s`), and when it got SIGTERM (`terminated_s`) and SIGKILL (`killed_s`)."""
     full_disk: DiskShortage | None = None
 
 
@@ -140,5 +145,12 @@ class FinishedStep(msgspec.Struct, frozen=True):
 
 
 StepEvent = (
-    StepStarted | TaskEvent | StepAbortRequested | StepOverdue | StepOpenedOutput | StepEnded | StepFailedToStart
+    StepStarted
+    | TaskEvent
+    | StepAbortRequested
+    | StepOverdue
+    | StepOpenedOutput
+    | StepSyncing
+    | StepEnded
+    | StepFailedToStart
 )

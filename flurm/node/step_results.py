@@ -58,7 +58,6 @@ def resolve_step_result(directory: Path, key: StepKey, status: dict[str, Any] | 
         unkillable=unkillable,
         interrupted=interrupted,
         cause=status.get("cause"),
-        stop_times=status.get("stop_times", {}),
         full_disk=disk,
     )
 

@@ -8,7 +8,14 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool, step_results
-from flurm.node.step_events import StepAbortRequested, StepEvent, StepOpenedOutput, StepOverdue, StepStarted
+from flurm.node.step_events import (
+    StepAbortRequested,
+    StepEvent,
+    StepOpenedOutput,
+    StepOverdue,
+    StepStarted,
+    StepSyncing,
+)
 from flurm.portable.sockets import NO_SIGNAL, connect_unix
 from flurm.slurm.launch.spec import StepKey
 
@@ -84,6 +91,8 @@ class StepdConnection:
                     yield StepOverdue(self.key, event["run"], event["query"])
                 case "opened":
                     yield StepOpenedOutput(self.key, event["run"], *event["sizes"])
+                case "syncing":
+                    yield StepSyncing(self.key, event["run"])
                 case "ended":
                     self.status = event["status"]
                 case "rests":

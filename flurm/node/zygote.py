@@ -16,9 +16,7 @@ import signal
 import socket
 import sys
 import traceback
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from flurm.node import file_limit
 from flurm.node.preparer import PREPARE_OP, run_preparer
@@ -72,8 +70,12 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
         status = 1
         try:
             requests.close()
-            if operation:
-                _find_handler(operation["do"])(operation, fds[0], socket.socket(fileno=fds[1]))
+            if operation and operation["do"] == WATCH_OP:
+                from flurm.node.copies.watcher import run_watcher  # Imported late to keep the forks of stepds fast.
+
+                run_watcher(operation, socket.socket(fileno=fds[0]))
+            elif operation:
+                _HELPERS.get(operation["do"], run_file_op)(operation, fds[0], socket.socket(fileno=fds[1]))
             else:
                 run_stepd(directory, request, socket.socket(fileno=fds[0]))
             status = 0
@@ -83,14 +85,6 @@ def _fork_for_request(request: str, fds: list[int], requests: socket.socket, dir
             os._exit(status)
     for fd in fds:
         os.close(fd)
-
-
-def _find_handler(operation: str) -> Callable[[dict[str, Any], int, socket.socket], None]:
-    if operation == WATCH_OP:
-        from flurm.node.copies.watcher import run_watcher  # Imported late to keep the forks of stepds fast.
-
-        return run_watcher
-    return _HELPERS.get(operation, run_file_op)
 
 
 if __name__ == "__main__":

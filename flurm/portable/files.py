@@ -31,11 +31,17 @@ def sync_file_system(path: Path) -> None:
         os.close(fd)
 
 
-def sync_files(fds: Sequence[int]) -> None:
-    """Make files durable as far as their file systems allow, with as few commits of a journal as possible."""
-    for fd in fds if IS_LINUX and len(fds) > 1 else ():
+def start_writeback(fd: int) -> None:
+    """Have Linux begin to write a file's data to its disk, without waiting for that."""
+    if IS_LINUX:
         with contextlib.suppress(OSError):
             syscalls.call_libc("sync_file_range", fd, 0, 0, _START_WRITING)
+
+
+def sync_files(fds: Sequence[int]) -> None:
+    """Make files durable as far as their file systems allow, with as few commits of a journal as possible."""
+    for fd in fds if len(fds) > 1 else ():
+        start_writeback(fd)
     for fd in fds:
         with contextlib.suppress(OSError):  # Some cannot sync a directory, or what is open only for reading.
             os.fsync(fd)

@@ -21,7 +21,7 @@ to the `Writer`:
     snapshots   the listing of a code snapshot
     sending     makes generations from a directory, with the blobs of `packing`
     instants    makes generations from a directory that is in use
-    restoring   makes a directory equal to a generation
+    restoring   makes a directory equal to a generation, with `removing`
     store       the holder's side, with `blob_files`
     holders     reads a generation that several holders have, and gives it to another
 

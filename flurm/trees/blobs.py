@@ -34,6 +34,11 @@ def digest_of(data: bytes | memoryview) -> str:
     return hashlib.sha256(data).hexdigest()[:24]
 
 
+def digest_of_packed(content: bytes) -> int:
+    """Return the `Entry.digest` of a file in a pack."""
+    return int.from_bytes(hashlib.sha256(content).digest()[:6])
+
+
 def name_of_pack(data: bytes) -> str:
     """Return the name of a pack. Its size tells a later sender how much of it is still in use."""
     return f"{digest_of(data)}.{len(data):08}"

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 BLOB_BYTES = 4 << 20
+MAX_PACKED_BYTES = 1 << 20
+"""A larger file has blobs of its own, which every equal file of its owner shares."""
 MAX_ENTRIES, MAX_DEPTH = 10_000_000, 100
 MEAN_PAGE_ENTRIES, MAX_PAGE_BYTES = 1024, 1 << 20
 MAX_NAMED_CHUNKS = 50_000
@@ -47,7 +49,10 @@ class Entry(NamedTuple):
     offset: int = 0
     """The position in a pack."""
     digest: int = -1
-    """Some bits of the hash of a file in a pack, by which it is recognized after a rename."""
+    """Some bits of the hash of a file in a pack, by which it is recognized after a rename.
+
+    For a large log, it is a checksum of both its ends, which shows whether the log has only grown.
+    """
 
     @property
     def version(self) -> tuple[int, int, int, int]:
@@ -75,6 +80,19 @@ class Entry(NamedTuple):
 
 Piece = tuple[Entry, int, bytes | memoryview]
 """An entry, an offset in its file, and the data there. Every entry has at least one, and a file's are consecutive."""
+
+
+class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What is unfinished in a directory whose run has ended (`flurm.trees.instants.verdict`)."""
+
+    cut: list[str] = []
+    """The files and checkpoint directories of the save that the end has interrupted."""
+    since_ns: int = 0
+    """The oldest modification time of those files. An earlier version of one is whole."""
+    is_new: bool = False
+    """Whether that save has overwritten nothing."""
+    has_predecessor: bool = False
+    """Whether the directory also has the save before it, so that it is whole without the cut one."""
 
 
 class Previous(msgspec.Struct, frozen=True):
@@ -109,8 +127,13 @@ class Head(msgspec.Struct, frozen=True):
 
     @property
     def previous(self) -> Previous | None:
-        """An earlier generation. It is a label, because release 0.4.0 cannot read a head with other fields."""
+        """An earlier generation. It is a label, because the fields of a stored head are frozen."""
         return msgspec.convert(self.labels.get("previous"), Previous | None)
+
+    @property
+    def verdict(self) -> Verdict | None:
+        """The verdict on `latest_pages`, or None if their run had not ended. Release 0.5.0 recorded none."""
+        return msgspec.convert(self.labels.get("verdict"), Verdict | None)
 
     @property
     def all_pages(self) -> list[str]:

@@ -21,8 +21,8 @@ from flurm.trees import rows
 from flurm.trees.calls import MAX_IN_FLIGHT, Call, CopyError
 from flurm.trees.destination import CONTENTS, Destination
 from flurm.trees.listing import FAILED, FILE, HELD, LINKED, SKIPPED, Entry, Piece, sort_key
-from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, holds_nothing
-from flurm.trees.walking import Tree, describe, read_at, settled_ns
+from flurm.trees.source import IsHeld, Selection, holds_nothing
+from flurm.trees.walking import TEMP_PREFIX, Tree, describe, is_venv_link, read_at, settled_ns
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES
 from flurm.util.threads import create_thread_pool
 from protocol.job_directory import SUBMISSION_NAME
@@ -32,8 +32,7 @@ MAX_SAVE_WAIT_S, SAVE_WAIT_S, SAVE_POLL_S = 600.0, 2.0, 0.02
 """How long a reader waits for a file that is being saved, how long in one request, and how often it looks."""
 UNKNOWN_CRC = -1
 """The `overlap_crc` of a request that is sent before the previous page has come. The reader then compares them."""
-VENV_NAME = ".venv"
-"""A symbolic link with this name leads to a Python environment of its host, and is part of no tree."""
+_AFTER_ALL_NAMES = "\U0010ffff"
 _UNFINISHED = "it is still being saved"
 _CHANGED = "it changed while it was being copied"
 
@@ -71,6 +70,22 @@ class LiveTree(NamedTuple):
     def measure(self, selection: Selection) -> int:
         """Return about how much space a copy of the selection takes."""
         return self.call(m.Measure(selection.directory, selection.pattern)).size
+
+    def list_entries(self, selection: Selection, depth: int) -> Iterator[Entry]:
+        """Yield the selected entries, and those up to `depth` levels inside them. What is deeper is skipped."""
+        after = ""
+        while True:
+            request = self.request_page(selection, f"{TEMP_PREFIX}listing", "", [after] if after else [])
+            page = self.call(replace(request, lists=True))
+            entries = [entry for entry, _, _ in rows.parse(page.entries, page.data, selection)]
+            yield from (entry for entry in entries if entry.path.count("/") <= depth)
+            if not entries or page.cursor is None:
+                return
+            names = entries[-1].path.split("/")
+            following = "/".join([*names[: depth + 1], _AFTER_ALL_NAMES]) if len(names) > depth else entries[-1].path
+            if sort_key(following) <= sort_key(after):
+                raise ValueError("the node sent the same page twice")
+            after = following
 
     def read(
         self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing
@@ -153,7 +168,7 @@ class _PageReader:
         sent, page = expected[0], expected[1].result()
         if sent == request or page.overlap_crc == Cursor.of(request).overlap_crc:
             return page
-        self._guesses, self._expected = False, {}  # The file is changing, or the node runs release 0.4.0.
+        self._guesses, self._expected = False, {}  # The file is changing.
         return None
 
 
@@ -243,11 +258,6 @@ def open_sources(
     refusals = {marker: (FAILED, "it is the destination of this copy")}
     tree = Tree(str(directory), is_left_out, followed, refusals, crosses_mounts=True)
     return tree, chain.from_iterable(map(walk, names))
-
-
-def is_venv_link(tree: Tree, path: str) -> bool:
-    """Return whether an entry is a symbolic link with `VENV_NAME`."""
-    return f"/{path}".endswith(f"/{VENV_NAME}") and Path(tree.locate(path)).is_symlink()
 
 
 def _read_guessed_page(directory: Path, selection: Selection, served: Directory, request: m.Read) -> m.Page:

@@ -1,6 +1,6 @@
 """The requests for a stored tree and for a live directory, each with the type of its reply.
 
-A message is a line of JSON with its fields, followed by its `data`. The names are those that release 0.4.0 uses.
+A message is a line of JSON with its fields, followed by its `data`. The previous release must understand the names.
 """
 
 import json
@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from flurm.trees.listing import Head
+from flurm.trees.listing import Head, Verdict
 from protocol.request import Request
 
 
@@ -127,6 +127,10 @@ class Found(msgspec.Struct):
     """Whether the pattern is the name of the only source."""
     is_doubted: bool = False
     """Whether the directory's host may have lost some of what was written there."""
+    is_in_use: bool = False
+    """Whether its job has a step there."""
+    verdict: Verdict = Verdict()
+    """What the end of its last run has cut."""
 
 
 class Size(msgspec.Struct):
@@ -144,7 +148,7 @@ class Page(msgspec.Struct):
     waiting_for: str = ""
     """The next file, if the page is empty because that is being saved."""
     is_listing: bool = False
-    """Whether the files come without their data. Release 0.4.0 sends it even to a `Read` that `lists`."""
+    """Whether the files come without their data."""
     overlap_crc: int | None = None
     """The checksum that was found in place of a cursor's `UNKNOWN_CRC`."""
 

@@ -1,23 +1,23 @@
 """Turns the content of files into blobs, and sends those that the holder lacks."""
 
 import errno
-import hashlib
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from flurm.trees import blobs
 from flurm.trees.calls import Call
-from flurm.trees.listing import BLOB_BYTES, MAX_NAMED_CHUNKS, ORIGINAL, Entry
+from flurm.trees.listing import BLOB_BYTES, MAX_NAMED_CHUNKS, MAX_PACKED_BYTES, ORIGINAL, Entry
 from flurm.trees.messages import Discard, Put, Reserve
 from flurm.trees.walking import Tree, describe, is_open_for_writing, read_at
 
-MAX_PACKED_BYTES = 1 << 20
-"""A larger file has blobs of its own, which every equal file of its owner shares."""
 WINDOW_BYTES = 2 * BLOB_BYTES
 """How much is hashed before the holder is asked what it lacks."""
 
 Read = Callable[[Entry], Iterable[bytes]]
-"""Yields the content of a file as its entry describes it, in chunks of `BLOB_BYTES`. Raises ChangedError or OSError."""
+"""Yields the content of a file as its entry describes it, in chunks of `BLOB_BYTES`. Raises ChangedError or OSError.
+
+It leaves out the first chunks if the entry has their blobs already.
+"""
 
 
 class ChangedError(Exception):
@@ -102,7 +102,7 @@ class Packer:
             return entry._replace(blobs=self._send_chunks(entry, chunks))
         if not (content := b"".join(chunks)):
             return entry
-        digest = int.from_bytes(hashlib.sha256(content).digest()[:6])
+        digest = blobs.digest_of_packed(content)
         if known := self._moved.get((entry.inode, entry.size, digest)):
             return entry._replace(blobs=known.blobs, offset=known.offset, digest=digest)
         if (pack := self._packs[entry.is_marked(ORIGINAL)]).size + entry.size > BLOB_BYTES:
@@ -117,9 +117,9 @@ class Packer:
     def _send_chunks(self, entry: Entry, chunks: Iterable[bytes]) -> list[str]:
         is_numbered = entry.size > MAX_NAMED_CHUNKS * BLOB_BYTES
         prefix = blobs.digest_of(repr((entry.path, entry.version)).encode())
-        names: list[str] = []
+        names = list(entry.blobs)
         try:
-            for index, chunk in enumerate(chunks):
+            for index, chunk in enumerate(chunks, len(names)):
                 names.append(self._outbox.add(f"{prefix}.{index}" if is_numbered else blobs.digest_of(chunk), chunk))
         except ChangedError:
             if len(names) > 1:

@@ -19,14 +19,27 @@ from msgspec.structs import replace
 
 from flurm.trees import blobs, listing
 from flurm.trees.calls import Call, CopyError
-from flurm.trees.listing import DIRECTORY, FAILED, FILE, OMITTED, ORIGINAL, SKIPPED, Entry, Head, is_within, sort_key
+from flurm.trees.listing import (
+    BLOB_BYTES,
+    DIRECTORY,
+    FAILED,
+    FILE,
+    MAX_PACKED_BYTES,
+    OMITTED,
+    ORIGINAL,
+    SKIPPED,
+    Entry,
+    Head,
+    is_within,
+    sort_key,
+)
 from flurm.trees.messages import Commit, Discard, GetHead
-from flurm.trees.packing import MAX_PACKED_BYTES, ChangedError, Outbox, Packer, Read, read_closed_file
+from flurm.trees.packing import ChangedError, Outbox, Packer, Read, read_closed_file
 from flurm.trees.walking import Tree
 
 MAX_FOLLOWED_CHANGES = 100_000
 """Among so many changes, a small file that has been renamed keeps its blob."""
-_LOST = -1
+LOST = -1
 """The `ctime_ns` of an entry whose blobs the holder has lost. It makes the file count as changed."""
 
 
@@ -36,6 +49,24 @@ class Change(NamedTuple):
     path: str
     new: Entry | None
     old: Entry | None
+
+
+OnFailure = Callable[[Change, Exception], Entry | None]
+"""Gets a file that could not be read. It raises, or returns the entry that stands for the file."""
+
+
+class _Moves(NamedTuple):
+    """What is needed to recognize the small files that some changes have only renamed."""
+
+    departed: dict[tuple[int, int, int], Entry]
+    """The earlier entries of the changed paths, by inode, size and digest."""
+    kept_inodes: set[int]
+
+    @classmethod
+    def of(cls, changes: Sequence[Change]) -> _Moves:
+        earlier = (change.old for change in changes if change.old and change.old.ctime_ns != LOST)
+        departed = {(entry.inode, entry.size, entry.digest): entry for entry in earlier}
+        return cls(departed, {change.new.inode for change in changes if change.new})
 
 
 class _Page(NamedTuple):
@@ -97,25 +128,28 @@ class Draft:
             ):
                 yield Change(new.path, new, old)
 
-    def apply(
-        self, changes: Iterable[Change], read: Read, on_failure: Callable[[Change, Exception], Entry | None]
-    ) -> None:
-        """Send changes, which are in order. For a file that `read` fails on, `on_failure` raises or gives the entry."""
+    def apply(self, changes: Iterable[Change], read: Read, on_failure: OnFailure) -> None:
+        """Send changes, which are in order, and replace the pages that they touch."""
         remaining = iter(changes)
         first = list(islice(remaining, MAX_FOLLOWED_CHANGES))
-        moved = {(old.inode, old.size, old.digest): old for _, _, old in first if old and old.ctime_ns != _LOST}
-        kept_inodes = {new.inode for _, new, _ in first if new}
-        pages, done = list[_Page](), 0
-        for index, group in groupby(chain(first, remaining), key=lambda change: self._find_page(change.path)):
-            entries = self._decode(self._pages[index]) if self._pages else []
-            pages += self._pages[done:index]
-            emptied: set[str] = set()
-            for items in listing.paginate(_merge(entries, group, emptied, kept_inodes)):
-                if page := self._send_page(items, Packer(self.outbox, moved), read, on_failure, emptied):
-                    pages.append(page)
-            done = index + 1
+        moves = _Moves.of(first)
+        new_pages, next_unchanged = list[_Page](), 0
+        for index, page_changes in groupby(chain(first, remaining), key=lambda change: self._find_page(change.path)):
+            new_pages += self._pages[next_unchanged:index]
+            new_pages += self._rewrite_page(index, page_changes, moves, read, on_failure)
+            next_unchanged = index + 1
         self.outbox.flush()
-        self._pages = [*pages, *self._pages[done:]]
+        self._pages = [*new_pages, *self._pages[next_unchanged:]]
+
+    def _rewrite_page(
+        self, index: int, changes: Iterable[Change], moves: _Moves, read: Read, on_failure: OnFailure
+    ) -> Iterator[_Page]:
+        """Send the changes to one page, and yield the pages that replace it."""
+        entries = self._decode(self._pages[index]) if self._pages else []
+        emptied_packs: set[str] = set()
+        for items in listing.paginate(_merge(entries, changes, emptied_packs, moves.kept_inodes)):
+            if page := self._send_page(items, Packer(self.outbox, moves.departed), read, on_failure, emptied_packs):
+                yield page
 
     def _find_page(self, path: str) -> int:
         return max(0, bisect.bisect_right(self._pages, sort_key(path), key=lambda page: page.first_key) - 1)
@@ -124,9 +158,7 @@ class Draft:
         entries = listing.decode_page(blobs.fetch(self.outbox.call, name))
         needed = {blob for entry in entries for blob in entry.blob_names()}
         if lost := set(blobs.find_missing(self.outbox.call, needed)):
-            entries = [
-                each if lost.isdisjoint(each.blob_names()) else each._replace(ctime_ns=_LOST) for each in entries
-            ]
+            entries = [each if lost.isdisjoint(each.blob_names()) else each._replace(ctime_ns=LOST) for each in entries]
         self._pages.append(_Page.of(name, entries, listing.encode_page(entries)))
 
     def _send_page(
@@ -134,11 +166,11 @@ class Draft:
         items: Sequence[tuple[Entry, Change | None]],
         packer: Packer,
         read: Read,
-        on_failure: Callable[[Change, Exception], Entry | None],
+        on_failure: OnFailure,
         emptied: Container[str],
     ) -> _Page | None:
         large = (entry for entry, change in items if change and entry.size > MAX_PACKED_BYTES and not entry.target)
-        self.outbox.expected_bytes = sum(entry.size for entry in large)
+        self.outbox.expected_bytes = sum(entry.size - len(entry.blobs) * BLOB_BYTES for entry in large)
         sparse, entries = self._fetch_sparse_packs(items, emptied), list[Entry]()
         for entry, change in items:
             if change and entry.has_content:

@@ -8,9 +8,7 @@ from typing import NamedTuple, Protocol
 
 from flurm.trees.listing import Entry, Piece
 from flurm.trees.messages import Found
-
-TEMP_PREFIX = ".flurm-part-"
-"""The start of the names of unfinished files, and of the marker in a destination directory."""
+from flurm.trees.walking import TEMP_PREFIX
 
 IsHeld = Callable[[Entry], bool]
 """Says whether the receiver already has a file."""
@@ -53,6 +51,9 @@ class Source(Protocol):
 
     def measure(self, selection: Selection) -> int:
         """Return about how much space a copy of the selection takes."""
+
+    def list_entries(self, selection: Selection, depth: int) -> Iterator[Entry]:
+        """Yield the selected entries, and those up to `depth` levels inside them."""
 
     def read(
         self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing

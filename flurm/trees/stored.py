@@ -3,7 +3,7 @@
 import errno
 import posixpath
 from collections import deque
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from typing import NamedTuple
 
@@ -11,7 +11,8 @@ from flurm.trees import blobs, listing
 from flurm.trees.calls import MAX_IN_FLIGHT, Call, CopyError
 from flurm.trees.listing import BLOB_BYTES, HELD, LINK, Entry, Piece
 from flurm.trees.messages import Found
-from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, holds_nothing
+from flurm.trees.source import IsHeld, Selection, holds_nothing
+from flurm.trees.walking import TEMP_PREFIX
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES
 from flurm.util.threads import create_thread_pool
 from protocol.job_directory import SUBMISSION_NAME
@@ -28,16 +29,22 @@ class StoredTree(NamedTuple):
     """The path of the directory that was copied, by which a selection may name it."""
     hidden: Container[str] = ()
     """The paths that are read only if they are the source itself."""
+    dropped: Collection[str] = ()
+    """The files and directories that count as absent."""
 
     def entries(self) -> Iterator[Entry]:
         """Yield the whole listing."""
         try:
             pages = map(listing.decode_page, blobs.fetch_all(self.call, self.pages))
-            yield from listing.check_order(entry for page in pages for entry in page)
+            entries = listing.check_order(entry for page in pages for entry in page)
+            yield from filter(self._is_kept, entries) if self.dropped else entries
         except CopyError as error:
             raise _name_damage(error, "the list of files") from None
         except (ValueError, RecursionError) as error:
             raise CopyError(errno.EINVAL, f"the listing of the copy is invalid: {error}") from None
+
+    def _is_kept(self, entry: Entry) -> bool:
+        return not any(listing.is_within(entry.path, path) for path in self.dropped)
 
     def select(self, selection: Selection, links: int = MAX_LINKS) -> Iterator[Entry]:
         """Yield the selected entries and those in them. As on a node, a link that is named is followed."""
@@ -68,6 +75,10 @@ class StoredTree(NamedTuple):
     def measure(self, selection: Selection) -> int:
         """Return about how much space a copy of the selection takes."""
         return sum(entry.size + FILE_OVERHEAD_BYTES for entry in self.select(selection))
+
+    def list_entries(self, selection: Selection, depth: int) -> Iterator[Entry]:
+        """Yield the selected entries, and those up to `depth` levels inside them."""
+        return (entry for entry in self.select(selection) if entry.path.count("/") <= depth)
 
     def read(
         self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing

@@ -1,7 +1,7 @@
 """The only reader of directories. It uses the permissions of the calling process."""
 
 # Making a Path costs more than most of the calls here.
-# ruff: noqa: PTH115, PTH116, PTH208
+# ruff: noqa: PTH114, PTH115, PTH116, PTH208
 
 import bisect
 import errno
@@ -30,6 +30,10 @@ from flurm.trees.listing import (
 
 OTHER_FILE_SYSTEM, SPECIAL_FILE = "it is another file system", "it is not a regular file"
 VANISHED = os.strerror(errno.ENOENT)
+TEMP_PREFIX = ".flurm-part-"
+"""The start of the names of unfinished files, and of the marker in a destination directory."""
+VENV_NAME = ".venv"
+"""A symbolic link with this name leads to a Python environment of its host, and is part of no tree."""
 
 
 class Tree(NamedTuple):
@@ -110,6 +114,11 @@ class Tree(NamedTuple):
 @lru_cache(4)
 def _list_unchanged(location: str, inode: int, ctime_ns: int) -> list[str]:
     return sorted(os.listdir(location))
+
+
+def is_venv_link(tree: Tree, path: str) -> bool:
+    """Return whether an entry is a symbolic link with `VENV_NAME`."""
+    return f"/{path}".endswith(f"/{VENV_NAME}") and os.path.islink(tree.locate(path))
 
 
 def describe(path: str, status: os.stat_result, kind: str = FILE, target: str = "") -> Entry:

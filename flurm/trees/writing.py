@@ -123,8 +123,7 @@ class Writer:
         if found & 0o777 != mode and (is_new or not self._temp_prefix):
             with contextlib.suppress(PermissionError):  # Some file servers refuse to change modes.
                 os.chmod(name, mode | found & stat.S_ISGID, dir_fd=parent)  # That bit comes from the parent.
-        if entry.mtime_ns or not self._temp_prefix:  # `flurm cp` of release 0.4.0 sends none.
-            self._directories.append(entry)
+        self._directories.append(entry)
 
     def _write_file(self, parent: int, name: str, entry: Entry, offset: int, data: bytes | memoryview) -> None:
         written = self._temp_name(entry.path) if self._temp_prefix else name

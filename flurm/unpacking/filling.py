@@ -19,14 +19,15 @@ from typing import Protocol
 
 from flurm.trees import snapshots
 from flurm.trees.listing import DIRECTORY, FILE, SAME_AS, Entry
-from flurm.trees.source import TEMP_PREFIX
-from flurm.trees.walking import describe
+from flurm.trees.walking import TEMP_PREFIX, describe
 from flurm.trees.writing import Writer
 from flurm.unpacking.earlier_copy import copy_unchanged, find_earlier_copy
 from flurm.util.disk_space import FILE_OVERHEAD_BYTES, room_for
 from protocol.code_snapshots import Manifest
 from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, ORIGINALS_NAME, RESTORING, UNPACKING
 
+FILLED = b"filled\n"
+"""Stands for any marker of a directory that has its files."""
 _BLOCK_BYTES = 512
 
 

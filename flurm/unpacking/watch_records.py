@@ -1,25 +1,21 @@
-"""The findings of the watcher of a job's directory, for `flurm cp` and for the job's next run on the node.
+"""The findings of the watcher of a job's directory, for `flurm cp` and for the verdict on the run.
 
-The record is the file `flurm-jobs/.watched-UID/job-12-5f3a9c`. The watcher keeps it locked until it has said how the
-run has ended. The unpacker begins the record of a later run, which thereby shows whose files the directory has even if
-the job destroys the marker. Functions run as the job's user.
+The record is the file `flurm-jobs/.watched-UID/job-12-5f3a9c`. The unpacker begins the record of a later run, which
+thereby shows whose files the directory has even if the job destroys the marker. Functions run as the job's user.
 """
 
 import contextlib
-import fcntl
 import json
-import os
-import time
+import threading
 from pathlib import Path
 
 import msgspec
 
 from flurm.portable import processes
 from flurm.portable.machine import boot_id
+from flurm.trees.instants.verdict import Evidence
 from flurm.unpacking import cache_files
 from flurm.util.atomic_write import replace_file
-
-VERDICT_TIMEOUT_S, POLL_INTERVAL_S = 20.0, 0.02
 
 
 class WatchRecord(msgspec.Struct, frozen=True):
@@ -29,8 +25,9 @@ class WatchRecord(msgspec.Struct, frozen=True):
     boot: str = ""
     exempt: list[str] | None = []
     """Files that are open for writing, but are not being saved. None means that no watcher has looked."""
+    evidence: Evidence = Evidence()
     cut: str = ""
-    """The file in whose save the run has ended."""
+    """The file in whose save the run has ended. Only release 0.5.0 wrote this."""
 
 
 def identify_boot() -> str:
@@ -44,14 +41,10 @@ def locate(directory: Path, *, creates_parent: bool = False) -> Path:
     return cache_files.private_sibling(directory, ".watched", creates=creates_parent) / directory.name
 
 
-def read(directory: Path, *, awaits_verdict: bool = False) -> WatchRecord | None:
+def read(directory: Path) -> WatchRecord | None:
     """Return a directory's record, or None if it has none. A damaged record has only defaults."""
     try:
-        with locate(directory).open("rb") as file:
-            deadline_s = time.monotonic() + VERDICT_TIMEOUT_S
-            while awaits_verdict and not _try_lock(file.fileno()) and time.monotonic() < deadline_s:
-                time.sleep(POLL_INTERVAL_S)
-            return msgspec.convert(json.loads(file.read()), WatchRecord)
+        return msgspec.convert(json.loads(locate(directory).read_bytes()), WatchRecord)
     except OSError:
         return None
     except ValueError:
@@ -66,9 +59,7 @@ def read_run(directory: Path) -> int | None:
 def begin(directory: Path, run: int) -> None:
     """Record that a directory has been filled for a run. The job can do without, as long as it keeps the marker."""
     if read_run(directory) != run:
-        with contextlib.suppress(OSError):
-            record = msgspec.json.encode(WatchRecord(run, identify_boot(), exempt=None))
-            replace_file(locate(directory, creates_parent=True), record, mode=0o600)
+        _write(directory, WatchRecord(run, identify_boot(), exempt=None))
 
 
 def remove(directory: Path) -> None:
@@ -78,32 +69,23 @@ def remove(directory: Path) -> None:
 
 
 class RecordFile:
-    """The watcher's way to its record. A full disk only keeps the record from being updated."""
+    """The watcher's way to its record. Thread-safe. A full disk only keeps the record from being updated."""
 
     def __init__(self, directory: Path, run: int) -> None:
-        """Lock the record of a run, and keep what an earlier watcher of that run has recorded. Raises OSError."""
+        """Take over the record of a run, and keep what an earlier watcher of that run has recorded."""
         known = read(directory)
-        self.record = known if known and known.run == run else WatchRecord()
-        self._fd = os.open(locate(directory, creates_parent=True), os.O_WRONLY | os.O_CREAT, 0o600)
-        _try_lock(self._fd)
-        self.update(run=run, boot=identify_boot())
+        self._directory, self._lock = directory, threading.Lock()
+        self._record = known if known and known.run == run else WatchRecord(boot=identify_boot())
+        self.update(run=run)
 
     def update(self, **fields: object) -> None:
         """Change some fields."""
-        if (record := msgspec.structs.replace(self.record, **fields)) != self.record:
-            self.record, data = record, json.dumps(msgspec.to_builtins(record)).encode()
-            with contextlib.suppress(OSError):  # Spaces replace the rest, so that a reader never finds two records.
-                os.pwrite(self._fd, data.ljust(os.fstat(self._fd).st_size), 0)
-
-    def unlock(self) -> None:
-        """Let the next run read the verdict."""
-        with contextlib.suppress(OSError):
-            fcntl.flock(self._fd, fcntl.LOCK_UN)
+        with self._lock:
+            if (record := msgspec.structs.replace(self._record, **fields)) != self._record:
+                self._record = record
+                _write(self._directory, record)
 
 
-def _try_lock(fd: int) -> bool:
-    try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as error:
-        return not isinstance(error, BlockingIOError)
-    return True
+def _write(directory: Path, record: WatchRecord) -> None:
+    with contextlib.suppress(OSError):  # msgspec cannot encode a name that is not UTF-8.
+        replace_file(locate(directory, creates_parent=True), json.dumps(msgspec.to_builtins(record)).encode(), 0o600)

@@ -330,6 +330,8 @@ class ReattachTasksResponse(Record):
 
 PAUSE_SIGNAL_FLAG = 0x8000
 """FLURM's own bit in `SignalTasks.flags`, which Slurm does not use: the signal is part of a pause."""
+STOP_SIGNAL_FLAG = 0x4000
+"""Another such bit: the signal begins the grace time of a run that is to save and stop."""
 
 
 @message(MessageType.REQUEST_SIGNAL_TASKS, MessageType.REQUEST_TERMINATE_TASKS)

@@ -5,10 +5,11 @@ import signal
 import time
 from types import SimpleNamespace
 
-from flurm.node.copies.watcher import open_tree
 from flurm.portable import processes
 from flurm.trees.instants import activity, follower
+from flurm.trees.instants.verdict import Evidence
 from flurm.trees.messages import Commit
+from flurm.unpacking.job_tree import open_tree
 
 
 class Process:
@@ -41,11 +42,12 @@ class Following:
         clock = SimpleNamespace(monotonic=lambda: self.now_s, process_time=lambda: 0, time=time.time)
         for module in (activity, follower):
             monkeypatch.setattr(module, "time", clock)
+        self.evidence = Evidence()
         self.follower = follower.Follower(open_tree(root), self.job, root.parent, {}, logs)
 
     def tick(self):
         """Let a second pass, and return the head of the generation that is made then, if any."""
-        self.follower.read_events()
+        self.evidence = self.follower.read_evidence() or self.evidence
         self.now_s += 1
         return self.follower.copy(self.holder.call, Commit(previous="replace")) if self.follower.look() else None
 

@@ -1,5 +1,8 @@
 """The controller's handlers of the requests in `protocol.job_copies`."""
 
+import posixpath
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
 from flurm.bridge.authorization import is_hidden_from_caller, may_see_job
@@ -55,10 +58,26 @@ def handle_report(report: wire.CopyReport, context: Context) -> RpcResponse | Ac
         # The cluster may have given the ID to another job.
         if (job := cluster.jobs.get(item.job_id)) and (job.script.job_dir or "").endswith(f"/{item.name}")
     )  # fmt: skip
+    directories += tuple(pair for files in report.held for pair in _adopt_holder(cluster, report.node, files))
     count = CopyCount(report.jobs, report.single, report.reason, tuple(report.job_ids))
     if not directories and count == cluster.copy_counts.get(report.node, CopyCount()):
         return Done()
     return to_job_manager(RecordCopies(report.node, directories, count, now_s=context.now_s))
+
+
+def _adopt_holder(cluster: Cluster, holder: str, files: wire.JobFiles) -> Iterator[tuple[int, JobDirectory]]:
+    """Yield a job's directory with a holder that has its newest files, if the recorded one cannot be reached."""
+    if (job := cluster.jobs.get(files.job_id)) is None:
+        return
+    name = posixpath.basename(job.script.job_dir or "")
+    for item in job.directories:
+        is_newest = (files.run, files.is_final) >= (item.run, item.is_final)
+        if (
+            files.name == wire.directory_copy_name(name, item.rank)
+            and is_newest
+            and not copies.is_up(cluster, item.holder)
+        ):
+            yield job.id, item.with_(holder=holder)
 
 
 def job_copies(request: wire.GetJobCopies, context: Context) -> RpcResponse:

@@ -3,6 +3,8 @@
 The controller sends a termination's credential directly, so it is signed only if it is a token.
 """
 
+from signal import SIGTERM
+
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.nodes.shared_job_data import get_shared_job_data
 from flurm.core.effects import ForwardStepCompletion, SignalJob
@@ -25,7 +27,7 @@ from protocol.constants import (
 )
 from protocol.credential import make_job_credential
 from protocol.hostlist import fold
-from protocol.messages.launch import PAUSE_SIGNAL_FLAG
+from protocol.messages.launch import PAUSE_SIGNAL_FLAG, STOP_SIGNAL_FLAG
 from protocol.versions import Version
 
 _ALL_STEPS_22_05 = 40001
@@ -90,7 +92,7 @@ def build_subtree_complete(job: Job, effect: ForwardStepCompletion, *, version: 
     return wire.StepComplete(step_id=step_id, range_first=effect.first, range_last=effect.last)
 
 
-def build_signal(job: Job, effect: SignalJob, *, version: int) -> wire.SignalTasks:
+def build_signal(job: Job, effect: SignalJob, *, version: int, has_lab_defaults: bool = False) -> wire.SignalTasks:
     """Build the REQUEST_SIGNAL_TASKS record for the batch script, the whole job, all steps or one step."""
     step, flags = BATCH_STEP, KillFlag.STEPS_ONLY
     if effect.step_id is not None:
@@ -102,6 +104,9 @@ def build_signal(job: Job, effect: SignalJob, *, version: int) -> wire.SignalTas
     else:
         step = _ALL_STEPS_22_05 if version <= Version.V22_05 else NO_VAL
     wire_flags = int(flags) | (PAUSE_SIGNAL_FLAG if job.is_paused else 0)
+    begins_grace_time = job.preempted_s and effect.signal in (SIGTERM, job.spec.warn_signal) and effect.step_id is None
+    if begins_grace_time and (job.is_paused or has_lab_defaults):
+        wire_flags |= STOP_SIGNAL_FLAG
     return wire.SignalTasks(step_id=step_ids.to_wire(job.id, step), flags=wire_flags, signal=effect.signal)
 
 

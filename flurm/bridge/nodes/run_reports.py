@@ -5,13 +5,14 @@ import re
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.bridge.nodes.run_options import time_left_s
-from flurm.core.commands import BatchEnded, RecordFullDisk, RecordOutputEnd, RecordOutputStart
+from flurm.core.commands import BatchEnded, RecordFullDisk, RecordOutputEnd, RecordOutputStart, RecordScriptExit
+from flurm.core.compat.capabilities import supports_script_exits
 from flurm.core.effects import Done
 from flurm.core.records.fault_tolerance import RunCause
 from flurm.core.records.jobs import Job
 from flurm.core.records.storage import FullDisk
 from protocol.extensions import encode_node_reply
-from protocol.run_messages import DiskFull, OutputOpened, RunReport, RunTimedOut, TimeLeft, TimeLeftQuery
+from protocol.run_messages import DiskFull, OutputOpened, RunReport, RunTimedOut, ScriptExited, TimeLeft, TimeLeftQuery
 
 _SPECIFIER = re.compile(r"%[0-9]*(.)")
 
@@ -33,6 +34,8 @@ def handle_run_message(message: RunReport, context: Context) -> RpcResponse | Ac
         ):
             disk = FullDisk(node, path, free_bytes, needed_bytes)
             return to_job_manager(RecordFullDisk(job_id, run, disk, now_s=now_s))
+        case ScriptExited(job_id, run) if is_current and supports_script_exits(cluster):
+            return to_job_manager(RecordScriptExit(job_id, run, now_s=now_s))
         case OutputOpened(job_id, 0, stdout_bytes, stderr_bytes):
             return to_job_manager(RecordOutputStart(job_id, stdout_bytes, stderr_bytes, now_s=now_s))
         case OutputOpened(job_id, run, stdout_bytes, stderr_bytes) if job:

@@ -15,8 +15,9 @@ from flurm.trees.calls import CopyError
 from flurm.trees.destination import Destination
 from flurm.trees.live import LiveTree
 from flurm.trees.messages import Find, Get, GetHead, encode
-from flurm.trees.source import TEMP_PREFIX, Selection
+from flurm.trees.source import Selection
 from flurm.trees.stored import StoredTree
+from flurm.trees.walking import TEMP_PREFIX
 from protocol.extensions import StoredCopy, encode_request
 from protocol.job_directory import MARKER_NAME
 from protocol.messages import ForwardData, JobInfo

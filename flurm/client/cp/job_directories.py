@@ -14,8 +14,9 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.local_edits import EditGuard, Origin
 from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
-from flurm.client.cp.places import ClientNodes, Input, Located, Place, locate, locate_previous
+from flurm.client.cp.places import ClientNodes, Input, Located, Place, locate_latest, locate_previous
 from flurm.client.cp.transfer import Copier, explaining_errors, new_marker, open_local
+from flurm.client.cp.whole_saves import name_cut_files, replace_cut_files
 from flurm.client.errors import CommandError
 from flurm.client.history.query import fetch_runs
 from flurm.client.history.source import ClientSource
@@ -84,7 +85,8 @@ class JobDirectory:
 
             if is_previous:
                 return locate_previous(place, selection)
-            return locate(place, selection, accepts, on_wait, trusts_node=self._is_node_chosen)
+            latest = locate_latest(place, selection, accepts, on_wait, trusts_node=self._is_node_chosen)
+            return name_cut_files(latest) if self._is_node_chosen else replace_cut_files(latest)
 
         results = _ask_each(self._latest if is_previous else self.places, find_on)
         failures = [result for result in results.values() if isinstance(result, CommandError)]

@@ -6,7 +6,10 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple, Protocol
 
+from msgspec.structs import replace
+
 from flurm.client.connection import ControllerClient
+from flurm.client.cp.job_source import JobSource
 from flurm.client.cp.node_files import RETRY_S, NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.errors import CommandError
 from flurm.client.nodes import find_holders
@@ -15,11 +18,12 @@ from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.download import Download
 from flurm.trees import snapshots
 from flurm.trees.calls import Call, CopyError, Exchange, direct
-from flurm.trees.listing import FAILED, OMITTED, SKIPPED, Entry, Head, Piece, is_within
+from flurm.trees.listing import FAILED, OMITTED, SKIPPED, Entry, Head, Piece, Verdict, is_within
 from flurm.trees.live import LiveTree
 from flurm.trees.messages import Finish, Found, GetHead, encode
-from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, Source, holds_nothing, read_file
+from flurm.trees.source import IsHeld, Selection, Source, holds_nothing, read_file
 from flurm.trees.stored import StoredTree
+from flurm.trees.walking import TEMP_PREFIX
 from flurm.util.threads import create_thread_pool
 from protocol.extensions import CopyFiles, StoredCopy
 from protocol.job_copies import MAX_HOLDERS, Holders, directory_copy_name
@@ -88,6 +92,19 @@ class FoundCopy(NamedTuple):
     head: Head
     call: Call
 
+    def without_remains(self) -> FoundCopy:
+        """Return the copy as if its last instant were all that it has."""
+        head = self.head
+        return self._replace(
+            head=replace(head, remains=None, updated_s=head.made_s, labels=head.labels | {"verdict": None})
+        )
+
+    def find_previous(self) -> FoundCopy | None:
+        """Return the copy as if the instant before its last one were all that it has."""
+        if (previous := self.head.previous) is None:
+            return None
+        return self._replace(head=replace(self.head, pages=previous.pages, made_s=previous.made_s)).without_remains()
+
 
 class Place(NamedTuple):
     """A job's directory on one node. Without a `name`, it is the job's working directory, which has no copy."""
@@ -154,14 +171,14 @@ class Located(NamedTuple):
     """Where a job's files are read from, and what is there of a selection."""
 
     place: Place
-    source: Source
+    source: JobSource
     found: Found
     copy: FoundCopy | None = None
     notice: str = ""
     """The notice for the user if these may not be the latest files."""
 
 
-def locate(
+def locate_latest(
     place: Place,
     selection: Selection,
     accepts: Callable[[Head], bool] = lambda head: True,
@@ -169,8 +186,8 @@ def locate(
     *,
     trusts_node: bool = False,
 ) -> Located:
-    """Choose the source of a job's files. Raises the node's CommandError or CopyError if no copy is accepted either."""
-    live = LiveTree(place.call, on_wait=on_wait)
+    """Choose the source of a job's files as they are. Raises the node's error if no copy is accepted either."""
+    live = JobSource(LiveTree(place.call, on_wait=on_wait), place.root)
     try:
         if not (found := live.find(selection)).is_doubted:
             return Located(place, live, found)
@@ -187,10 +204,9 @@ def locate(
 def locate_previous(place: Place, selection: Selection) -> Located:
     """Choose the generation before the latest of a job's copy. Raises CommandError or CopyError."""
     for copy in place.find_copies():
-        if previous := copy.head.previous:
-            source = CopySource(place, StoredTree(copy.call, previous.pages, place.root, OWN_NAMES))
-            notice = f"this is the previous copy on {copy.holder}, made {describe_age(previous.made_s)}"
-            return Located(place, source, source.find(selection), copy, notice)
+        if previous := copy.find_previous():
+            notice = f"this is the previous copy on {copy.holder}, made {describe_age(previous.head.made_s)}"
+            return open_copy(place, previous, selection, notice)
     raise CommandError(
         f"no previous copy of the directory on {place.node} can be reached; a job that succeeds keeps none"
     )
@@ -200,11 +216,17 @@ def _locate_copy(place: Place, selection: Selection, accepts: Callable[[Head], b
     if (copy := next((copy for copy in place.find_copies() if accepts(copy.head)), None)) is None:
         return None
     head, labels = copy.head, copy.head.labels
-    source = CopySource(place, StoredTree(copy.call, head.latest_pages, place.root, OWN_NAMES))
     of = f" of run {labels['run'] + 1} on {labels['node']}" if labels["node"] != place.node else ""
     state = "when the job had stopped" if labels.get("is_final") else "while the job was running"
     notice = f"{reason}, so this is the copy{of} on {copy.holder}, made {describe_age(head.updated_s)} {state}"
-    return Located(place, source, source.find(selection), copy, notice)
+    return open_copy(place, copy, selection, notice)
+
+
+def open_copy(place: Place, copy: FoundCopy, selection: Selection, notice: str = "") -> Located:
+    """Return the latest files of a copy. Raises CopyError."""
+    stored = StoredTree(copy.call, copy.head.latest_pages, place.root, OWN_NAMES)
+    found = replace(stored.find(selection), verdict=copy.head.verdict or Verdict())
+    return Located(place, JobSource(CopySource(place, stored), place.root), found, copy, notice)
 
 
 class CopySource:
@@ -213,7 +235,7 @@ class CopySource:
     def __init__(self, place: Place, stored: StoredTree) -> None:
         """Prepare to read a generation of a place's copy."""
         self._place, self._stored = place, stored
-        self.find, self.measure = stored.find, stored.measure
+        self.find, self.measure, self.list_entries = stored.find, stored.measure, stored.list_entries
 
     def read(
         self, selection: Selection, marker: str = TEMP_PREFIX, name: str = "", is_held: IsHeld = holds_nothing

@@ -16,7 +16,8 @@ from flurm.trees.destination import CONTENTS, Destination, Guard
 from flurm.trees.listing import DIRECTORY, FAILED, HELD, Entry, HardLinks, Piece
 from flurm.trees.live import LiveTree
 from flurm.trees.messages import Finish, Prepare, Write
-from flurm.trees.source import TEMP_PREFIX, IsHeld, Selection, Source, holds_nothing
+from flurm.trees.source import IsHeld, Selection, Source, holds_nothing
+from flurm.trees.walking import TEMP_PREFIX
 from flurm.util.terminal_text import sanitize_text
 from protocol.job_directory import OWN_NAMES
 

@@ -20,9 +20,8 @@ from flurm.trees.instants.open_files import OwnOpenFiles
 from flurm.trees.listing import Entry, pair_up
 from flurm.trees.messages import Commit, Open
 from flurm.trees.packing import ChangedError, Outbox, read_closed_file
-from flurm.trees.source import TEMP_PREFIX
 from flurm.trees.stored import StoredTree
-from flurm.trees.walking import settled_ns
+from flurm.trees.walking import TEMP_PREFIX, settled_ns
 from flurm.util.disk_space import NoRoomError, room_for
 from flurm.util.terminal_text import sanitize_text
 from protocol import data_sets as wire

@@ -10,7 +10,7 @@ from functools import cache, partial
 from itertools import islice
 from pathlib import PurePath, PurePosixPath
 
-from flurm.client import job_listing, jobs
+from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
 from flurm.client.cp.node_files import NoDirectoryError
@@ -225,7 +225,7 @@ def _list_entries(directory: JobDirectory, located: Located) -> tuple[list[Entry
 
     def list_below(path: str, depth: int) -> list[Entry]:
         selection = directory.select(posixpath.join(directory.root, path))
-        entries = islice(job_listing._walk(located, selection, depth), MAX_ENTRIES)
+        entries = islice(located.source.list_entries(selection, depth), MAX_ENTRIES)
         return [entry if path else entry._replace(path=entry.path.partition("/")[2]) for entry in entries]
 
     if len(entries := list_below("", MAX_DEPTH)) < MAX_ENTRIES:

@@ -18,8 +18,9 @@ from flurm.client.cp.array_download import prepare_places
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
 from flurm.client.cp.originals import OriginalsReader
-from flurm.client.cp.places import ClientNodes, Place, locate
+from flurm.client.cp.places import ClientNodes, Place
 from flurm.client.cp.transfer import explaining_errors
+from flurm.client.cp.whole_saves import locate
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.expiry import directory_of
 from flurm.trees.live import LiveTree

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from flurm.client.errors import CommandError
 from flurm.client.sync.git import Repository, find_top
 from flurm.client.sync.ignore import FLURM_FILE, GIT_FILE, IgnoreFile, ignores, read_ignore_file
-from flurm.trees.source import TEMP_PREFIX
+from flurm.trees.walking import TEMP_PREFIX
 from flurm.util.uv_projects import PROJECT_NAME, PYTHON_PIN_NAMES
 from protocol.job_directory import OWN_NAMES, SUBMISSION_NAME
 from protocol.venvs import LINK_NAME, LOCK_NAME

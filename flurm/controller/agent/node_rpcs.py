@@ -435,7 +435,12 @@ def _terminate_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, 
 def _signal_job(task: AgentTask, attempt: int, cluster: Cluster, node: Node, env: BaseEnvironment) -> TaskCoroutine:
     """Send the task's signal to a job on one node with REQUEST_SIGNAL_TASKS."""
     assert task.signal is not None
-    record = control_messages.build_signal(cluster.jobs[task.job_id], task.signal, version=_protocol_version(node))
+    record = control_messages.build_signal(
+        cluster.jobs[task.job_id],
+        task.signal,
+        version=_protocol_version(node),
+        has_lab_defaults=cluster.settings.has_lab_defaults,
+    )
     yield from _call_node(node, MessageType.REQUEST_SIGNAL_TASKS, record, env)
     return TaskResult(task, attempt, reached=True, done=True)
 

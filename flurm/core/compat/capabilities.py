@@ -6,3 +6,10 @@ are replaced as a whole (`flurm.core.compat.dispatch`). What `versions.OLDEST_LI
 
 A predicate is a function `supports_NAME(cluster)` that compares `cluster.machine_version` with the newest version.
 """
+
+from flurm.core.records.cluster import Cluster
+
+
+def supports_script_exits(cluster: Cluster) -> bool:
+    """Return whether the state can record that a job's script has exited while its files are being synced."""
+    return cluster.machine_version >= 10

@@ -85,7 +85,9 @@ def _machine_of(node: Node) -> str:
 
 def node_to_exclude(cluster: Cluster, directory: JobDirectory) -> str | None:
     """Return the node by whose exclusion the owner gives up a directory, or None if no node can have it any more."""
-    return next((name for name in (directory.node, directory.holder) if name in cluster.nodes), None)
+    # If both have left the cluster, a machine that is off may have been given the copy.
+    silent = (node.name for node in _other_machines(cluster, directory.node) if directory.holder and not node.is_up)
+    return next(chain((name for name in (directory.node, directory.holder) if name in cluster.nodes), silent), None)
 
 
 def is_given_up(cluster: Cluster, job: Job, directory: JobDirectory) -> bool:

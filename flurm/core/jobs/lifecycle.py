@@ -550,6 +550,7 @@ def _reset_for_requeue(cluster: Cluster, job: Job, now_s: int, *, reason: Reason
         restarts=job.restarts + 1,
         kill_requested_s=0,
         unconfirmed_cause=None,
+        exited_s=0,
         idle_gpus=None,
         is_paused=job.is_paused and not job.priority,
     )

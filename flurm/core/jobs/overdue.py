@@ -7,6 +7,9 @@ from flurm.core.records.fault_tolerance import NO_FAULT_TOLERANCE
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 
+MAX_SYNC_S = 660
+"""A node gives up on syncing a job's files after ten minutes."""
+
 
 def expiry_s(cluster: Cluster, job: Job) -> int | None:
     """Return the time at which a started job exceeds its limit plus OverTimeLimit, or None if it never does."""
@@ -26,7 +29,7 @@ def nodes_enforce_time_limit(cluster: Cluster, job: Job) -> bool:
 
 def is_out_of_time(cluster: Cluster, job: Job, now_s: int) -> bool:
     """Return whether a running job has exceeded its limit plus OverTimeLimit, or its preemption grace time."""
-    if job.unconfirmed_cause is not None:
+    if job.unconfirmed_cause is not None or (job.exited_s and now_s < job.exited_s + MAX_SYNC_S):
         return False  # Its script has already ended.
     limit_s = expiry_s(cluster, job)
     is_expired = limit_s is not None and now_s >= limit_s

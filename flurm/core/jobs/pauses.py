@@ -80,7 +80,7 @@ def is_held_by_pause(job: Job) -> bool:
 
 def is_ending(job: Job) -> bool:
     """Return whether a job's script has ended or is being killed, so that a pause would run it again."""
-    return bool(job.kill_requested_s or job.unconfirmed_cause)
+    return bool(job.kill_requested_s or job.unconfirmed_cause or job.exited_s)
 
 
 def grace_s(cluster: Cluster) -> int:

@@ -1,6 +1,6 @@
 """The measurements that nodes add to a job's run: its end time, peak memory and the positions of its output."""
 
-from flurm.core.commands import RecordOutputEnd, RecordOutputStart
+from flurm.core.commands import RecordOutputEnd, RecordOutputStart, RecordScriptExit
 from flurm.core.compat.dispatch import versioned
 from flurm.core.outcome import Outcome
 from flurm.core.policy import usage
@@ -30,6 +30,14 @@ def record_output_end(cluster: Cluster, command: RecordOutputEnd) -> Outcome:
         for run in job.runs
     )
     return Outcome(put_job(cluster, job.with_(runs=runs)))
+
+
+def record_script_exit(cluster: Cluster, command: RecordScriptExit) -> Outcome:
+    """Note when the script of a run has exited, unless that run has ended."""
+    job = cluster.jobs.get(command.job_id)
+    if job is None or job.state is not JobState.RUNNING or job.restarts != command.run or job.exited_s:
+        return Outcome(cluster)
+    return Outcome(put_job(cluster, job.with_(exited_s=command.now_s)))
 
 
 def record_late_end(cluster: Cluster, job: Job, ended_s: int) -> Cluster:

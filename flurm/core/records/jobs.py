@@ -565,6 +565,8 @@ class Job(Record, frozen=True):
     """The evidence with which this run has been warned that its GPUs are idle (`flurm.core.gpu_use`)."""
     full_disk: FullDisk | None = None
     """The disk that this run has filled or found full, until the run's end is recorded."""
+    exited_s: int = 0
+    """When this run's script exited, if its node has reported that it is still syncing the job's files."""
     end_reported_s: int = 0
     """When a finished job's end was recorded, if that was later than `end_s`. MinJobAge counts from then."""
     lost_nodes: tuple[str, ...] = ()

@@ -33,8 +33,8 @@ class DirectorySender:
     def __init__(self, system: NodeSystem, copy: DirectoryCopy) -> None:
         """Prepare to start the watcher at the first round."""
         self._system, self._spool_dir, self._job_id = system, Path(system.env.settings.spool_dir), copy.job_id
-        self._watcher, self._last_holder = WatcherLink(system, copy.job_id, copy.ending), ""
-        self.close, self.conclude = self._watcher.close, self._watcher.conclude
+        self._watcher, self._last_holder = WatcherLink(system, copy.job_id), ""
+        self.close = self._watcher.close
         self._named: set[str] = set()
         """The files that the job's output has named as left out."""
 

@@ -1,8 +1,8 @@
 """Whether the files in a job's directory are on this node's disk.
 
 From a job's launch until its files have been synced after its end, the spool has the symbolic link `unsynced/NAME`. Its
-target identifies the boot, so after a restart it shows which directories may have lost data. Nobody waits for that
-sync, which covers a whole file system. A reader that comes earlier syncs only what it reads, unless a copy has it.
+target identifies the boot, so after a restart it shows which directories may have lost data. A stepd syncs before it
+reports its end (`flurm.node.stepd.settling`). flurmd does so later if the stepd has died or failed to.
 """
 
 import contextlib

@@ -22,6 +22,7 @@ from flurm.node import job_directory, output_records
 from flurm.node.copies import ledger, peers, service
 from flurm.node.copies.states import DirectoryCopy, Stage
 from flurm.node.daemon import messages as m
+from flurm.node.daemon.allocation_check import JobPhase, list_job_phases
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.rpc_exchange import DeferredResponse, RpcExchange
 from flurm.node.daemon.user_file_ops import request_file_op
@@ -75,8 +76,8 @@ class Healer:
             *self._outputs.list_origins(),
             *(self._views or ()),
         }
-        if (others := self._find(self._node, related)) is None or any(not other.started_s for other in others.values()):
-            return  # No controller answers, or it is of release 0.4.0.
+        if (others := self._find(self._node, related)) is None:
+            return  # No controller answers.
         now_s = time.monotonic()
         self._away_since_s = {
             name: self._away_since_s.get(name, now_s) for name, each in others.items() if not each.is_up
@@ -89,6 +90,7 @@ class Healer:
         self._orphans = {name for name, origin in self._origins.items() if origin not in members}
         if views != self._views or self._orphans - earlier_orphans or now_s >= self._retry_s:
             self._retry_s, self._views = now_s + RETRY_S, views
+            self._offer_copies(others)
             is_complete = self._check_own(others) & self._check_held(others, views)
             self._retry_s = math.inf if is_complete else self._retry_s
 
@@ -136,6 +138,14 @@ class Healer:
                 yield labels["node"], JobFiles(labels["job_id"], name, labels["run"], bool(labels.get("is_final")))
         for header in self._outputs.headers():
             yield header.node, JobFiles(header.job_id, header.stream, header.run, header.is_final, header.node)
+
+    def _offer_copies(self, others: dict[str, Holder]) -> None:
+        """Tell the controller of the copies from which a job can continue, in case the holder that it knows is lost."""
+        up = {self._node, *(name for name, other in others.items() if other.is_up)}
+        orphaned = [files for origin, files in self._list_held() if origin not in up and not files.origin]
+        phases = list_job_phases(sorted({files.job_id for files in orphaned}), self._system) if orphaned else {}
+        if needed := [files for files in orphaned if phases.get(files.job_id) is JobPhase.ACTIVE]:
+            self._system.cast(m.COPIES, m.HeldForOthers(needed))
 
     def _check_held(self, others: dict[str, Holder], views: dict[str, _View]) -> bool:
         """Copy what no other node has, and report what stays on this one alone."""

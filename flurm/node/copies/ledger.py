@@ -86,6 +86,8 @@ class Ledger:
         """The effects that the caller has yet to perform, each with the state that calls for it."""
         self.held_alone: dict[int, str] = {}
         """The jobs of other nodes whose files only this one has, each with the reason."""
+        self.held_for_others: list[wire.JobFiles] = []
+        """The copies of other nodes' directories that the controller has yet to be told of."""
         self._open = {key: _Progress() for key, copy in self.copies.items() if not copy.is_done}
         self.holders: dict[str, wire.Holder] | None = None
         """The controller's latest list, or None before the first."""
@@ -107,6 +109,11 @@ class Ledger:
     def has_work(self) -> bool:
         """Whether any copy is unfinished."""
         return bool(self._open)
+
+    @property
+    def holds_news(self) -> bool:
+        """Whether there is anything to report about the files of other nodes."""
+        return bool(self.held_alone or self.held_for_others)
 
     def note_launch(self, launch: StepLaunched, now_s: float) -> None:
         """Start or continue the copies of a job whose step has been launched."""
@@ -243,10 +250,12 @@ class Ledger:
         reasons = self.held_alone | {copy.job_id: text for copy in doubtful if (text := self._why_single(copy, now_s))}
         reason = max(reasons.items(), default=(0, ""))[1][: wire.MAX_TEXT_CHARS]
         jobs, named = len(self._job_counts) + len(self.held_alone), sorted(reasons)[-wire.MAX_NAMED_JOBS :]
-        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], jobs, len(reasons), reason, named)
+        held = self.held_for_others[: wire.MAX_REPORTED]
+        return wire.CopyReport(node, directories[: wire.MAX_REPORTED], jobs, len(reasons), reason, named, held)
 
     def note_reported(self, report: wire.CopyReport, now_s: float) -> None:
         """Note that a controller has a report."""
+        self.held_for_others = [files for files in self.held_for_others if files not in report.held]
         self._reported |= {item.name: (item, now_s) for item in report.directories if item.name in self.copies}
 
     def _advance(self, key: str, event: states.Event) -> None:

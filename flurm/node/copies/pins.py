@@ -57,7 +57,7 @@ def pin(request: PinFiles, caller: Identity, system: NodeSystem) -> Pinned:
     if (head := store.head(name)) and head.generation:
         return Pinned(name)
     if request.copy_name and (copy := store.head(request.copy_name)) and (is_trusted or is_owner(caller, copy.owner)):
-        fill = partial(_fill_from_copy, store.copy(request.copy_name), copy)
+        fill = partial(_fill_from_copy, store.copy(request.copy_name), copy, request.generation)
     elif (record := _find_directory(request, system)) and (is_trusted or recorded_owner(record, caller) == caller.uid):
         fill = partial(_fill_from_directory, request, record, system)
     else:
@@ -65,8 +65,9 @@ def pin(request: PinFiles, caller: Identity, system: NodeSystem) -> Pinned:
 
     def make(future: Future[Pinned]) -> None:
         result = Pinned(error="see the node's log")
+        labels = {"pinned_for": request.job_id, "dropped": request.dropped, "notice": request.notice}
         try:
-            (target := store.copy(name))(Open(owner, 0, {"pinned_for": request.job_id}))
+            (target := store.copy(name))(Open(owner, 0, labels))
             result = Pinned(name if fill(target) else "")
         except (CopyError, OSError, OtpError, ValueError) as error:
             result = Pinned(error=str(error))
@@ -111,20 +112,25 @@ def _find_directory(request: PinFiles, system: NodeSystem) -> dict[str, Any] | N
     return job_directory.load_record(spool_dir, name) if is_usable else None
 
 
-def _fill_from_copy(source: Call, head: Head, target: Call) -> bool:
-    holders.supply(source, head.pages, target)
-    target(Commit(head.pages, age_s=time.time() - head.made_s))
+def _fill_from_copy(source: Call, head: Head, digest: str, target: Call) -> bool:
+    generations = [(head.pages, head.made_s), (head.latest_pages, head.updated_s)]
+    generations += [(head.previous.pages, head.previous.made_s)] if head.previous else []
+    # A job that runs may have replaced the generation by a newer instant.
+    pages, made_s = next((each for each in generations if holders.digest_of(each[0]) == digest), generations[0])
+    holders.supply(source, pages, target)
+    target(Commit(pages, age_s=time.time() - made_s))
     return True
 
 
 def _fill_from_directory(request: PinFiles, record: dict[str, Any], system: NodeSystem, target: Call) -> bool:
-    """Make the generation, and return whether the directory is this node's own."""
+    """Make the generation, and return whether the directory is this node's own and has no save that was cut meanwhile."""
     outputs = output_paths(Path(system.env.settings.spool_dir), record["job_id"], record["path"])
     deadline_s = time.monotonic() + MAX_SAVE_WAIT_S
     with contextlib.closing(WatcherLink(system, record["job_id"])) as watcher:
-        watcher.start(record | {"pinned": request.path, "run": request.run, "rank": request.rank, "outputs": outputs})
+        wanted = {"pinned": request.path, "run": request.run, "rank": request.rank, "outputs": outputs}
+        watcher.start(record | wanted | {"knows_verdict": bool(request.notice)})
         while not (outcome := watcher.ask(Look(Commit(), False, None), lambda: target)).generation:
-            if outcome.state == "shared":
+            if outcome.state in ("shared", "cut"):
                 return False
             if outcome.problem or outcome.holder_error:
                 raise CopyError(*outcome.holder_error or (errno.EIO, outcome.problem))

@@ -9,12 +9,13 @@ from typing import Any, Literal, NoReturn
 
 import msgspec
 
-from flurm.node.copies.watcher import is_filled, load_originals, open_tree
+from flurm.node.copies.watcher import is_filled
 from flurm.portable.files import is_on_network_file_system
 from flurm.trees.calls import CopyError
 from flurm.trees.messages import encode
 from flurm.trees.packing import ChangedError, Outbox, read_closed_file
 from flurm.trees.sending import Draft, give_up, mark_original, require_readable
+from flurm.unpacking.job_tree import load_originals, open_tree
 
 MAX_BYTES = 32 << 20
 """The most content that one round reads, if equal blobs count once."""

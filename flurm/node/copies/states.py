@@ -40,10 +40,8 @@ class Ending(msgspec.Struct, frozen=True):
     time_s: float
     is_clean: bool = False
     is_torn: bool = False
-    """Whether nobody has seen the end, so that its files must be assumed to be half written."""
+    """Whether this daemon has not seen the end."""
     is_signaled: bool = False
-    stop_times: dict[str, float] = {}
-    """As in `flurm.node.step_events.StepEnded`."""
 
 
 class Copy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -196,7 +194,6 @@ Event = (
 class Effect(enum.Enum):
     """The work that follows an event."""
 
-    CONCLUDE = "Tell the watcher how the run has ended."
     RELEASE = "End the watcher."
     LOOK = "Begin a round at once."
 
@@ -208,9 +205,7 @@ def advance(copy: DirectoryCopy, event: Event) -> tuple[DirectoryCopy | None, tu
         return after, (Effect.RELEASE,)
     if after.run != copy.run or (copy.ending and not after.ending):
         return after, (Effect.RELEASE, Effect.LOOK)
-    if after.ending and not copy.ending:
-        return after, (Effect.CONCLUDE, Effect.LOOK)
-    return after, (Effect.LOOK,) if copy.is_done else ()
+    return after, (Effect.LOOK,) if copy.is_done or (after.ending and not copy.ending) else ()
 
 
 def _apply(copy: DirectoryCopy, event: Event) -> DirectoryCopy | None:

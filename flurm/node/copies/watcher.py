@@ -1,18 +1,16 @@
 """The process that follows one job's directory as the job's user (`flurm.trees.instants`). The zygote forks it.
 
 It has no credentials, and talks only to flurmd. That sends a `Look`, serves the watcher's requests for the holder and
-for the job's processes, and then gets the `Outcome`. The run's `Ending` comes on a second connection, because the next
-run waits for the verdict on it even while a large file is being sent.
+for the job's processes, and then gets the `Outcome`. It keeps what it has seen of the last saves in the
+directory's watch record, for the verdict on the run.
 """
 
 import contextlib
 import errno
 import gc
-import json
 import os
 import signal
 import socket
-import threading
 import time
 from functools import partial
 from pathlib import Path
@@ -24,18 +22,17 @@ from msgspec.structs import replace
 from flurm.node.copies.states import Ending
 from flurm.node.event_loop import wait_readable
 from flurm.node.process_setup import become_user, close_fds_except, reset_signals
-from flurm.portable.files import is_on_network_file_system, list_mount_points
+from flurm.portable.files import is_on_network_file_system
 from flurm.portable.kernel import trim_heap
 from flurm.portable.sockets import receive_exactly
 from flurm.trees.calls import MAX_MESSAGE_BYTES, Call, CopyError, direct, reuse_buffers
 from flurm.trees.instants.follower import Follower
-from flurm.trees.instants.saves import Stop
-from flurm.trees.listing import OMITTED, is_within
-from flurm.trees.live import is_venv_link
+from flurm.trees.instants.verdict import Evidence, RunEnd
+from flurm.trees.listing import Verdict, is_within
 from flurm.trees.messages import Commit, Operation, decode, encode
-from flurm.trees.source import TEMP_PREFIX
-from flurm.trees.walking import Tree
-from flurm.unpacking import submission_files
+from flurm.trees.walking import TEMP_PREFIX, Tree, is_venv_link
+from flurm.unpacking import verdict_records
+from flurm.unpacking.job_tree import load_originals, open_tree
 from flurm.unpacking.watch_records import RecordFile, locate, read_run
 from flurm.util.threads import background_thread
 from protocol import job_directory as names
@@ -45,7 +42,8 @@ if TYPE_CHECKING:
     from flurm.node.launch.plan_types import UserIdentity
 
 NICENESS = 10
-EVENT_DELAY_S, EVENT_CPU_SHARE = 0.02, 0.02
+EVENT_DELAY_S, MAX_EVENT_DELAY_S, EVENT_CPU_SHARE = 0.02, 0.5, 0.02
+EVIDENCE_INTERVAL_S = 2.0
 _CLOSED = "the process that reads the directory has ended"
 
 
@@ -60,7 +58,7 @@ class Look(Operation, frozen=True):
 class Outcome(Operation, frozen=True):
     """The result of a round."""
 
-    state: Literal["unfilled", "shared", "filled"] = "filled"
+    state: Literal["unfilled", "shared", "filled", "cut"] = "filled"
     generation: int | None = None
     """The number of a new generation, which is 0 if its files may be torn."""
     age_s: float = 0
@@ -110,9 +108,9 @@ def receive_frame(channel: socket.socket) -> bytes:
     return receive_exactly(channel, size, _CLOSED, socket.MSG_WAITALL)
 
 
-def run_watcher(request: dict[str, Any], ending_fd: int, channel: socket.socket) -> None:
+def run_watcher(request: dict[str, Any], channel: socket.socket) -> None:
     """Become the user, and serve flurmd until it closes the connection. Call this in a dedicated process."""
-    close_fds_except(ending_fd, channel.fileno())
+    close_fds_except(channel.fileno())
     reset_signals()
     signal.signal(signal.SIGIO, signal.SIG_IGN)
     os.nice(NICENESS)
@@ -125,27 +123,19 @@ def run_watcher(request: dict[str, Any], ending_fd: int, channel: socket.socket)
         return receive_frame(channel)
 
     kind = PinWatcher if "pinned" in request else Watcher
-    watcher = kind(request, direct(exchange), socket.socket(fileno=ending_fd))
+    watcher = kind(request, direct(exchange))
     with contextlib.suppress(ConnectionError):
         while True:
             send_frame(channel, encode(watcher.look(decode(receive_frame(channel), Look))))
-    watcher.await_verdict()
 
 
 class Watcher:
     """The state of one directory between flurmd's commands. It is also the `Job` of its follower."""
 
-    def __init__(self, request: dict[str, Any], call: Call, endings: socket.socket) -> None:
+    def __init__(self, request: dict[str, Any], call: Call) -> None:
         """Prepare for the directory `path` of a `run`, whose `marker` says that it is filled, and its `outputs`."""
-        self._request, self._root, self._call, self._endings = request, Path(request["path"]), call, endings
+        self._request, self._root, self._call = request, Path(request["path"]), call
         self._follower: Follower | None = None
-        self._was_watching = False
-        self._thread: threading.Thread | None = None
-
-    def await_verdict(self) -> None:
-        """Wait until the ending has been judged, or flurmd has gone without reporting one."""
-        if self._thread:
-            self._thread.join()
 
     def look(self, command: Look) -> Outcome:
         """Perform one round."""
@@ -180,11 +170,11 @@ class Watcher:
     def _start(self, command: Look) -> Follower | None:
         if is_on_network_file_system(str(self._root)):
             return None
-        self._record, self._was_watching = RecordFile(self._root, self._request["run"]), command.ending is None
-        scratch, originals = locate(self._root).parent, load_originals(self._root)
+        self._record = RecordFile(self._root, self._request["run"])
+        scratch, originals = locate(self._root, creates_parent=True).parent, load_originals(self._root)
         self._follower = Follower(open_tree(self._root), self, scratch, originals, self._request["outputs"])
-        self._thread = background_thread("reads events", partial(self._listen, self._follower))
-        self._thread.start()
+        if command.ending is None:
+            background_thread("reads events", partial(self._listen, self._follower)).start()
         return self._follower
 
     def _look(self, follower: Follower, command: Look) -> Outcome:
@@ -192,13 +182,16 @@ class Watcher:
         if command.is_new_holder:
             follower.forget_holder()
         if ending and request:
-            self.await_verdict()
-            request = replace(request, is_whole=not (ending.is_torn or self._record.record.cut))
-            head = follower.copy(self._call, request, has_stopped=True)
+            verdict = self._find_verdict(ending)
+            labels = request.labels | {"verdict": msgspec.to_builtins(verdict)}
+            head = follower.copy(
+                self._call, replace(request, labels=labels, is_whole=not verdict.cut), has_stopped=True
+            )
         elif not ending:
             is_due = follower.look()
             self._record.update(exempt=follower.list_exempt())
-            head = follower.copy(self._call, request) if request and is_due else None
+            if request and is_due:
+                head = follower.copy(self._call, replace(request, labels=request.labels | {"verdict": None}))
         if head:
             trim_heap()
         since_s = follower.activity.behind_since_s
@@ -210,24 +203,28 @@ class Watcher:
             omitted=follower.omitted,
         )
 
+    def _find_verdict(self, ending: Ending) -> Verdict:
+        """Return the verdict of the run's stepd. If that has died, or is of release 0.5.0, judge the run now."""
+        if verdict_records.read(self._root) or ending.is_clean:
+            return verdict_records.read_verdict(self._root)
+        if (known := verdict_records.read_verdict(self._root)).cut:
+            return known
+        deaths_s = [ending.time_s or time.time()] if ending.is_torn or ending.is_signaled else []
+        run, outputs = self._request["run"], self._request["outputs"]
+        return verdict_records.judge_run(
+            self._root, run, RunEnd(time.time(), deaths_s), outputs, is_synced=False
+        ).verdict
+
     def _listen(self, follower: Follower) -> None:
-        """Read events as they come, so that their times are right, until the run ends."""
-        try:
-            while self._endings.fileno() not in wait_readable(
-                [self._endings.fileno(), *follower.activity.watches.fds], None
-            ):
-                cpu_s = time.thread_time()
-                follower.read_events()
-                wait_readable(
-                    [self._endings.fileno()], min(EVENT_DELAY_S + (time.thread_time() - cpu_s) / EVENT_CPU_SHARE, 0.5)
-                )
-            ending = msgspec.json.decode(receive_frame(self._endings), type=Ending)
-            cut = "" if ending.is_clean or ending.is_torn else follower.find_cut(_to_stop(ending), self._was_watching)
-            self._record.update(exempt=[], cut=cut if self._was_watching else self._record.record.cut or cut)
-        except ConnectionError:
-            pass  # flurmd is stopping, and its successor starts another watcher.
-        finally:
-            self._record.unlock()
+        """Read events as they come, so that their times are right, and record what they show of the saves."""
+        while follower.activity.watches.is_complete:
+            # The role of a file also changes with time.
+            wait_readable(follower.activity.watches.fds, EVIDENCE_INTERVAL_S)
+            cpu_s = time.thread_time()
+            if evidence := follower.read_evidence():
+                self._record.update(evidence=evidence)
+            time.sleep(min(EVENT_DELAY_S + (time.thread_time() - cpu_s) / EVENT_CPU_SHARE, MAX_EVENT_DELAY_S))
+        self._record.update(evidence=Evidence())
 
 
 class PinWatcher(Watcher):
@@ -264,18 +261,12 @@ class PinWatcher(Watcher):
 
     def _look(self, follower: Follower, command: Look) -> Outcome:
         assert command.commit is not None
+        record = None if self._request["knows_verdict"] else verdict_records.read(self._root)
+        if record and record.is_synced and record.verdict.cut:  # The run has ended in the save that was awaited.
+            return Outcome("cut")
         follower.look()
         head = follower.copy(self._call, replace(command.commit, labels={"top": self._path.name}))
         return Outcome(generation=head.generation if head else None, saving=next(iter(follower.list_saves()), ""))
-
-
-def _to_stop(ending: Ending) -> Stop:
-    offset_s = time.monotonic() - time.time()
-    times = {name: time_s + offset_s for name, time_s in ({"exited_s": ending.time_s} | ending.stop_times).items()}
-    terminated_s = times.get("terminated_s")
-    if terminated_s is not None and terminated_s > times["exited_s"]:  # It had failed by itself.
-        terminated_s = None
-    return Stop(times["exited_s"], ending.is_signaled, terminated_s, times.get("killed_s"))
 
 
 def is_filled(root: Path, marker: bytes, *, was_filled: bool = False) -> bool:
@@ -299,28 +290,3 @@ def _read_marker(root: Path) -> bytes | None:
             return file.read(256) or b""
     except FileNotFoundError:
         return None
-
-
-def open_tree(root: Path) -> Tree:
-    """Return what the copy of a job's directory consists of. Raises OSError."""
-    prefix = os.path.realpath(root) + "/"
-    mounts = (point.removeprefix(prefix) for point in map(os.fsdecode, list_mount_points()) if point.startswith(prefix))
-    left_out, attached = {names.ORIGINALS_NAME, names.EARLIER_NAME, names.SUBMISSION_NAME, *mounts}, {}
-    with contextlib.suppress(OSError):  # The job's files matter more, and `flurm rerun` says if this one is missing.
-        if submission := submission_files.find(root):
-            attached[names.SUBMISSION_NAME] = str(submission)
-            left_out.remove(names.SUBMISSION_NAME)
-
-    def is_left_out(path: str) -> bool:
-        return path in left_out or TEMP_PREFIX in path or is_venv_link(tree, path)
-
-    tree = Tree(str(root), is_left_out, attached, dict.fromkeys(names.CACHE_NAMES, (OMITTED, names.CACHE_REASON)))
-    return tree
-
-
-def load_originals(root: Path) -> dict[str, list[int]]:
-    """Return the version of each file as the job received it."""
-    try:
-        return msgspec.convert(json.loads((root / names.ORIGINALS_NAME).read_bytes()), dict[Any, list[int]])
-    except OSError, ValueError:  # All files then count as the job's own.
-        return {}

@@ -8,11 +8,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from flurm.node import processes, spool
 from flurm.node.copies import watcher
-from flurm.node.copies.states import Ending
 from flurm.node.copies.watcher import Outcome, receive_frame, send_frame
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeSystem
@@ -30,61 +27,48 @@ _FromWatcher = _ForHolder | watcher.ListProcesses | watcher.Freeze | watcher.Tha
 
 
 class WatcherLink:
-    """The connection to the watcher of a job's directory. Any thread may call `close` and `conclude`."""
+    """The connection to the watcher of a job's directory. Any thread may call `close`."""
 
-    def __init__(self, system: NodeSystem, job_id: int, ending: Ending | None = None) -> None:
+    def __init__(self, system: NodeSystem, job_id: int) -> None:
         """Start no watcher yet."""
         self._system, self._spool_dir, self._job_id = system, Path(system.env.settings.spool_dir), job_id
-        self._channels: tuple[socket.socket, socket.socket] | None = None
-        """The connections for rounds and for the run's ending."""
-        self._ending, self.is_closed = ending, False
+        self._channel: socket.socket | None = None
+        self.is_closed = False
         self._frozen: FrozenSteps | None = None
 
     @property
     def is_connected(self) -> bool:
         """Whether a watcher has been started."""
-        return self._channels is not None
+        return self._channel is not None
 
     def close(self) -> None:
         """End the watcher and the round in progress."""
         self.is_closed = True
         self.disconnect()
 
-    def conclude(self, ending: Ending) -> None:
-        """Tell the watcher how the run has ended."""
-        self._ending = ending
-        if channels := self._channels:
-            with contextlib.suppress(OSError):  # The next round starts another watcher.
-                send_frame(channels[1], msgspec.json.encode(ending))
-
     def start(self, request: dict[str, Any]) -> None:
         """Start a watcher. Raises OSError or OtpError."""
-        (channel, child_channel), (endings, child_endings) = socket.socketpair(), socket.socketpair()
-        self._channels = channel, endings
-        with child_channel, child_endings:
-            start = m.SendToZygote(
-                json.dumps(request | {"do": WATCH_OP}), (child_endings.fileno(), child_channel.fileno())
-            )
+        self._channel, child_channel = socket.socketpair()
+        with child_channel:
+            start = m.SendToZygote(json.dumps(request | {"do": WATCH_OP}), (child_channel.fileno(),))
             if self.is_closed or not self._system.call(m.STEPS, start, CALL_TIMEOUT_S):
                 raise OSError(errno.EAGAIN, "cannot start the process that reads the directory")
-        if self._ending:
-            self.conclude(self._ending)
 
     def disconnect(self) -> None:
         """End the watcher. Another can be started."""
-        channels, self._channels = self._channels, None
-        for channel in channels or ():
+        channel, self._channel = self._channel, None
+        if channel is not None:
             with contextlib.suppress(OSError):
                 channel.shutdown(socket.SHUT_RDWR)
             channel.close()
 
     def ask(self, look: watcher.Look, connect: Callable[[], Call]) -> Outcome:
         """Have the watcher perform a round, and serve its requests. Raises OSError or ValueError."""
-        if (channels := self._channels) is None:
+        if (channel := self._channel) is None:
             raise ConnectionResetError
-        send_frame(channels[0], encode(look))
+        send_frame(channel, encode(look))
         try:
-            return self._serve(channels[0], connect)
+            return self._serve(channel, connect)
         finally:
             self._thaw()
 
@@ -107,10 +91,8 @@ class WatcherLink:
             return watcher.Pids(
                 [int(pid) for started in steps.values() for pid in processes.descendants(started["manager_pid"])]
             )
-        # A stepd of release 0.4.0 would report the unknown command in the job's output.
-        if self._frozen is None and all(started.get("can_freeze") for started in steps.values()):
-            self._frozen = FrozenSteps(steps)
-        return watcher.Answer(self._frozen is not None)
+        self._frozen = self._frozen or FrozenSteps(steps)
+        return watcher.Answer(True)
 
     def _thaw(self) -> bool:
         frozen, self._frozen = self._frozen, None

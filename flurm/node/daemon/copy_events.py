@@ -35,5 +35,5 @@ def announce_end(steps: StepsActor, event: StepEnded | StepFailedToStart, job: N
     is_clean = not (event.wait_status or event.slurm_rc or is_lost)
     # A shell reports the signal that has ended its program as an exit code above 128.
     is_signaled = os.WIFSIGNALED(event.wait_status) or os.WEXITSTATUS(event.wait_status) > 128
-    key, times = event.key, event.stop_times if isinstance(event, StepEnded) else {}
-    steps.cast(m.COPIES, m.JobStopped(key.job_id, key.restart_count, ended_s, is_clean, is_lost, is_signaled, times))
+    key = event.key
+    steps.cast(m.COPIES, m.JobStopped(key.job_id, key.restart_count, ended_s, is_clean, is_lost, is_signaled))

@@ -16,7 +16,7 @@ from flurm.node.curve_files import MAX_REPLY_BYTES, Result, Work
 from flurm.node.daemon.authorization import recorded_owner
 from flurm.node.daemon.curve_progress import ProgressStore
 from flurm.node.daemon.environment import NodeSystem
-from flurm.node.daemon.job_files import describe_durability
+from flurm.node.daemon.job_files import is_doubted
 from flurm.node.daemon.rpc_exchange import DeferredResponse, Response, RpcExchange, rc_response
 from flurm.node.daemon.user_file_ops import defer_file_op, request_file_op
 from protocol.auth.identity import Identity
@@ -36,7 +36,7 @@ def serve_curves(request: ReadCurves, exchange: RpcExchange, system: NodeSystem)
         spool_dir = Path(system.env.settings.spool_dir)
         records = find_own_records(request.directory_names, spool_dir, _caller(exchange, system))
         for name, record in records.items():
-            record["is_doubted"] = describe_durability(spool_dir, name, record).get("is_doubted")
+            record["is_doubted"] = is_doubted(spool_dir, name)
         try:
             found = read_many(
                 request,

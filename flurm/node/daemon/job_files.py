@@ -29,9 +29,6 @@ from protocol.extensions import CopyFiles
 from protocol.job_files import DOUBTED, MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
 from protocol.messages.launch import ForwardData
 
-SYNC_TIMEOUT_S = 20
-"""A request that has to wait longer for the disk is repeated by its client."""
-
 
 def directory_owner(request: CopyFiles, caller: Identity, system: NodeSystem) -> int | None:
     """Return the UID of the job whose directory a request names, or None if this node has no record of it."""
@@ -45,17 +42,15 @@ def serve(request: CopyFiles, exchange: RpcExchange, system: NodeSystem) -> Resp
     if len(request.data) > MAX_MESSAGE_BYTES:
         return rc_response(errno.EMSGSIZE)
     if request.directory_name:
-        directory |= describe_durability(Path(system.env.settings.spool_dir), request.directory_name, directory)
+        spool_dir = Path(system.env.settings.spool_dir)
+        directory["is_doubted"] = is_doubted(spool_dir, request.directory_name)
+        directory["is_in_use"] = bool(spool.list_unfinished_steps(spool_dir, directory["job_id"]))
     return defer_file_op(directory | {"do": "copy"}, system, request.data)
 
 
-def describe_durability(spool_dir: Path, name: str, record: dict[str, Any]) -> dict[str, Any]:
-    """Return whether a directory `is_doubted`, or `needs_sync` because its job has ended and nothing has it safe."""
-    if (known := durability.find(spool_dir, name)) is not Durability.UNSYNCED:
-        return {"is_doubted": known is Durability.DOUBTED and _stage_of(spool_dir, name) is not Stage.SHARED}
-    if _stage_of(spool_dir, name) is Stage.COPIED or spool.list_running_steps(spool_dir, record["job_id"]):
-        return {}
-    return {"needs_sync": True, "timeout_s": SYNC_TIMEOUT_S}
+def is_doubted(spool_dir: Path, name: str) -> bool:
+    """Return whether this node has restarted before the files of a directory on its own disk were synced."""
+    return durability.find(spool_dir, name) is Durability.DOUBTED and _stage_of(spool_dir, name) is not Stage.SHARED
 
 
 def _stage_of(spool_dir: Path, name: str) -> Stage | None:
@@ -96,16 +91,16 @@ def read_many(
         if record := job_directory.load_record(spool_dir, name):
             uid = record["uid"] if uid is None else uid
             if uid == (recorded_owner(record, caller) if caller else record["uid"]):
-                owned[name] = record | describe_durability(spool_dir, name, record)
+                owned[name] = record
     read: dict[str, JobFile] = {}
     if owned:
         operation = {"do": "read_small", "path": request.path, "max_bytes": MAX_FILE_BYTES}
-        paths = json.dumps([(record["path"], record.get("needs_sync", False)) for record in owned.values()]).encode()
+        paths = json.dumps([record["path"] for record in owned.values()]).encode()
         error_number, data = run_as_user(next(iter(owned.values())) | operation, paths)
         if error_number:
             raise OSError(error_number, "cannot read the files")
         read = dict(zip(owned, msgspec.json.decode(data, type=list[JobFile]), strict=False))
-    read |= {name: JobFile(error=DOUBTED) for name in read if owned[name].get("is_doubted")}
+    read |= {name: JobFile(error=DOUBTED) for name in read if is_doubted(spool_dir, name)}
     covered = takewhile(lambda name: name in read or name not in owned, request.directory_names)
     return [read.get(name, JobFile(error=NO_DIRECTORY)) for name in covered]
 

@@ -10,6 +10,7 @@ from flurm.node.launch.srun_spec import SrunSpec
 from flurm.node.step_events import StepEnded, StepFailedToStart, TaskEvent
 from flurm.slurm.launch.spec import NO_VAL, LaunchSpec, SignalTarget, StepKey
 from protocol.data_sets import VersionInfo
+from protocol.job_copies import JobFiles
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
@@ -54,14 +55,18 @@ class JobStopped(msgspec.Struct, frozen=True):
     is_clean: bool
     is_lost: bool
     is_signaled: bool = False
-    stop_times: dict[str, float] = {}
-    """As in `StepEnded`."""
 
 
 class HeldAlone(msgspec.Struct, frozen=True):
     """A cast with the jobs of other nodes whose files only this one has, each with the reason."""
 
     reasons: dict[int, str]
+
+
+class HeldForOthers(msgspec.Struct, frozen=True):
+    """A cast with this node's copies of the directories of unfinished jobs, whose own nodes are down or gone."""
+
+    copies: list[JobFiles]
 
 
 class AwaitGpuRelease(msgspec.Struct, frozen=True):
@@ -231,6 +236,8 @@ class Signal(msgspec.Struct, frozen=True):
     target: SignalTarget | None
     step_id: int = NO_VAL
     is_pause: bool = False
+    is_stop: bool = False
+    """Whether the signal begins the grace time of a pause or a preemption."""
 
 
 class Suspend(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, Kil
 from protocol.errno import Errno
 from protocol.messages import UpdateJobMem
 from protocol.messages.job_control import JobNotify
-from protocol.messages.launch import PAUSE_SIGNAL_FLAG, KillJob, SignalTasks, SuspendStep
+from protocol.messages.launch import PAUSE_SIGNAL_FLAG, STOP_SIGNAL_FLAG, KillJob, SignalTasks, SuspendStep
 
 RESUME = 1
 MAX_NOTICE_LENGTH = 1 << 14
@@ -45,8 +45,9 @@ def signal_tasks(exchange: RpcExchange, system: NodeSystem) -> Response:
     record: SignalTasks = exchange.record
     terminates = exchange.frame.msg_type == MessageType.REQUEST_TERMINATE_TASKS
     signum = int(Signal.KILL) if terminates else record.signal
-    is_pause = bool(record.flags & PAUSE_SIGNAL_FLAG)
-    request = m.Signal(record.step_id.job_id, signum, _signal_target(record), _signalled_step(record), is_pause)
+    is_pause, is_stop = bool(record.flags & PAUSE_SIGNAL_FLAG), bool(record.flags & STOP_SIGNAL_FLAG)
+    target, step_id = _signal_target(record), _signalled_step(record)
+    request = m.Signal(record.step_id.job_id, signum, target, step_id, is_pause, is_stop)
     reached = system.call(m.STEPS, request, CALL_TIMEOUT_S)
     return rc_response(0 if reached or terminates else Errno.ESLURM_INVALID_JOB_ID)
 

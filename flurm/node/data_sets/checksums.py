@@ -18,8 +18,8 @@ import google_crc32c
 
 from flurm.portable.files import sync_file_system
 from flurm.trees.listing import BLOB_BYTES, DIRECTORY, Entry
-from flurm.trees.source import TEMP_PREFIX
 from flurm.trees.stored import StoredTree
+from flurm.trees.walking import TEMP_PREFIX
 from flurm.trees.writing import Writer
 from flurm.util.atomic_write import replace_file, temp_path_for
 

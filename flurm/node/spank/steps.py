@@ -50,6 +50,10 @@ class _HostSparingTerminator(StepTerminator):
         super().__init__(plan, cgroup)
         self.host_pid = 0
 
+    def list_parents(self) -> list[int]:
+        """Return the stepd, and the process that runs the SPANK plugins and forks the tasks."""
+        return [*super().list_parents(), *filter(None, [self.host_pid])]
+
     def all_pids(self) -> list[int]:
         """Return the step's processes, except the one that runs its SPANK plugins."""
         return [pid for pid in super().all_pids() if pid != self.host_pid]

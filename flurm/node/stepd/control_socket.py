@@ -31,6 +31,8 @@ class ControlServer:
     def __init__(self, loop: EventLoop, on_command: CommandHandler) -> None:
         """Create the stepd's socket for flurmd, not yet listening. `on_command` receives each command."""
         self.events: list[dict[str, Any]] = []
+        self.is_deaf = False
+        """Whether commands are dropped, because the step has no process left that they could be meant for."""
         self._loop = loop
         self._on_command = on_command
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -52,7 +54,7 @@ class ControlServer:
 
     def add_client(self, connection: socket.socket) -> None:
         """Add a connection from flurmd and replay all of the step's earlier events to it."""
-        client = _ControlClient(connection, self._loop, self._on_command, self._clients.discard)
+        client = _ControlClient(connection, self._loop, self._dispatch, self._clients.discard)
         self._clients.add(client)
         for event in self.events:
             client.send_event(event)
@@ -82,6 +84,10 @@ class ControlServer:
             else:
                 client.connection.close()
         return is_reusable
+
+    def _dispatch(self, command: dict[str, Any]) -> None:
+        if not self.is_deaf:
+            self._on_command(command)
 
     def _accept(self, events: int) -> None:
         """Accept a connection from a restarted flurmd and replay the step's events to it."""

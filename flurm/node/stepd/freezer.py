@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 STEP_VARIABLE = "FLURM_FENCED_STEP"
 """The environment variable by which flurmd finds a step's processes if both its stepd and its guard were killed."""
 _MAX_PASSES, _POLL_INTERVAL_S = 100, 0.001
+_FENCE_TIMEOUT_S = 0.05
+"""How long a fence waits for parents to stop before their children."""
 
 
 class Freezer:
@@ -33,33 +35,38 @@ class Freezer:
 
     def freeze(self) -> None:
         """Stop every process that is running, including those that are forked meanwhile."""
-        self._write_cgroup("cgroup.freeze", "1")
-        seen: set[int] = set()
-        for _ in range(_MAX_PASSES):
-            if not (found := [pid for pid in self._pids() if pid not in seen]):
-                return
-            seen.update(found)
-            running = [pid for pid in found if (info := table.get_process_info(pid)) and not info.is_stopped]
-            processes.signal_all(running, signal.SIGSTOP)
-            self._stopped.update((pid, pid) for pid in running)
+        # Processes in a frozen cgroup never act on the signal, so there is nothing to wait for.
+        is_in_group = self._write_cgroup("cgroup.freeze", "1")
+        self._stop_all(time.monotonic() + (0 if is_in_group else _FENCE_TIMEOUT_S), is_urgent=True)
 
     def hold_still(self, deadline_s: float) -> bool:
         """Freeze the step, and return whether it stands still by a time. With a cgroup, its programs see no signal."""
         group = cgroups.find_step_cgroup(self._plan)
-        if is_in_group := bool(group and group.write("cgroup.freeze", "1")):
-            moving = []
-        else:
-            self.freeze()
-            moving = list(self._stopped)
+        if not (group and group.write("cgroup.freeze", "1")):
+            return self._stop_all(deadline_s, is_urgent=False)
         while time.monotonic() < deadline_s:
-            moving = [
-                pid
-                for pid in moving
-                if (info := table.get_process_info(pid)) and not (info.is_stopped or info.has_ended)
-            ]
-            if group.read_counter("cgroup.events", "frozen") if group and is_in_group else not moving:
+            if group.read_counter("cgroup.events", "frozen"):
                 return True
             time.sleep(_POLL_INTERVAL_S)
+        return False
+
+    def _stop_all(self, deadline_s: float, *, is_urgent: bool) -> bool:
+        """Stop one generation of processes after the other, and return whether all stand still by a time.
+
+        Unless this `is_urgent`, the children of a process that has not stopped by then are left running.
+        """
+        seen: set[int] = set()
+        for _ in range(_MAX_PASSES):
+            found = {pid: info for pid in self._pids() if pid not in seen and (info := table.get_process_info(pid))}
+            if not found:
+                return True
+            seen.update(found)
+            while found:
+                eldest = [pid for pid, info in found.items() if info.parent not in found]
+                running = [pid for pid in eldest if not found.pop(pid).is_stopped]
+                self._stopped.update((pid, pid) for pid in running)
+                if not (processes.stop_in_order(running, deadline_s) or is_urgent):
+                    return False
         return False
 
     def thaw(self) -> None:
@@ -84,9 +91,9 @@ class Freezer:
             pids += AdoptedLogins(self._plan, cgroups.find_step_cgroup(self._plan), adopted).scan()
         return pids
 
-    def _write_cgroup(self, name: str, value: str) -> None:
-        if group := cgroups.find_step_cgroup(self._plan):
-            group.write(name, value)
+    def _write_cgroup(self, name: str, value: str) -> bool:
+        group = cgroups.find_step_cgroup(self._plan)
+        return group is not None and group.write(name, value)
 
 
 def kill_unguarded(plan: StepPlan) -> int:

@@ -6,6 +6,7 @@ flurmd and the zygote, and a restarted flurmd reconnects (see `control_socket`).
 
     from flurmd   {"do": "signal", "signum": 10, "target": "script"|"children"|"all"}
                   {"do": "terminate", "grace_s": 30, "reason": "DUE TO TIME LIMIT"}   CONT, TERM, later KILL
+                  {"do": "stop", "reason": "DUE TO PREEMPTION", "is_warned": false}   begins an `orderly_stop`
                   {"do": "suspend"}   {"do": "resume"}   {"do": "notify", "text": "written to the job's stderr"}
                   {"do": "freeze"}   on a connection of its own (`instant_freeze`)
     to flurmd     {"event": "started", "pid": 4711, "manager": 4710}
@@ -29,11 +30,12 @@ from typing import TYPE_CHECKING, Any, cast
 from flurm.node import cgroups, containers, output_records, processes, scratch, shutdown, spool, starter
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.event_loop import EventLoop, wait_readable
-from flurm.node.stepd import helper_processes, instant_freeze, task
+from flurm.node.stepd import helper_processes, instant_freeze, settling, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.full_disk import find_full_disk
 from flurm.node.stepd.jobacct_gather import UsageMeter, UsageSample
 from flurm.node.stepd.lease_guard import GUARD_TIMEOUT_MS, REVOKED_FAILURE, LeaseGate
+from flurm.node.stepd.orderly_stop import EXIT_TRAP_S, OrderlyStop
 from flurm.node.stepd.probe import Probe
 from flurm.node.stepd.run_clock import RunClock
 from flurm.node.stepd.run_monitor import RunMonitor
@@ -43,7 +45,9 @@ from flurm.node.stepd.task_process import TaskProcess
 from flurm.node.stepd.termination import StepTerminator
 from flurm.node.tunnels import launch as tunnel_launch
 from flurm.node.usage_history import UsageHistory
+from flurm.portable import IS_LINUX
 from flurm.portable.processes import orphans_of
+from flurm.trees.instants.verdict import RunEnd
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import BatchPlan, StepPlan
@@ -85,10 +89,12 @@ class Stepd:
         self.mute_until_s = 0.0
         self.cgroup = cgroups.create_step_cgroup(plan)
         self.terminator = StepTerminator(plan, self.cgroup)
+        self.stop = OrderlyStop(plan, self.loop, lambda: self.terminator)
         self.step_socket = StepSocket(self.loop, plan, self.tasks, lambda: self.terminator.all_pids())
         self.step_socket.handlers |= slurmd_request_handlers(
             self._handle_command, lambda: self.terminator.is_terminating
         )
+        self.has_lab_defaults = plan.get("programs", {}).get("requires_work_dir", False)
         self.meter = UsageMeter()
         make_probe = partial(Probe, plan, self.loop, self.terminator.helper_pids)
         self.monitor = RunMonitor(plan, self.clock, self.control, self.tasks, make_probe, directory.parent)
@@ -99,8 +105,9 @@ class Stepd:
         self._gate: LeaseGate | None = None
         self._is_revoked = False
         self._grace_end_s = 0.0
-        self._stop_times: dict[str, float] = {}
-        """When the tasks had exited, and when the step's processes were first sent SIGTERM and SIGKILL."""
+        self._deaths_s: list[float] = []
+        """When processes died of a signal other than those of an orderly stop."""
+        self._has_sync_failed = False
         self.started_s = time.time()
         self._channel = channel
         if channel is not None:
@@ -115,17 +122,18 @@ class Stepd:
         while (
             self._awaiting_epilog or any(child.is_alive for child in self.tasks)
         ) and not self.terminator.is_unkillable:
-            if self._awaiting_epilog:
+            if self._awaiting_epilog and not self.stop.is_running:
                 self._run_epilog(self._awaiting_epilog.pop(0))
             else:
                 self._run_once()
-        self._stop_times["exited_s"] = time.time()
         for child in self.tasks:
             self._read_task_messages(child)
         self._await_shutdown_signal()
+        self._finish_stop()
         self._linger()
         self._check_disks()
         self._clean_up()
+        self._settle()
         self._finish()
 
     def close(self) -> bool:
@@ -196,6 +204,7 @@ class Stepd:
             "script_start": processes.start_time(script_pid) if script_pid else None,
             "started_s": self.started_s,
             "can_freeze": True,
+            "can_stop": self._can_stop_orderly(),
             "node_id": self.plan.get("node_id", 0),
             "tasks": [(child.plan.get("id", 0), child.pid) for child in self.tasks],
         }
@@ -331,30 +340,39 @@ class Stepd:
         for child in self.tasks:
             if child.pid == pid and child.wait_status is None:
                 child.wait_status = wait_status
+                if self._shows_death(wait_status):
+                    self._deaths_s.append(time.time())
                 self.meter.record(pid, usage)
                 self._awaiting_epilog.append(child)
                 if all(other.wait_status is not None for other in self.tasks):
                     self._sigterm.on_tasks_exited()
                 self._on_task_exited(child)
 
+    def _shows_death(self, wait_status: int) -> bool:
+        """Return whether a task, or a program behind its shell, has died of a signal that no orderly stop has sent."""
+        code = os.waitstatus_to_exitcode(wait_status)
+        signum = -code if code < 0 else code - 128  # A shell exits with 128 plus the signal of its program.
+        # After a stop, many programs save and then exit as if SIGTERM had killed them.
+        return 0 < signum < signal.NSIG and not (signum == signal.SIGTERM and self.stop.facts)
+
     def _handle_command(self, command: dict[str, Any]) -> None:
         """Execute a signal, terminate, suspend, resume or notify command from flurmd."""
         match command:
             case {"do": "signal", "signum": int(signum), "target": str(target)} if 0 <= signum < signal.NSIG:
-                if signum in (signal.SIGTERM, signal.SIGKILL):
-                    self._mark_termination_requested()
-                    is_pause = signum == signal.SIGTERM and "is_pause" in command
-                    self._write_cancel_notice(verb="PAUSED" if is_pause else "CANCELLED")
-                    self._stop_times.setdefault("killed_s" if signum == signal.SIGKILL else "terminated_s", time.time())
-                if signum == signal.SIGTERM and target == "all":
-                    self._grace_end_s = time.monotonic() + self.plan.get("run", {}).get("grace_s", 0)
-                processes.signal_all(self._signal_targets(target), signum)
+                self._signal(signum, target, is_pause="is_pause" in command)
             case {"do": "signal", "signum": int(signum)}:
                 self._log_error(f"signal {signum} was not sent: invalid signal number")
             case {"do": "terminate", "grace_s": grace_s, "reason": str(reason)}:
                 if not self.terminator.is_terminating:
                     self._write_cancel_notice(reason)
-                self._terminate(float(grace_s))
+                self._end_run(float(grace_s))
+            case {"do": "stop", "reason": str(reason), "is_warned": bool(is_warned)}:
+                self._write_cancel_notice(reason, "PAUSED" if command.get("is_pause") else "CANCELLED")
+                self._mark_termination_requested()
+                if is_warned:
+                    self.stop.expect()
+                else:
+                    self.stop.begin()
             case {"do": "suspend"}:
                 self.clock.pause("suspended")
                 self.terminator.suspend()
@@ -370,13 +388,49 @@ class Stepd:
             case _:
                 self._log_error(f"unknown command {command!r}")
 
+    def _signal(self, signum: int, target: str, *, is_pause: bool) -> None:
+        """Send a signal to the processes that a target selects."""
+        if signum == signal.SIGCONT and self.stop.is_running:  # The SIGCONT before a stop may arrive after it.
+            return
+        if signum in (signal.SIGTERM, signal.SIGKILL):
+            self._mark_termination_requested()
+            self._write_cancel_notice(verb="PAUSED" if is_pause and signum == signal.SIGTERM else "CANCELLED")
+        if signum == signal.SIGTERM and target == "all":
+            self._grace_end_s = time.monotonic() + self.plan.get("run", {}).get("grace_s", 0)
+        processes.signal_all(self._signal_targets(target), signum)
+
+    def _can_stop_orderly(self) -> bool:
+        """Return whether the step has tasks that a `stop_sequence` could stop."""
+        return IS_LINUX and bool(self.tasks)
+
+    def _end_run(self, grace_s: float) -> None:
+        """Stop the step within `grace_s`. Under a slurm.conf, the signals are Slurm's unless it has been paused."""
+        is_orderly = self.stop.facts is not None or (self.has_lab_defaults and self._can_stop_orderly())
+        if not (is_orderly and grace_s) or self.terminator.is_suspended:
+            self._terminate(grace_s)
+            return
+        self._mark_termination_requested()
+        self.stop.begin()
+        self.stop.limit(grace_s)
+        self.terminator.kill_after(grace_s + EXIT_TRAP_S)
+
+    def _finish_stop(self) -> None:
+        """Wait for the programs of a step that is being stopped, which may outlive its tasks, and say what they did."""
+        if self.stop.facts is None:
+            return
+        self.stop.begin()
+        while self.stop.is_running and not self.terminator.is_unkillable:
+            self._run_once()
+        # A directory shows better what has been saved.
+        if self.plan.get("node_id", 0) == 0 and (self.stop.facts.is_overdue or not settling.find_directory(self.plan)):
+            self._notify(self.stop.facts.describe())
+
     def _terminate(self, grace_s: float) -> None:
         """Send the step SIGCONT and SIGTERM, and SIGKILL after `grace_s`.
 
         The running tasks are marked as terminated by request.
         """
         self._mark_termination_requested()
-        self._stop_times.setdefault("terminated_s", time.time())
         self.terminator.terminate(grace_s)
 
     def _mark_termination_requested(self) -> None:
@@ -397,9 +451,11 @@ class Stepd:
             return
         self.cancel_notice_written = True
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%S")
-        self._log_error(
-            f"*** {self._display_name()} ON {self.plan['node']} {verb} AT {timestamp}{reason and ' '}{reason} ***"
-        )
+        text = f"*** {self._display_name()} ON {self.plan['node']} {verb} AT {timestamp}{reason and ' '}{reason} ***"
+        if self.has_lab_defaults or verb == "PAUSED":
+            self._notify(text)
+        else:
+            self._log_error(text)
 
     def _display_name(self) -> str:
         """Return "JOB <id>", the name of a batch step in Slurm's CANCELLED notice."""
@@ -444,7 +500,7 @@ class Stepd:
 
     def _check_disks(self) -> None:
         """Note whether a batch script has failed on a full disk, on a cluster without a slurm.conf."""
-        if "tasks" not in self.plan and self.plan.get("programs", {}).get("requires_work_dir"):
+        if "tasks" not in self.plan and self.has_lab_defaults:
             script = self.tasks[0]
             if script.wait_status and not (script.full_disk or script.termination_requested):
                 script.full_disk = find_full_disk(self.plan, script.plan.get("stdout"))
@@ -457,7 +513,7 @@ class Stepd:
         programs = self.plan.get("programs", {})
         self._kill_remaining()
         if self.terminator.killed_s is not None:
-            self._stop_times.setdefault("killed_s", time.time() - (time.monotonic() - self.terminator.killed_s))
+            self._deaths_s.append(time.time() - (time.monotonic() - self.terminator.killed_s))
         if self.plan.get("scratch") and not self._reap_children():
             self._remove_scratch()
         if self.unkillable or self._reap_children():
@@ -502,6 +558,34 @@ class Stepd:
             self.loop.run_once(200)
         self._kill_remaining()
 
+    def _describe_end(self) -> RunEnd | None:
+        """Return how the step's processes have ended, or None if it has succeeded without being stopped."""
+        facts, was_stopped = self.stop.facts, any(child.termination_requested for child in self.tasks)
+        if not (facts or was_stopped or self._outcome()["wait_status"]):
+            return None
+        if facts is None:
+            return RunEnd(self.started_s, self._deaths_s)
+        return RunEnd(self.started_s, [*self._deaths_s, *facts.crashes_s], facts.kills_s, facts.interrupted)
+
+    def _settle(self) -> None:
+        """Wait until the job's directory is on disk and has its verdict (`settling`)."""
+        if settling.find_directory(self.plan) is None:
+            return
+        end = self._describe_end()
+        is_covered_by_script = end is None and self.plan.get("is_first_node")
+        # The directory of a revoked run may belong to the next one by now.
+        if is_covered_by_script or self._is_revoked or self.tasks[0].failure:
+            return
+        self.control.is_deaf = True  # No timer runs either, so nothing interrupts the sync.
+        probe = Probe(self.plan, self.loop, self.terminator.helper_pids)
+        stopped_s = self.stop.facts.asked_s if self.stop.facts else None
+        result = settling.await_settled(self.plan, self.spool_dir, end, stopped_s, probe, self.loop, self.control)
+        if error := result.get("error"):
+            self._has_sync_failed = True
+            self._log_error(f"cannot write the job's files to the disk of {self.plan['node']}: {error}")
+        if "tasks" not in self.plan:
+            self._notify(result.get("notice", ""))
+
     def _finish(self) -> None:
         """Close the step socket and report the step's final status and usage."""
         self.step_socket.close()
@@ -515,12 +599,14 @@ class Stepd:
             "used": [(child.plan.get("id", 0), self.meter.peaks.get(child.pid, ())) for child in self.tasks],
             "started_s": self.started_s,
             "ended_s": time.time(),
-            "stop_times": self._stop_times,
             "unkillable": self.unkillable,
             "interrupted": self._sigterm.interrupted,
             "full_disk": next(filter(None, (child.full_disk for child in self.tasks)), None),
         }
-        self._report(status | self.monitor.finish() | self._outcome())
+        status |= self.monitor.finish() | self._outcome()
+        if self._has_sync_failed and not status["wait_status"]:
+            status["wait_status"] = settling.SYNC_FAILED << 8
+        self._report(status)
 
     def _outcome(self) -> dict[str, Any]:
         """Return the status fields for the script's wait status and any setup failure."""
@@ -554,7 +640,16 @@ class Stepd:
 
     def _log_error(self, text: str) -> None:
         """Write an error message to the job's stderr, unless a recent write there blocked."""
-        self._write_stderr(f"{task.message_prefix(self.plan)}: error: {text}\n".encode(errors="surrogateescape"))
+        self._log(f"{task.message_prefix(self.plan)}: error: {text}")
+
+    def _notify(self, text: str) -> None:
+        """Write a notice of FLURM's own to the job's stderr, unless it is empty."""
+        if text:
+            self._log(f"flurm: {text}")
+
+    def _log(self, line: str) -> None:
+        """Write a line to the job's stderr, unless a recent write there blocked."""
+        self._write_stderr(f"{line}\n".encode(errors="surrogateescape"))
 
     def _write_stderr(self, data: bytes) -> None:
         """Write to the first task's stderr as the user, if it is open, ignoring errors.

@@ -1,5 +1,6 @@
 """Measurements that may block, such as those of a file server or a GPU driver."""
 
+import contextlib
 import json
 import os
 import select
@@ -64,4 +65,9 @@ class Probe:
             self._loop.unwatch(self._fd)
             os.close(self._fd)
             self._helper_pids.discard(self._pid)
-            self._fd, self._pid = -1, 0
+            self._fd = -1
+
+    def reap(self) -> None:
+        """Wait for the exit of a child that has delivered its result."""
+        with contextlib.suppress(ChildProcessError):  # The stepd has reaped it.
+            os.waitpid(self._pid, 0)

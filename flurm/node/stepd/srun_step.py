@@ -231,7 +231,8 @@ class SrunStepd(Stepd):
         """
         if not self.is_launched:
             return
-        ends_step = self.srun.get("kills_on_bad_exit") or child.ends_step
+        is_stopping = self.stop.facts is not None  # The other tasks may still be saving.
+        ends_step = (self.srun.get("kills_on_bad_exit") or child.ends_step) and not is_stopping
         if child.wait_status and ends_step and not self.terminator.is_terminating:
             self._abort(f"task {child.plan['id']} failed; terminating the step")
         others_alive = any(other.is_alive for other in self.tasks)
@@ -241,7 +242,10 @@ class SrunStepd(Stepd):
         if skipped_finalize and (others_alive or has_other_nodes) and not self.terminator.is_terminating:
             self._abort(f"mpi/pmix: task {child.plan['id']} exited without MPI_Finalize; terminating the step")
         self.unreported_exits.append(child)
-        self.report_at_s = self.report_at_s or time.monotonic() + EXIT_BATCH_DELAY_S if others_alive else None
+        if others_alive and not is_stopping:  # srun may answer an exit by killing the step.
+            self.report_at_s = self.report_at_s or time.monotonic() + EXIT_BATCH_DELAY_S
+        else:
+            self.report_at_s = None
 
     def _report_task_exits(self) -> None:
         """Send the task exits collected so far to flurmd, which forwards them to srun."""
@@ -328,7 +332,8 @@ class SrunStepd(Stepd):
         if command["do"] in ("suspend", "resume") and not self.is_launched:
             self.suspend_after_launch = command["do"] == "suspend"
             return
-        if command.items() >= {"do": "signal", "signum": int(signal.SIGKILL), "target": "all"}.items():
+        is_kill = command.items() >= {"do": "signal", "signum": int(signal.SIGKILL), "target": "all"}.items()
+        if is_kill or (command["do"] == "stop" and not self.is_launched):  # No program has begun that could save.
             command = {"do": "terminate", "grace_s": 0, "reason": ""}
         super()._handle_command(command)
 
@@ -350,6 +355,13 @@ class SrunStepd(Stepd):
         except OSError:
             pass
 
+    def _end_run(self, grace_s: float) -> None:
+        """Stop the step. Tasks that have not been released have nothing to save."""
+        if self.is_launched:
+            super()._end_run(grace_s)
+        else:
+            self._terminate(grace_s)
+
     def _write_cancel_notice(self, reason: str = "", verb: str = "CANCELLED") -> None:
         """Write the cancellation notice, but only on the step's first node."""
         if self.plan["node_id"] == 0:
@@ -359,13 +371,13 @@ class SrunStepd(Stepd):
         """Return "STEP <job>.<step>", with any heterogeneous suffix, for Slurm's CANCELLED notice."""
         return f"STEP {self.plan['job_id']}.{self.plan['step']}{self.plan.get('plus_part', '')}"
 
-    def _log_error(self, text: str) -> None:
-        """Write a slurmstepd-style error line to the first task's stderr, which is srun or a file."""
+    def _log(self, line: str) -> None:
+        """Write a line to the first task's stderr, which is srun or a file."""
         first = self.tasks[0].plan
         if first["stderr"] is None:
-            self.streams.send_stderr_line(f"{task.message_prefix(self.plan)}: error: {text}", first["id"], 0)
+            self.streams.send_stderr_line(line, first["id"], 0)
         else:
-            super()._log_error(text)
+            super()._log(line)
 
     def _write_stderr(self, data: bytes) -> None:
         """Write to the first task's stderr file, prefixing each line with its `--label` if it has one."""

@@ -67,6 +67,10 @@ class StepTerminator:
         """Whether termination of the step has been requested."""
         return self._kill_at_s is not None
 
+    def list_parents(self) -> list[int]:
+        """Return the processes whose children are the step's tasks and orphans."""
+        return [os.getpid()]
+
     def all_pids(self) -> list[int]:
         """Return the PIDs of the step's processes."""
         return processes.descendants(os.getpid())
@@ -85,20 +89,35 @@ class StepTerminator:
             self._oom_kills = max(self._oom_kills, self._cgroup.read_counter("memory.events", "oom_kill"))
         return self._oom_kills
 
+    @property
+    def is_suspended(self) -> bool:
+        """Whether the step is suspended."""
+        return self._is_suspended
+
     def terminate(self, grace_s: float) -> None:
         """Send SIGCONT and SIGTERM now, and schedule SIGKILL after `grace_s`. The earliest deadline wins."""
         # As in slurmd, a suspended step gets no grace period: another job may be using its CPUs.
         if self._is_suspended and not self.is_terminating:
             grace_s = 0
             processes.signal_all(self.pids_except_epilogs(), signal.SIGKILL)
+        if not self.is_terminating and grace_s > 0:
+            self.signal_termination()
+        elif not self.is_terminating:
+            processes.signal_all(self.all_pids(), signal.SIGCONT)
+        self.kill_after(grace_s)
+
+    def signal_termination(self) -> None:
+        """Send SIGCONT and SIGTERM to all processes at once."""
+        pids = self.pids_except_epilogs()
+        processes.signal_all(self.all_pids(), signal.SIGCONT)
+        processes.signal_all(pids, signal.SIGTERM)
+
+    def kill_after(self, grace_s: float) -> None:
+        """Schedule SIGKILL. The earliest deadline wins."""
         deadline_s = time.monotonic() + grace_s
         if self._kill_at_s is None:
-            pids = self.pids_except_epilogs()
-            processes.signal_all(self.all_pids(), signal.SIGCONT)
-            if grace_s > 0:
-                processes.signal_all(pids, signal.SIGTERM)
-            self._stop_at_s = None
-        self._kill_at_s = deadline_s if self._kill_at_s is None else min(deadline_s, self._kill_at_s)
+            self._kill_at_s, self._stop_at_s = deadline_s, None
+        self._kill_at_s = min(deadline_s, self._kill_at_s)
 
     def suspend(self) -> None:
         """Send SIGTSTP now and schedule SIGSTOP in two seconds."""

@@ -9,7 +9,7 @@ from pathlib import Path
 import flurm.portable.processes.signal_by_pid as by_number
 from flurm.portable import syscalls
 from flurm.portable.files import read_small_file
-from flurm.portable.processes.records import ProcessInfo, ProcessUsage
+from flurm.portable.processes.records import Dispositions, ProcessInfo, ProcessUsage
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -125,6 +125,36 @@ def has_variable(pid: int, name: str, value: str) -> bool:
         return False
 
 
+def read_argv(pid: int) -> list[str]:
+    """Return a process's arguments, or none if it is gone. This blocks if its memory does."""
+    try:
+        return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).rstrip("\0").split("\0")
+    except OSError:
+        return []
+
+
+def read_dispositions(pid: int) -> Dispositions:
+    """Return what a process does with signals. One that is gone has the defaults."""
+    status = _read_status_words(pid)
+    masks = (int(status.get(name, [b"0"])[0], 16) for name in (b"SigCgt:", b"SigIgn:"))
+    return Dispositions(*(frozenset(bit + 1 for bit in range(64) if mask >> bit & 1) for mask in masks))
+
+
+def is_deaf_init(pid: int, signum: int) -> bool:
+    """Return whether the kernel drops a signal, because the first process of a PID namespace does not catch it."""
+    return _read_status_words(pid).get(b"NSpid:", [])[-1:] == [b"1"] and signum not in read_dispositions(pid).caught
+
+
+def find_fatal_signal(pid: int) -> int | None:
+    """Return the signal that a zombie has died of, or None for any other process."""
+    try:
+        fields = _read_stat_fields(pid)
+    except OSError:
+        return None
+    status = int(fields[49]) if fields[0] == b"Z" else 0
+    return os.WTERMSIG(status) if os.WIFSIGNALED(status) else None
+
+
 def anon_rss_of(pid: int) -> int:
     """Return a process's resident anonymous and shared memory in bytes, excluding mapped files."""
     try:
@@ -211,3 +241,12 @@ def _read_proc_values(pid: int, name: str) -> dict[bytes, int]:
     """Parse the numeric "key: value" lines of a file in /proc/PID."""
     lines = (line.split() for line in read_small_file(f"/proc/{pid}/{name}").splitlines())
     return {tokens[0].rstrip(b":"): int(tokens[1]) for tokens in lines if tokens[1:] and tokens[1].isdigit()}
+
+
+def _read_status_words(pid: int) -> dict[bytes, list[bytes]]:
+    """Return the words of each line of /proc/PID/status by the first, or nothing if the process is gone."""
+    try:
+        lines = map(bytes.split, read_small_file(f"/proc/{pid}/status").splitlines())
+    except OSError:
+        return {}
+    return {words[0]: words[1:] for words in lines if words}

@@ -25,3 +25,14 @@ class ProcessUsage(NamedTuple):
     virtual_memory: int
     faults: int
     peak_memory: int
+
+
+class Dispositions(NamedTuple):
+    """The numbers of the signals that a process catches, and of those that it ignores."""
+
+    caught: frozenset[int] = frozenset()
+    ignored: frozenset[int] = frozenset()
+
+    def survives(self, signum: int) -> bool:
+        """Return whether the process does not simply die of a signal that is fatal by default."""
+        return signum in self.caught or signum in self.ignored

@@ -22,6 +22,8 @@ class CodeSection(TypedDict):
     """With `venv`, the working directory of the job, which that of a step need not be."""
     nodes: NotRequired[str]
     """The run's nodes in the order of their ranks, if their directories are copied and restored."""
+    earlier_outputs: NotRequired[list[str]]
+    """The output files of the job's last script on this node, which a restore leaves there. The node adds it."""
 
 
 class PinSection(TypedDict):

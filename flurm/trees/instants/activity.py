@@ -1,17 +1,16 @@
 """The record of the writes to a directory, from the kernel's events and from the open files of a job."""
 
 import contextlib
-import math
 import os
 import stat
 import threading
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from pathlib import Path, PurePosixPath
 
-from flurm.trees.instants import saves
 from flurm.trees.instants.events import Event, Kind, Watches
 from flurm.trees.instants.open_files import (
+    LARGE_BYTES,
     Access,
     OpenFile,
     Role,
@@ -22,13 +21,14 @@ from flurm.trees.instants.open_files import (
     read_tail,
     role_of,
 )
-from flurm.trees.instants.saves import LARGE_BYTES, MAX_FINISHED, Saves, Stop, Writing
-from flurm.trees.listing import FILE, Entry
+from flurm.trees.instants.saves import MAX_FINISHED, Saves, Writing
+from flurm.trees.instants.verdict import Evidence, Write
 from flurm.trees.walking import Tree, is_open_for_writing
 
 MAX_CHANGED_PATHS = 100_000
 """Beyond this, everything counts as changed."""
 MAX_EXAMINED = 100
+MAX_EVIDENCE = 200
 
 
 class Activity:
@@ -50,6 +50,11 @@ class Activity:
         """The size and the end of each file that has been opened again for writing, when it was last closed."""
         self.behind_since_s: float | None = time.monotonic()
         """When the oldest change that is in no generation was made."""
+        self.unwritten: set[str] = set()
+        """The large files that have been saved, and whose data the kernel has not been asked to write yet."""
+        self._evidence_key: object = None
+        for entry in tree.walk():
+            self.saves.note_size(entry.path, entry.size)
 
     def read_events(self) -> None:
         """Take in what the kernel has reported."""
@@ -61,6 +66,14 @@ class Activity:
         self.last_event += 1
         self.changed[path if len(self.changed) < MAX_CHANGED_PATHS else ""] = self.last_event
         self.behind_since_s = self.behind_since_s or time.monotonic()
+
+    def note_stopped(self, doubtful: Iterable[str]) -> None:
+        """Note that no process is left, and that some files have to be read again whatever their times say."""
+        self.read_events()
+        self.open_files = {}
+        self.assign_roles()
+        self.saves.reopened_logs.clear()
+        self.written.update(doubtful)
 
     def recall_last_change(self) -> None:
         """Note when the tree last changed before it was watched. The next file of that save may yet be opened."""
@@ -93,10 +106,12 @@ class Activity:
         begun = {path for path, file in self.open_files.items() if is_blind or Access.WRITE in file.access}
         for path in {*writings, *begun} - {*self._logs}:
             known, before = self.open_files.get(path), writings.get(path)
-            if (start := self._read_if_open(path, known)) is not None:
+            if (opened := self._read_if_open(path, known)) is not None:
                 writing = before or self.saves.begin(path, now_s)
+                start, writing.size = opened
                 writing.access = known.access if known else Access.WRITE
-                writing.role = role_of(path, start, writing.access, now_s - writing.since_s, self._timing)
+                role = role_of(path, start, writing.access, now_s - writing.since_s, self._timing)
+                writing.role = Role.LIVE if role is Role.SAVE and writing.is_trace else role
             elif before:
                 self.read_events()  # If it has been closed just now, that counts.
                 if writings.get(path) is before:
@@ -104,7 +119,7 @@ class Activity:
 
     def list_roles(self) -> dict[str, Role]:
         """Return the role of each file that is in use."""
-        roles = {}
+        roles = dict.fromkeys(self.saves.reopened_logs, Role.LOG)
         for path, file in self.open_files.items():
             if Access.WRITE not in file.access:
                 roles[path] = Role.LOG if file.access == Access.APPEND else Role.LIVE
@@ -124,31 +139,35 @@ class Activity:
                     found.add(path)
         return found
 
-    def is_cut(self, path: str, writing: Writing, earlier_size: int, stop: Stop) -> bool:
-        """Return whether the end of a run has interrupted a save of this file. This needs no lock."""
-        with contextlib.suppress(OSError), open(self._tree.open(path), "rb", buffering=0) as file:
-            fd, open_s = file.fileno(), min(writing.closed_s, stop.exited_s) - writing.since_s
-            was_opened = writing.closed_s < math.inf or is_open_for_writing(fd)  # A new link is never closed.
-            is_save = was_opened and role_of(path, read_start(fd), writing.access, open_s, self._timing) is Role.SAVE
-            return is_save and saves.is_cut(writing, max(os.fstat(fd).st_size, earlier_size), stop)
-        return False
+    def read_evidence(self) -> Evidence | None:
+        """Return what is known of the last saves, or None if that is as at the last call."""
+        saves, offset_s = self.saves, time.time() - time.monotonic()
+        last = [*saves.finished.items()][-MAX_EVIDENCE:] + [*saves.open.items()][-MAX_EVIDENCE:]
+        logs = {path for path, writing in last if writing.role is not Role.SAVE} | saves.reopened_logs
+        writes = {path: writing for path, writing in last if path not in logs}
+        key = logs, [(path, writing.since_s, writing.closed_s) for path, writing in writes.items()]
+        if key == self._evidence_key:
+            return None
+        self._evidence_key = key
 
-    def guess_writings(self, entries: Iterable[Entry]) -> Iterator[tuple[str, Writing]]:
-        """Yield the last writes as the files' times tell them, for when no events have been seen."""
-        offset_s = time.monotonic() - time.time()
-        for entry in entries:
-            time_s = entry.mtime_ns / 1e9 + offset_s
-            was_written_last = entry.kind == FILE and entry.ctime_ns == entry.mtime_ns and entry.path not in self._logs
-            if was_written_last and time.monotonic() - time_s < self._timing.max_save_s:
-                yield entry.path, Writing(time_s, time_s, closed_s=time_s)
+        def describe(writing: Writing) -> Write:
+            closed_s = None if writing.closed_s is None else writing.closed_s + offset_s
+            return Write(writing.since_s + offset_s, closed_s, writing.is_new, writing.size_before)
+
+        due_s = max(0, saves.rounds.next_file_due_s + offset_s)
+        half_saved = [*saves.rounds.current] if due_s else []
+        return Evidence({path: describe(writing) for path, writing in writes.items()}, sorted(logs), half_saved, due_s)
 
     def _note(self, event: Event) -> None:
-        size, is_log = 0, event.path in self._logs
+        is_log = event.path in self._logs
+        size = 0 if is_log or event.kind not in (Kind.CLOSED, Kind.CHANGED) else self._measure(event.path)
         if event.kind is Kind.CLOSED and not is_log:
             if event.path not in self.saves.open and len(self.closed_silently) < MAX_CHANGED_PATHS:
                 self.closed_silently.add(event.path)
-            with contextlib.suppress(OSError):
-                size = os.lstat(self._tree.locate(event.path)).st_size
+        elif event.kind is Kind.CHANGED and event.path not in self.saves.open:  # It may have been renamed to this.
+            self.saves.note_size(event.path, size)
+        if size >= LARGE_BYTES and len(self.unwritten) < MAX_FINISHED:
+            self.unwritten.add(event.path)
         if event.kind is not Kind.WRITTEN and (event.path in self._tails or self._is_rewritten(event.path)):
             self._follow_appends(event, size)
         if not self._is_touch(event):
@@ -157,6 +176,9 @@ class Activity:
         self.disturbances += not is_log
         if event.kind in (Kind.WRITTEN, Kind.CLOSED) and len(self.written) < MAX_CHANGED_PATHS:
             self.written.add(event.path)
+
+    def _measure(self, path: str) -> int:
+        return self._tree.look_at(path, 0, lists=False)[0].size
 
     def _is_touch(self, event: Event) -> bool:
         """Return whether an event has only touched an empty file, as a job does with its heartbeat file."""
@@ -189,10 +211,10 @@ class Activity:
         marks = (Path(self._tree.root, parent, name) for parent in parents for name in self._tree.refusals)
         return any(map(os.path.lexists, marks)) or any(self._tree.is_left_out(str(each)) for each in (path, *parents))
 
-    def _read_if_open(self, path: str, known: OpenFile | None) -> bytes | None:
-        """Return the start of a file that is open for writing, or None. Only its owner can ask the kernel that."""
+    def _read_if_open(self, path: str, known: OpenFile | None) -> tuple[bytes, int] | None:
+        """Return the start and the size of a file that is open for writing. Only its owner can ask the kernel that."""
         with contextlib.suppress(OSError), open(self._tree.open(path), "rb", buffering=0) as file:
-            is_owner = os.geteuid() in (0, os.fstat(fd := file.fileno()).st_uid)
-            if is_open_for_writing(fd) if is_owner else known:
-                return read_start(fd)
+            status = os.fstat(fd := file.fileno())
+            if is_open_for_writing(fd) if os.geteuid() in (0, status.st_uid) else known:
+                return read_start(fd), status.st_size
         return None

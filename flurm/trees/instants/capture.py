@@ -5,15 +5,16 @@ import fcntl
 import os
 import tempfile
 import time
+import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Self
 
-from flurm.trees.instants.open_files import SQLITE_SUFFIXES, Role, is_text, read_start, read_tail
-from flurm.trees.listing import BLOB_BYTES, FILE, LOG, Entry
-from flurm.trees.packing import MAX_PACKED_BYTES, ChangedError, Read, read_chunks, read_closed_file
-from flurm.trees.sending import Change, omit
+from flurm.trees.instants.open_files import SQLITE_SUFFIXES, TAIL_BYTES, Role, is_text, read_start, read_tail
+from flurm.trees.listing import BLOB_BYTES, FILE, LOG, MAX_NAMED_CHUNKS, MAX_PACKED_BYTES, Entry
+from flurm.trees.packing import ChangedError, Read, read_chunks, read_closed_file
+from flurm.trees.sending import LOST, Change, omit
 from flurm.trees.walking import Tree, is_open_for_writing, read_at
 from flurm.util.output_errors import write_all
 
@@ -60,10 +61,11 @@ class Capture:
         """Keep the changed files, of which those with `roles` are in use. Return the changes as they count."""
         deadline_s, entries = time.monotonic() + READ_TIME_S, dict[str, Entry]()
         files = [change.new for change in changes if change.new and change.new.kind == FILE]
+        sent = {change.path: change.old for change in changes}
         for entry in sorted(files, key=lambda entry: (entry.path not in roles, entry.size)):
             if entry.path in roles or entry.size > MAX_PACKED_BYTES or time.monotonic() < deadline_s:
                 try:
-                    entries[entry.path] = self._keep(entry, roles.get(entry.path))
+                    entries[entry.path] = self._keep(entry, roles.get(entry.path), sent[entry.path])
                 except PermissionError as error:
                     entries[entry.path] = omit(entry, error.strerror or "")
                 except FileNotFoundError, NotADirectoryError:
@@ -78,7 +80,7 @@ class Capture:
         """Yield the content that a file had at the instant."""
         yield from self._readers.get(entry.path, partial(read_closed_file, self._tree))(entry)
 
-    def _keep(self, entry: Entry, role: Role | None) -> Entry:
+    def _keep(self, entry: Entry, role: Role | None, sent: Entry | None) -> Entry:
         with contextlib.ExitStack() as opened:
             opened.callback(os.close, fd := self._tree.open(entry.path))
             if role is None and is_open_for_writing(fd):
@@ -99,6 +101,8 @@ class Capture:
                 self._readers[entry.path] = (
                     partial(_read_beginning, fd, read_tail(fd, entry.size)) if is_log else partial(read_chunks, fd)
                 )
+                if role is Role.LOG:
+                    entry = entry._replace(blobs=_list_kept_chunks(fd, entry, sent), digest=_sample(fd, entry.size))
                 self._files.push(opened.pop_all())
                 self._open_files += 1
             status = os.fstat(fd)
@@ -131,9 +135,22 @@ class Capture:
         return copy
 
 
+def _sample(fd: int, size: int) -> int:
+    """Return a checksum of both ends of a file's first `size` bytes."""
+    return zlib.crc32(read_tail(fd, TAIL_BYTES) + read_tail(fd, size))
+
+
+def _list_kept_chunks(fd: int, entry: Entry, sent: Entry | None) -> Sequence[str]:
+    """Return the full chunks of a log that the holder has, if the log has only grown since they were sent."""
+    if not (sent and sent.kind == LOG and sent.inode == entry.inode and sent.ctime_ns != LOST):
+        return ()
+    has_grown = BLOB_BYTES <= sent.size <= entry.size <= MAX_NAMED_CHUNKS * BLOB_BYTES
+    return sent.blobs[: sent.size // BLOB_BYTES] if has_grown and _sample(fd, sent.size) == sent.digest else ()
+
+
 def _read_beginning(fd: int, tail: bytes | None, entry: Entry) -> Iterator[bytes]:
     """Read a file up to its size at the instant. A log must still have its `tail` there, or it has been rewritten."""
-    for offset in range(0, entry.size, BLOB_BYTES):
+    for offset in range(len(entry.blobs) * BLOB_BYTES, entry.size, BLOB_BYTES):
         chunk = read_at(fd, offset, length := min(BLOB_BYTES, entry.size - offset))
         status = os.fstat(fd)
         is_rewritten = status.st_size == entry.size and status.st_mtime_ns != entry.mtime_ns

@@ -17,15 +17,16 @@ from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
+from flurm.portable.files import start_writeback
 from flurm.trees import sending
 from flurm.trees.calls import Call, CopyError
 from flurm.trees.instants import capture
 from flurm.trees.instants.activity import Activity
 from flurm.trees.instants.capture import TOO_LARGE, Capture, SaveUnderWayError
 from flurm.trees.instants.events import Event, Kind
-from flurm.trees.instants.open_files import Role, Timing
-from flurm.trees.instants.saves import LARGE_BYTES, Stop
-from flurm.trees.listing import DIRECTORY, FAILED, FILE, LINKED, ORIGINAL, Entry, Head
+from flurm.trees.instants.open_files import LARGE_BYTES, Role, Timing
+from flurm.trees.instants.verdict import Evidence
+from flurm.trees.listing import DIRECTORY, FAILED, FILE, LINKED, Entry, Head
 from flurm.trees.messages import Commit, GetHead
 from flurm.trees.packing import ChangedError, Outbox, read_closed_file
 from flurm.trees.sending import Change, Draft
@@ -36,6 +37,8 @@ MAX_FREEZE_S, FROZEN_SHARE, CPU_SHARE = 0.2, 0.01, 0.02
 MAX_SLOW_FREEZES, MIN_ASIDE_BYTES = 3, 4 << 20
 """After so many freezes in a row that took too long, less is set aside, but not less than this."""
 MAX_NAMED = 100
+URGENT_SCANS = 8
+"""How often in an interval the open files are scanned while a file is written that the last scan did not find."""
 
 
 class Job(Protocol):
@@ -65,7 +68,7 @@ class _Instant(NamedTuple):
 class Follower:
     """One directory and its draft. Methods raise CopyError or OSError.
 
-    Another thread may call `read_events` and `find_cut`.
+    Another thread may call `read_evidence`.
     """
 
     def __init__(
@@ -78,6 +81,8 @@ class Follower:
         self._committed: list[str] | None = None
         self._has_saved = False
         """Whether anything but logs and databases is new in the draft."""
+        self._extended: set[str] = set()
+        """The logs of which only the end has been read. The last generation reads them whole."""
         self._was_disturbed = False
         self._max_aside_bytes, self._clones, self._slow_freezes = capture.MAX_ASIDE_BYTES, True, 0
         self._due_s = self._next_freeze_s = self._scanned_s = -math.inf
@@ -87,10 +92,11 @@ class Follower:
         self.omitted: dict[str, str] = {}
         """Some of the files that the latest generation lacks, other than caches, each with the reason."""
 
-    def read_events(self) -> None:
-        """Take in what the kernel has reported."""
+    def read_evidence(self) -> Evidence | None:
+        """Take in what the kernel has reported, and return what is known of the last saves if that has changed."""
         with self.activity.lock:
             self.activity.read_events()
+            return self.activity.read_evidence()
 
     def forget_holder(self) -> None:
         """Make the next generation from what the holder really has, even if nothing has changed."""
@@ -112,17 +118,18 @@ class Follower:
 
     def look(self) -> bool:
         """Bring the knowledge of open files up to date, and return whether there is anything to `copy` by now."""
-        activity, now_s = self.activity, time.monotonic()
+        activity = self.activity
         with activity.lock:
             activity.read_events()
-            has_unknown = any(path not in activity.open_files for path in activity.saves.open)
-        if now_s - self._scanned_s >= self._interval_s / (8 if has_unknown else 1):
-            self._scan_open_files()
-            self._interval_s = min(max(TIMING.interval_s, (time.monotonic() - now_s) / CPU_SHARE), TIMING.impatience_s)
+            has_unknown_writer = any(path not in activity.open_files for path in activity.saves.open)
+            saved, activity.unwritten = activity.unwritten, set()
+        self._start_writeback(saved)
+        self._scan_if_due(is_urgent=has_unknown_writer)
         with activity.lock:
             activity.assign_roles()
+            has_changed = activity.behind_since_s is not None
             may_change_unseen = not activity.watches.is_complete or bool(activity.list_mappable())
-            return (activity.behind_since_s is not None or may_change_unseen) and now_s >= self._due_s
+        return (has_changed or may_change_unseen) and time.monotonic() >= self._due_s
 
     def copy(self, call: Call, request: Commit, *, has_stopped: bool = False) -> Head | None:
         """Send what has settled, and make a generation if this is a good instant and it differs from the last one."""
@@ -134,8 +141,7 @@ class Follower:
                     if has_stopped or not activity.watches.is_complete:
                         activity.note_changed("")
                     if has_stopped:
-                        activity.open_files = {}
-                        activity.assign_roles()
+                        activity.note_stopped(self._extended)
                 self._send_settled(draft)
                 instant = self._send_instant(draft, has_stopped)
                 return None if instant is None else self._commit(draft, instant, request, has_stopped)
@@ -150,20 +156,19 @@ class Follower:
                 rest_s = min((time.process_time() - cpu_s) / CPU_SHARE, TIMING.interval_s)
                 self._due_s = max(self._due_s, time.monotonic() + rest_s)
 
-    def find_cut(self, stop: Stop, was_watching: bool) -> str:
-        """Return a file in whose save the run has ended, or "". Without `was_watching`, the files' times tell."""
-        activity = self.activity
-        with activity.lock:
-            activity.read_events()
-            recent = activity.saves.list_recent()
-        if not (was_watching and activity.watches.is_complete):
-            entries = map(self._adjust, self._tree.walk())
-            recent = activity.guess_writings(entry for entry in entries if not entry.is_marked(ORIGINAL))
-        for path, writing in recent:
-            copied = self._draft.find(path) if self._draft else None
-            if activity.is_cut(path, writing, copied.size if copied else 0, stop):
-                return path
-        return ""
+    def _start_writeback(self, paths: Iterable[str]) -> None:
+        """Have finished saves written to disk now, so that the job need not wait for that at its end."""
+        for path in paths:
+            with contextlib.suppress(OSError), open(self._tree.open(path), "rb", buffering=0) as file:
+                start_writeback(file.fileno())
+
+    def _scan_if_due(self, *, is_urgent: bool) -> None:
+        """Find the job's open files once in an interval, which grows if that takes too much time."""
+        started_s = time.monotonic()
+        if started_s - self._scanned_s >= self._interval_s / (URGENT_SCANS if is_urgent else 1):
+            self._scan_open_files()
+            affordable_s = (time.monotonic() - started_s) / CPU_SHARE
+            self._interval_s = min(max(TIMING.interval_s, affordable_s), TIMING.max_interval_s)
 
     def _scan_open_files(self) -> None:
         self.activity.open_files = self.activity.find_open_files(self._job.list_pids())
@@ -296,6 +301,7 @@ class Follower:
         activity.read_events()
         if activity.disturbances != disturbances or (is_blind and not self._is_unchanged(draft, changes, written)):
             raise ChangedError("")
+        self._extended |= {change.path for change in kept if change.new and change.new.blobs}
         self._has_saved |= any(_is_saved(change) for change in kept if change.path not in roles.keys() | forced)
         too_large = (change.path for change in kept if change.new and change.new.target == TOO_LARGE)
         activity.closed_silently = set()

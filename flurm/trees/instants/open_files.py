@@ -14,11 +14,14 @@ from flurm.portable import processes
 from flurm.trees.walking import is_open_for_writing, read_at
 
 TAIL_BYTES = 4096
+LARGE_BYTES = 256 << 10
+"""A smaller file is usually written with one system call."""
 SQLITE_SUFFIXES = ("-wal", "-shm", "-journal")
 _SQLITE_HEADER = b"SQLite format 3\0"
 _BINARY = re.compile(rb"[\x00-\x06\x0e-\x1a]")
 _BINARY_LOG = re.compile(r"\.tfevents\.|\.wandb$")
 _CHECKPOINT = re.compile(r"\.(pth?|ckpt|bin|safetensors|pkl|np[yz]|h5)$")
+_LOG = re.compile(r"\.(log|out|err|lock|pid|csv|tsv|jsonl)$")
 _FLAGS = re.compile(rb"flags:\s*([0-7]+)")
 _MAPPING = re.compile(rb"(?m)^\S+ .w.s \S+ \S+ ([0-9]+) +(/.*)$")
 
@@ -58,11 +61,9 @@ class Timing(NamedTuple):
     """The least time between two instants."""
     quiet_s: float = 3
     """How long nothing but logs and databases should have been written before an instant."""
-    impatience_s: float = 15
+    max_interval_s: float = 15
     gap_s: float = 0.3
-    """How long a change waits for that, and how short a rest will do then."""
-    deadline_s: float = 22
-    """How long it waits until only the closing of files disturbs a rest."""
+    """How short a rest will do for a change that has waited long."""
     overlap_s: float = 28
     """How long saves may follow without a gap. Then no rest is needed, and unfinished new files are left out."""
     long_save_s: float = 300
@@ -78,6 +79,16 @@ def role_of(path: str, start: bytes, access: Access, open_s: float, timing: Timi
     if open_s >= timing.log_s and (is_text(start) if start else not _CHECKPOINT.search(path)):
         return Role.LOG
     return Role.LIVE if open_s >= timing.max_save_s else Role.SAVE
+
+
+def has_checkpoint_suffix(path: str) -> bool:
+    """Return whether a file's name ends like that of a checkpoint."""
+    return bool(_CHECKPOINT.search(path))
+
+
+def has_log_suffix(path: str) -> bool:
+    """Return whether a file's name says that it is a log, a table that grows or a lock, so that it is never cut."""
+    return bool(_LOG.search(path) or _BINARY_LOG.search(path))
 
 
 def is_text(start: bytes) -> bool:

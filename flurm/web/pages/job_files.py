@@ -14,8 +14,9 @@ from starlette.responses import Response, StreamingResponse
 from flurm.client.copies import MAX_DESCRIBED
 from flurm.client.cp.archive import read_archive
 from flurm.client.cp.node_files import NodeOffError, NoDirectoryError
-from flurm.client.cp.places import Place, locate
+from flurm.client.cp.places import Place
 from flurm.client.cp.transfer import explaining_errors
+from flurm.client.cp.whole_saves import locate
 from flurm.client.errors import CommandError
 from flurm.client.job_listing import list_located
 from flurm.controller.node_queries import query_node

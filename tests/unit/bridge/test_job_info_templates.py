@@ -103,6 +103,7 @@ JOB_FIELD_VALUES = {
     "directories": ((), (JobDirectory(0, 0, "n1"),)),
     "output_start": (None, (4, 0)),
     "is_paused": (False, True),
+    "exited_s": (0, 7),
     "full_disk": (None, FullDisk("n1", "/home")),
     "idle_gpus": (None, IdleGpus(1, 2, 1, 1, 0, 3)),
     "pending_signals": ((), (UndeliveredSignal("n1", 10),)),

@@ -7,8 +7,9 @@ import tarfile
 
 import pytest
 
-from flurm.client.cp.places import Place, locate
+from flurm.client.cp.places import Place
 from flurm.client.cp.transfer import Copier, open_local
+from flurm.client.cp.whole_saves import locate
 from flurm.jobdir.unpack import unpack
 from flurm.node.copies import scrubbing
 from flurm.node.copies.output_store import OutputStore
@@ -71,7 +72,8 @@ def test_snapshot_and_copy_give_the_directory_as_the_job_left_it(top, tmp_path):
     source, call = StoredSnapshot(top), Holder(top / "spool/copies", f"{stored.DIRECTORY}.0").call
     unpack(source, source.digest, directory := tmp_path / stored.DIRECTORY, 1)
     assert read_tree(directory) == stored.SENT
-    restoring.restore_tree(StoredTree(call, call(GetHead()).pages), str(directory), left_out=OWN_NAMES)
+    (restore := restoring.Restore(StoredTree(call, call(GetHead()).pages), str(directory), OWN_NAMES)).clear()
+    restore.write()
     assert read_tree(directory) == stored.LEFT
 
 

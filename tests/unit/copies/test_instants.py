@@ -9,8 +9,9 @@ import pytest
 
 from flurm.portable import IS_LINUX, syscalls
 from flurm.trees.instants import capture, events
-from flurm.trees.instants.saves import LARGE_BYTES, Stop, Writing, is_cut
-from flurm.trees.messages import GetHead
+from flurm.trees.instants.open_files import LARGE_BYTES
+from flurm.trees.listing import BLOB_BYTES
+from flurm.trees.messages import Commit, GetHead
 from flurm.trees.restoring import restore_tree
 from flurm.trees.source import read_file
 from flurm.trees.stored import StoredTree
@@ -110,7 +111,7 @@ def test_series_of_large_files_at_the_speed_of_a_disk_is_one_save(job, tree):
     def save_shard():
         with (tree / f"shard-{next(shards)}").open("wb") as shard:
             shard.truncate(12 << 20)
-        job.follower.read_events()
+        job.follower.read_evidence()
         os.truncate(shard.name, 0)
 
     assert job.run(40, save_shard) == {"old": b"1"} and len(job.run(30)) == 41
@@ -129,7 +130,7 @@ def test_large_checkpoints_in_quick_succession_are_separate_saves(job, tree, sty
         path = tree / (f"checkpoint-{epoch}" if style == "rotated" else "checkpoint")
         with (written := tree / "new" if style == "renamed" else path).open("wb") as file:
             file.truncate(12 << 20)
-        job.follower.read_events()
+        job.follower.read_evidence()
         written.rename(path)
         (tree / f"checkpoint-{epoch - 1}").unlink(missing_ok=True)
 
@@ -211,32 +212,58 @@ def test_previous_generation_is_the_last_that_differs_in_more_than_logs(job, tre
     assert read_file(StoredTree(holder.call, holder.call(GetHead()).previous.pages), "model", 9)[1] == b"1"
 
 
-@pytest.mark.parametrize(
-    ("writing", "size", "stop", "expected"),
-    [
-        (Writing(1, 8, closed_s=12), 1, Stop(12, killed_s=10), True),
-        (Writing(1, 8, closed_s=9), LARGE_BYTES, Stop(12, terminated_s=5, killed_s=10), False),
-        (Writing(1, 5, closed_s=7), 1, Stop(7, terminated_s=5), True),
-        (Writing(1, 7, closed_s=7), LARGE_BYTES, Stop(7, terminated_s=5), False),  # It has finished its save.
-        (Writing(6, 7, closed_s=7), LARGE_BYTES, Stop(7, terminated_s=5), False),  # It has saved when it was asked to.
-        (Writing(6, 6, closed_s=6), LARGE_BYTES, Stop(6.9), True),
-        (Writing(6, 6, closed_s=6), LARGE_BYTES, Stop(7.1), False),
-        (Writing(6, 6, closed_s=6), 9, Stop(6, is_signaled=True), False),
-        (Writing(1, 2, closed_s=6), 9, Stop(6, is_signaled=True), True),
-    ],
-)
-def test_run_is_cut_in_a_save_that_its_end_has_interrupted(writing, size, stop, expected):
-    assert is_cut(writing, size, stop) == expected
+@only_with_events
+def test_trace_that_stays_open_across_a_save_does_not_delay_its_copy(job, tree):
+    trace = job.open("losses.f32")
+    job.run(5, lambda: trace.write(BINARY))
+    write(tree, {"model.pt": b"whole"})
+    assert job.run(30, lambda: trace.write(BINARY))["model.pt"] == b"whole"
 
 
 @only_with_events
-@pytest.mark.parametrize(
-    ("name", "is_renamed", "cut"), [("model", False, "model"), ("model", True, ""), ("a-wal", False, "")]
-)
-def test_failure_just_after_a_large_write_is_a_cut_unless_the_file_is_known_to_be_whole(
-    job, tree, name, is_renamed, cut
-):
-    write(tree, {name: bytes(LARGE_BYTES)})
-    if is_renamed:
-        (tree / name).rename(tree / "final")
-    assert job.follower.find_cut(Stop(job.now_s), was_watching=True) == cut
+def test_no_instant_is_taken_between_files_that_each_save_overwrites_in_turn(job, tree):
+    for name in ("model.pt", "optimizer.pt"):
+        write(tree, {name: b"\1" * LARGE_BYTES})
+        job.run(6)
+    job.run(30)
+    write(tree, {"model.pt": b"\2" * LARGE_BYTES})
+    assert {data[0] for data in job.run(10).values()} == {1}
+    write(tree, {"optimizer.pt": b"\2" * LARGE_BYTES})
+    assert {data[0] for data in job.run(10).values()} == {2}
+
+
+@only_with_events
+@pytest.mark.parametrize("is_kept_open", [True, False])
+def test_large_log_is_read_from_its_last_full_chunk_on(job, tree, monkeypatch, is_kept_open):
+    def add_line():
+        with contextlib.nullcontext(log) if is_kept_open else (tree / "log").open("ab", buffering=0) as file:
+            file.write(b"step\n")
+
+    write(tree, {"log": b"line\n" * BLOB_BYTES})
+    log = job.open("log", "ab") if is_kept_open else None
+    for _ in range(30):
+        add_line()
+        job.tick()
+    sizes, pread = [], os.pread
+    monkeypatch.setattr(
+        os, "pread", lambda fd, size, offset: sizes.append(len(data := pread(fd, size, offset))) or data
+    )
+    for _ in range(30):
+        add_line()
+        job.tick()
+    assert sum(sizes) < BLOB_BYTES
+    assert job.run(30)["log"] == (tree / "log").read_bytes()
+
+
+@only_with_events
+@pytest.mark.parametrize("offset", [0, BLOB_BYTES // 2, BLOB_BYTES])
+def test_log_that_is_changed_in_place_is_right_in_the_last_generation(job, tree, holder, offset):
+    (log := job.open("log", "ab")).write(b"a" * (BLOB_BYTES + 9))
+    job.run(30)
+    with (tree / "log").open("r+b") as file:
+        os.pwrite(file.fileno(), b"b", offset)
+    log.write(b"c")
+    job.run(30)
+    log.close()
+    job.follower.copy(holder.call, Commit(), has_stopped=True)
+    assert holder.restore()["log"] == (tree / "log").read_bytes()

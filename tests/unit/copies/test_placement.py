@@ -5,15 +5,23 @@ from immutables import Map
 
 from flurm.bridge.context import Context
 from flurm.bridge.extensions import forward_data
-from flurm.bridge.jobs.copies import summarize_single_copies
+from flurm.bridge.jobs.copies import handle_report, summarize_single_copies
 from flurm.core import commands as c
 from flurm.core.records.copies import CopyCount, JobDirectory
 from flurm.core.records.enums import JobState, Reason
-from flurm.jobdir.restore import Place, is_newest
+from flurm.jobdir.newest_files import Position, is_newest
 from flurm.sched.diagnostics.pending_reason import explain_pending
 from flurm.sched.results import PendingReason
 from protocol.extensions import encode_request
-from protocol.job_copies import DirectoryPlace, GetJobCopies, JobCopies, SingleCopies
+from protocol.job_copies import (
+    CopyReport,
+    DirectoryPlace,
+    GetJobCopies,
+    JobCopies,
+    JobFiles,
+    SingleCopies,
+    directory_copy_name,
+)
 from protocol.job_directory import RESTORING, UNPACKING, marker_text
 from protocol.versions import NEWEST
 from tests.support.core.copied_job import COPIED, Lab
@@ -46,6 +54,28 @@ def test_job_leaves_a_drained_node_only_after_the_last_copy():
     lab.end(lab.id, EXIT_3)
     assert lab.next_nodes() is None and "once its last files on n1 have been copied" in lab.why()
     lab.report(COPIED.with_(generation=2, is_final=True))
+    assert lab.next_nodes() == ("n2",)
+
+
+def offer_copy(lab, holder, run=0, name=None):
+    name = name or directory_copy_name(lab.job(lab.id).script.job_dir.rpartition("/")[2], 0)
+    report = CopyReport(holder, [], 0, 0, "", held=[JobFiles(lab.id, name, run, is_final=False)])
+    if command := getattr(handle_report(report, Context(lab.cluster, NEWEST, 0, 0, lab.now_s)), "command", None):
+        lab.do(command)
+
+
+def test_job_continues_from_a_healed_copy_whose_holder_reports_it():
+    (lab := Lab()).set_state("n[1-2]", "down")
+    offer_copy(lab, "n3", name="job-1-ffffff.0")
+    assert lab.next_nodes() is None
+    offer_copy(lab, "n3")
+    assert lab.next_nodes() == ("n3",)
+
+
+def test_job_whose_machines_have_left_waits_for_one_that_may_have_a_healed_copy():
+    (lab := Lab(JobDirectory(0, 0, "gone1", "gone2", generation=1))).set_state("n1", "down")
+    assert lab.next_nodes() is None and "ExcNodeList=n1`" in lab.why()
+    lab.update(lab.id, excluded_nodes="n1")
     assert lab.next_nodes() == ("n2",)
 
 
@@ -159,7 +189,7 @@ def test_job_that_two_nodes_report_as_single_counts_once_until_they_leave_the_cl
 )
 def test_only_the_newest_directory_of_a_rank_stays(node, rank, marker, expected):
     newest = DirectoryPlace(0, 1, "b", "c", 0, True, False, False, "")
-    assert is_newest(JobCopies([newest], {0: ["a", "b"], 1: ["b", "c"]}), Place(1, node, rank), marker) is expected
+    assert is_newest(JobCopies([newest], {0: ["a", "b"], 1: ["b", "c"]}), Position(1, node, rank), marker) is expected
 
 
 @pytest.mark.parametrize(("uid", "is_told"), [(ALICE, True), (BOB, False)])

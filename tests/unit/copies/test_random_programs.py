@@ -5,6 +5,7 @@ Each generation is restored, which is what a power cut at any moment would leave
 
 import contextlib
 import mmap
+import os
 import random
 import shutil
 import subprocess
@@ -15,8 +16,11 @@ import pytest
 
 from flurm.portable import IS_LINUX
 from flurm.trees.instants import activity, events
-from flurm.trees.instants.saves import Saves, Stop
+from flurm.trees.instants.open_saves import list_open_for_writing
+from flurm.trees.instants.saves import Saves
+from flurm.trees.instants.verdict import RunEnd, judge
 from flurm.trees.messages import Commit
+from flurm.unpacking.job_tree import open_tree
 from tests.support import busy_program
 from tests.support.copies import Holder
 from tests.support.instants import Following, Process
@@ -63,11 +67,12 @@ def run_program(top, seed, monkeypatch):
         assert program.poll() is None
         clock[0] += 1
         time.sleep(rng.random() / 500)
-        following.follower.read_events()
+        following.job.freeze()
+        interrupted = [os.path.relpath(path, root) for path in list_open_for_writing([program.pid])]
         program.kill()
         program.wait()
-        is_cut = following.follower.find_cut(Stop(following.now_s, killed_s=following.now_s), was_watching=True)
-        if not is_cut:
+        evidence = following.follower.read_evidence() or following.evidence
+        if not judge(open_tree(root), RunEnd(0, [], [time.time()], interrupted), evidence).verdict.cut:
             assert following.follower.copy(holder.call, Commit(), has_stopped=True)
     check_copy()
     recorded = {*map(int, (top / "states").read_text().split()), busy_program.read_state(root)}

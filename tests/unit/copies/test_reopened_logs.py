@@ -33,7 +33,7 @@ def test_only_appending_text_leaves_room_for_an_instant(tmp_path, monkeypatch, k
                 file.write(content(step))
             activity.read_events()
         assert (activity.saves.choose_instant(5, now_s[0]) is not None) == (kind == "appended")
-        assert bool([*activity.saves.list_recent()]) == (kind != "appended")
+        assert ("file" in activity.saves.reopened_logs) == (kind == "appended")
 
         (tmp_path / "file").write_text("something else")
         activity.read_events()

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.cp.places import Place, locate
+from flurm.client.cp.places import Place
 from flurm.client.cp.transfer import Copier, open_local
+from flurm.client.cp.whole_saves import locate
 from flurm.client.data_sets.source import inspect_source
 from flurm.jobdir import node_part
 from flurm.node.data_sets.cache import Cache

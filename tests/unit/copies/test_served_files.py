@@ -1,18 +1,23 @@
 """A node's answers to `flurm cp` while a job is saving."""
 
 import os
+import time
 from types import SimpleNamespace
 
 import pytest
 
 from flurm.client.cp.transfer import Copier
 from flurm.node import served_files
+from flurm.node.job_directory import remove_tree
 from flurm.portable import IS_LINUX
 from flurm.portable.files import open_anonymous_file
 from flurm.trees import live
 from flurm.trees.calls import direct
+from flurm.trees.instants.verdict import RunEnd
 from flurm.trees.live import LiveTree
-from flurm.trees.source import Selection
+from flurm.trees.source import Selection, read_file
+from flurm.unpacking import verdict_records
+from flurm.unpacking.earlier_files import SetAside
 from flurm.unpacking.watch_records import RecordFile
 from tests.support.copies import contents, write
 
@@ -69,9 +74,19 @@ def test_logs_are_not_waited_for(node, tree):
         assert node.download() == {"log": b"step 1\n", "loss.csv": b"0.5\n"}
 
 
-def test_files_of_an_ended_job_are_synced_before_they_are_found(node, tree, monkeypatch):
-    write(tree, {"out/model": b"1", "other": b"2"})
-    synced, node.record = [], {"needs_sync": True}
-    monkeypatch.setattr(os, "fsync", lambda fd: synced.append(os.fstat(fd).st_ino))
-    assert node.source.find(Selection("", "out")).identity
-    assert synced == [(tree / name).stat().st_ino for name in ("out", "out/model")]
+@pytest.mark.parametrize(("is_in_use", "cut"), [(False, ["model.pt"]), (True, [])])
+def test_verdict_is_served_once_no_step_is_left(node, tree, is_in_use, cut):
+    write(tree, {"model.pt": b"\0half"})
+    verdict_records.judge_run(tree, 0, RunEnd(0, [], [time.time()], ["model.pt"]), [], is_synced=True)
+    node.record = {"is_in_use": is_in_use, "is_doubted": False}
+    assert node.source.find(Selection("", "model.pt")).verdict.cut == cut
+
+
+def test_files_that_were_set_aside_are_fetched_by_name_and_deleted_with_the_directory(node, tree):
+    write(tree, {"old/model": b"1", "new": b"2"})
+    (aside := SetAside(tree, 0)).move("old/model")
+    path = aside.finish()
+    assert node.download() == {"old": None, "new": b"2"}
+    assert read_file(node.source, f"{path}/old/model", 9)[1] == b"1"
+    remove_tree({"path": str(tree)}, -1)
+    assert not any(tree.parent.glob(".earlier-*/*"))

@@ -13,6 +13,7 @@ from flurm.bridge.nodes.launch import batch_launch
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected, SendTimeLimit
+from flurm.core.jobs.overdue import MAX_SYNC_S
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.fault_tolerance import FaultTolerance
 from flurm.core.records.nodes import NodeFacts
@@ -24,7 +25,7 @@ from flurm.slurm.launch.run_options import load_run_options
 from protocol.constants import OpenMode
 from protocol.extensions import decode_reply, encode_request
 from protocol.messages.launch import ForwardData
-from protocol.run_messages import OutputOpened, RunTimedOut, TimeLeftQuery
+from protocol.run_messages import OutputOpened, RunTimedOut, ScriptExited, TimeLeftQuery
 from protocol.versions import NEWEST
 from tests.support.core.world import ALICE, World, start_on_first_core
 
@@ -130,6 +131,15 @@ def test_only_a_first_run_that_appends_reports_where_its_output_begins():
     world.do(send(world, encode_request(OutputOpened(job_id, 0, 80, 5))).command)
     assert world.job(job_id).output_start == (80, 5)
     assert world.do(c.RecordOutputStart(99, 1, 1, now_s=world.now_s)) == Done()
+
+
+def test_clock_stops_while_the_node_syncs_the_files_of_a_script_that_has_exited():
+    world = World()
+    job_id = world.start(time_limit_min=1)
+    world.do(send(world, encode_request(ScriptExited(job_id, 0))).command)
+    for waited_s, state in ((600, JobState.RUNNING), (MAX_SYNC_S, JobState.TIMEOUT)):
+        world.do(c.ExpireJobs(now_s=world.now_s + waited_s, ids=(job_id,), recheck_expiry=True))
+        assert world.job(job_id).state is state
 
 
 @pytest.mark.parametrize(("step_peak", "script_peak"), [(9, 5), (5, 9)])

@@ -8,7 +8,6 @@ from functools import partial
 from pathlib import Path
 
 from flurm.jobdir.unpack import unpack
-from flurm.node.copies.watcher import load_originals, open_tree
 from flurm.node.data_sets import holding
 from flurm.node.data_sets.cache import Cache
 from flurm.trees.holders import digest_of
@@ -17,6 +16,7 @@ from flurm.trees.messages import Commit, GetHead
 from flurm.trees.packing import Outbox, read_closed_file
 from flurm.trees.sending import Draft, commit, give_up, mark_original
 from flurm.trees.stored import StoredTree
+from flurm.unpacking.job_tree import load_originals, open_tree
 from protocol.data_sets import VersionInfo
 from tests.support.code_snapshots import LocalSource, snapshot_of, store_snapshot, write_tree
 from tests.support.copies import Holder, send
