@@ -123,7 +123,7 @@ def _fill_from_copy(source: Call, head: Head, digest: str, target: Call) -> bool
 
 
 def _fill_from_directory(request: PinFiles, record: dict[str, Any], system: NodeSystem, target: Call) -> bool:
-    """Make the generation, and return whether the directory is this node's own and has no save that was cut meanwhile."""
+    """Make the generation, unless the directory is not this node's own or its save was cut. Return whether it did."""
     outputs = output_paths(Path(system.env.settings.spool_dir), record["job_id"], record["path"])
     deadline_s = time.monotonic() + MAX_SAVE_WAIT_S
     with contextlib.closing(WatcherLink(system, record["job_id"])) as watcher:
