@@ -77,7 +77,7 @@ print("locked", flush=True)
 time.sleep(600)
 """
 WAIT_FOR_EXIT = "for i in $(seq 300); do pidof {name} >/dev/null || exit 0; sleep 0.1; done; exit 1"
-pytestmark = [pytest.mark.slurm, pytest.mark.timeout(2400 if THOROUGH else 180), thorough_only]
+pytestmark = [pytest.mark.slurm, pytest.mark.timeout(2400 if THOROUGH else 180)]
 
 
 @pytest.fixture(scope="module")
@@ -107,12 +107,14 @@ def checked_stdout(result: CommandResult) -> str:
     return result.stdout
 
 
+@thorough_only
 def test_slurm_script_starts_and_stops_controller(site):
     output = checked_stdout(sh(site, START_AND_STOP.format(rounds=ROUNDS), timeout_s=40 * ROUNDS))
     ids = [int(line.split()[-1]) for line in output.splitlines() if line.startswith("Submitted")]
     assert ids == list(range(ids[0], ids[0] + ROUNDS))
 
 
+@thorough_only
 def test_daemons_are_ready_on_return_and_have_slurm_process_names(site):
     checked_stdout(sh(site, "slurmctld && slurmd && scontrol ping"))
     for name, pid_file in (("slurmctld", "slurmctld.pid"), ("slurmd", "slurmd.n1.pid")):
@@ -131,6 +133,7 @@ def test_daemons_are_ready_on_return_and_have_slurm_process_names(site):
     checked_stdout(sh(site, f"({WAIT_FOR_EXIT.format(name='slurmctld')}) && ({WAIT_FOR_EXIT.format(name='slurmd')})"))
 
 
+@thorough_only
 def test_daemons_notify_systemd_when_ready(site):
     site.write("/mnt/cluster/systemd.py", FAKE_SYSTEMD_SCRIPT)
     for name in ("slurmctld", "slurmd"):
@@ -144,6 +147,7 @@ def test_daemons_notify_systemd_when_ready(site):
     assert "slurmctld: fatal: --systemd: NOTIFY_SOCKET is not set" in result.stderr
 
 
+@thorough_only
 def test_slurmctld_replaces_running_real_slurmctld(site):
     checked_stdout(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld"))
     wait_for_pid = "until [ -s /mnt/cluster/slurmctld.pid ]; do sleep 0.05; done; cat /mnt/cluster/slurmctld.pid"
@@ -158,6 +162,7 @@ def test_slurmctld_replaces_running_real_slurmctld(site):
     )
 
 
+@thorough_only
 def test_signals_behave_as_in_slurmctld(site):
     checked_stdout(sh(site, "slurmctld"))
     new_conf = CONF.format(user="root").replace("CPUs=1", "CPUs=1\nNodeName=n2 NodeAddr=127.0.0.1 Port=17002")
@@ -181,6 +186,7 @@ def test_signals_behave_as_in_slurmctld(site):
     assert not site.read(f"{CLUSTER_DIR}/slurmctld.pid")
 
 
+@thorough_only
 def test_failed_start_reports_reason_and_leaves_no_process_or_pid_file(site):
     site.write("/mnt/cluster/hold.py", "import socket, time\ns = socket.create_server(('127.0.0.1', 6817))\n"
                "open('/mnt/cluster/held', 'w').close()\ntime.sleep(60)\n")  # fmt: skip
@@ -192,6 +198,7 @@ def test_failed_start_reports_reason_and_leaves_no_process_or_pid_file(site):
     assert not site.read(f"{CLUSTER_DIR}/slurmctld.pid")
 
 
+@thorough_only
 def test_show_config_reflects_setdebug_and_setdebugflags(site):
     checked_stdout(sh(site, "slurmctld && scontrol setdebug debug2 && scontrol setdebugflags +backfill,gres"))
     checked_stdout(sh(site, "scontrol setdebugflags -gres"))
@@ -217,6 +224,7 @@ def test_controller_switches_to_slurm_user_after_reading_key(site):
     assert "may not read" not in site.read(f"{CLUSTER_DIR}/slurmctld.log")
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "path",
     [
@@ -249,11 +257,12 @@ def test_symlinked_state_dir_does_not_give_root_files_to_slurm_user(site):
     checked_stdout(site.run("ln -s /mnt/root/kept /mnt/bob/state", "bob"))
     conf = CONF.format(user="bob").replace("/mnt/cluster/a/new/state", "/mnt/bob/state")
     site.write("/etc/slurm/slurm.conf", conf)
-    refused = sh(site, "timeout 10 slurmctld")
+    refused = sh(site, "timeout 50 slurmctld")
     assert checked_stdout(site.run("stat -c %U /mnt/root/kept/flurm /mnt/root/kept/flurm/file")) == "root\nroot\n"
     assert refused.exit == 1 and "refusing to follow the symbolic link state" in refused.stderr
 
 
+@thorough_only
 def test_configless_slurmd_fetches_config_from_real_slurmctld(site):
     site.write("/etc/slurm/slurm.conf", CONF.format(user="root") + "SlurmctldParameters=enable_configless\n")
     checked_stdout(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld -c"))

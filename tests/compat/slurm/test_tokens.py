@@ -14,7 +14,7 @@ from tests.support.slurm.sandbox import Sandbox
 from tests.support.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 
-pytestmark = [pytest.mark.slurm, thorough_only]
+pytestmark = pytest.mark.slurm
 
 JWT_CONF = "AuthAltTypes=auth/jwt\nAuthAltParameters=jwt_key=/etc/slurm/jwt.key\n"
 PLUGINS = "usr/lib/*/slurm-wlm"
@@ -153,18 +153,21 @@ LIMITS = pytest.mark.parametrize(
 )
 
 
+@thorough_only
 @pytest.mark.keys("AuthAltParameters.disable_token_creation", "AuthAltParameters.max_token_lifespan")
 @LIMITS
 def test_token_limits_apply_to_22_05_clients(option: str, message: str) -> None:
     assert_token_limits("22.05", option, message)
 
 
+@thorough_only
 @pytest.mark.trixie
 @LIMITS
 def test_token_limits_apply_to_24_11_clients(option: str, message: str) -> None:
     assert_token_limits("24.11", option, message)
 
 
+@thorough_only
 def test_node_starts_without_jwt_key() -> None:
     if reason := skip_reason("22.05"):
         pytest.skip(reason)

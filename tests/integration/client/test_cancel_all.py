@@ -11,8 +11,6 @@ from protocol.constants import JobState
 from tests.support.faults.daemons import BASE_STATE_MASK, Daemons, RpcClient
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 @pytest.fixture(scope="module")
 def cluster():
@@ -49,6 +47,7 @@ def test_administrator_cancels_only_own_jobs(cluster, own):
     assert cancel(cluster, "--all", SCANCEL_USER=str(uid)).returncode == 0 and pending(cluster) == [foreign]
 
 
+@thorough_only
 @pytest.mark.parametrize(("answer", "status"), [(b"\n", 1), (b"y\n", 0)])
 def test_terminal_is_asked_first(cluster, own, answer, status):
     leader, follower = os.openpty()

@@ -8,9 +8,6 @@ import pytest
 
 from protocol import native
 from tests.support.controller.in_process import running_controller
-from tests.thorough import thorough_only
-
-pytestmark = thorough_only
 
 LIST_IMPORTS = """
 import os, sys

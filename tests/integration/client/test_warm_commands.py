@@ -15,7 +15,7 @@ from tests.support.controller.in_process import running_controller
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [needs_launcher, thorough_only]
+pytestmark = needs_launcher
 ENDED, HELD, FAILED, LONG = 1, 2, 3, 4
 QUERIES = (
     f"show {ENDED}", f"show {HELD}", f"why {HELD}", f"why {FAILED}", f"logs {ENDED}", "history", "gpus", "status",
@@ -59,6 +59,7 @@ def test_every_listed_command_is_tested_here():
     assert [name for name in native_launcher.FLURM_COMMANDS if not any(line.startswith(name) for line in lines)] == []
 
 
+@thorough_only
 def test_everyday_commands_share_one_worker(lab):
     before, workers = lab.fallbacks, lab.workers()
     for line in (*QUERIES, *CHANGES):
@@ -68,12 +69,14 @@ def test_everyday_commands_share_one_worker(lab):
     assert lab.workers() == workers
 
 
+@thorough_only
 @pytest.mark.parametrize("line", [*QUERIES, *CHANGES])
 def test_command_gives_the_result_of_a_fresh_process(lab, line):
     fresh, warm = run_both_ways(lab, f"flurm {line}")
     assert warm == fresh
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "script",
     [
@@ -91,6 +94,7 @@ def test_streams_prompts_and_files_are_those_of_a_fresh_process(lab, script):
     assert warm == fresh
 
 
+@thorough_only
 def test_submission_records_the_commit_without_leaving_the_worker(lab):
     before = lab.fallbacks
     job = lab.check("cd project; flurm submit --hold --parsable true").strip()
@@ -98,6 +102,7 @@ def test_submission_records_the_commit_without_leaving_the_worker(lab):
     assert lab.fallbacks == before
 
 
+@thorough_only
 def test_confirmation_on_a_terminal_needs_only_one_line(lab):
     primary, secondary = pty.openpty()
     os.write(primary, b"n\n")
@@ -106,6 +111,7 @@ def test_confirmation_on_a_terminal_needs_only_one_line(lab):
     os.close(primary), os.close(secondary)
 
 
+@thorough_only
 @pytest.mark.parametrize("line", [f"logs --follow {HELD}", "gpus --watch"])
 def test_endless_command_gets_its_own_process(lab, line):
     process = lab.spawn(f"exec flurm {line} 2>&1")
@@ -122,6 +128,7 @@ def start_run(lab, command):
     return process, process.stdout.readline().strip()
 
 
+@thorough_only
 @pytest.mark.parametrize("command", ["sleep 100", "seq 1000000; sleep 100"], ids=["quiet", "full pipe"])
 def test_interrupt_cancels_the_job_of_run(lab, command):
     before, (process, job) = lab.fallbacks, start_run(lab, command)
@@ -131,6 +138,7 @@ def test_interrupt_cancels_the_job_of_run(lab, command):
     assert "CANCELLED" in lab.run(f"flurm wait {job}")[0] and lab.fallbacks == before + 1
 
 
+@thorough_only
 def test_closed_terminal_ends_the_worker_of_run_but_not_its_job(lab):
     process, job = start_run(lab, "sleep 100")
     workers = len(lab.workers())

@@ -26,7 +26,7 @@ from tests.support.open_files import list_open_files
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [needs_launcher, thorough_only]
+pytestmark = needs_launcher
 SUBMITTED = "Submitted batch job 7\n"
 SCRIPT = "#!/bin/sh\ntrue\n"
 ONE_JOB = "squeue -h -j 70000 -o %i"
@@ -115,6 +115,7 @@ def shared_site(tmp_path_factory):
         yield site
 
 
+@thorough_only
 def test_commands_share_one_worker_that_holds_nothing_of_its_callers(site):
     script = f"mkdir sub; cd sub; {ONE_JOB} 9>&1; sinfo >/dev/null; scontrol show node >/dev/null; sbatch --wrap true"
     assert site.check(script) == f"70000\n{SUBMITTED}"
@@ -128,6 +129,7 @@ def open_file_kinds(pid):
     return {target.partition(":")[0] for target in list_open_files(pid)}
 
 
+@thorough_only
 def test_job_inherits_what_it_would_from_a_fresh_process(site):
     site.check("OLD=1 TZ=Asia/Tokyo sbatch --wrap true; mkdir sub")
     prepare = r"cd sub; umask 027; export TZ=America/Lima ODD=$'\xff=\n'; f() { :; }; export -f f; unset LANG"
@@ -141,6 +143,7 @@ def test_job_inherits_what_it_would_from_a_fresh_process(site):
     assert site.fallbacks == 2
 
 
+@thorough_only
 def test_variables_directory_and_session_do_not_carry_over(shared_site):
     site = shared_site
     site.check("mkdir -p sub; cd sub; umask 077; OLD=1 TZ=Asia/Tokyo sbatch --begin 2099-01-01 --wrap true")
@@ -151,6 +154,7 @@ def test_variables_directory_and_session_do_not_carry_over(shared_site):
     assert new.work_dir == str(site.directory)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("script", "status"),
     [
@@ -171,6 +175,7 @@ def test_output_and_status_are_those_of_a_fresh_process(shared_site, script, sta
     assert shared_site.check(ONE_JOB) == "70000\n"
 
 
+@thorough_only
 def test_full_nonblocking_pipe_loses_no_output(shared_site):
     reader, writer = os.pipe2(os.O_NONBLOCK)
     os.set_blocking(reader, True)
@@ -181,6 +186,7 @@ def test_full_nonblocking_pipe_loses_no_output(shared_site):
         assert (file.read(), process.communicate()[1]) == (shared_site.check(LONG_LISTING), "")
 
 
+@thorough_only
 def test_command_knows_that_it_writes_to_a_terminal(shared_site):
     primary, secondary = pty.openpty()
     shared_site.spawn("scontrol show nodse", stdout=secondary, stderr=secondary).communicate()
@@ -188,6 +194,7 @@ def test_command_knows_that_it_writes_to_a_terminal(shared_site):
     os.close(primary), os.close(secondary)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("script", "fallbacks"),
     [
@@ -206,6 +213,7 @@ def test_script_from_a_pipe_is_submitted_once_and_whole(shared_site, script, fal
     assert warm.script == fresh.script and warm.script.endswith("\ntrue\n")
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "script",
     [
@@ -229,6 +237,7 @@ def test_no_warm_process_starts_in_a_job_or_in_doubt(site, script):
     assert (site.check(script), site.fallbacks, site.processes()) == ("70000\n", 1, [])
 
 
+@thorough_only
 @pytest.mark.parametrize("command", ["squeue -i 100", "sinfo -i 100", "sbatch --wait --wrap true", "scontrol"])
 def test_long_command_gets_its_own_process_under_its_name(tmp_path, command):
     name = command.split()[0]
@@ -243,6 +252,7 @@ def test_long_command_gets_its_own_process_under_its_name(tmp_path, command):
         assert len(site.jobs) == (name == "sbatch")
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("command", "kind"),
     [
@@ -260,16 +270,19 @@ def test_change_is_not_repeated_if_the_worker_dies(site, command, kind):
     assert (requests, status, site.fallbacks) == (1, 1, 0) and "check whether it took effect" in error
 
 
+@thorough_only
 def test_query_is_repeated_if_the_worker_dies(site):
     assert (site.kill_worker_at(MessageType.REQUEST_NODE_INFO, "sinfo"), site.fallbacks) == ((2, "", 0), 1)
 
 
+@thorough_only
 def test_query_moves_to_a_fresh_process_if_one_of_its_threads_must_leave(tmp_path):
     (tmp_path / "sitecustomize.py").write_text(SQUEUE_WITH_A_THREAD)
     with Site(tmp_path, "-PXutf8") as site:
         assert site.compare(f"PYTHONPATH={tmp_path} {ONE_JOB}", fallbacks=1) == ("70000\n", "", 0)
 
 
+@thorough_only
 def test_site_plugin_runs_in_a_fresh_process(site):
     (site.directory / "plugstack.conf").write_text("# No plugin.\n")
     assert site.compare("sbatch --wrap true")[0] == SUBMITTED
@@ -277,6 +290,7 @@ def test_site_plugin_runs_in_a_fresh_process(site):
     assert site.compare("sbatch --wrap true", fallbacks=1)[1].count("misspelled") == 1
 
 
+@thorough_only
 def test_cli_filter_runs_in_a_fresh_process(site):
     with (site.directory / "slurm.conf").open("a") as file:
         file.write("CliFilterPlugins=lua\n")
@@ -285,6 +299,7 @@ def test_cli_filter_runs_in_a_fresh_process(site):
     assert site.compare("sbatch --wrap true", fallbacks=1)[0] == SUBMITTED
 
 
+@thorough_only
 def test_stalled_command_delays_no_other_and_ends_with_its_launcher(site):
     for signum, status in ((signal.SIGINT, 130), (signal.SIGKILL, -signal.SIGKILL)):
         site.jobs.clear()
@@ -295,6 +310,7 @@ def test_stalled_command_delays_no_other_and_ends_with_its_launcher(site):
         wait_until(lambda: len(site.workers()) == 1)
 
 
+@thorough_only
 def test_commands_beyond_the_last_worker_use_fresh_processes(site):
     site.check(ONE_JOB)
     stalled = []
@@ -306,6 +322,7 @@ def test_commands_beyond_the_last_worker_use_fresh_processes(site):
     assert {process.communicate()[1] or process.returncode for process in stalled} == {0}
 
 
+@thorough_only
 def test_submission_is_not_repeated_if_the_worker_dies(site):
     process = site.start_stalled_submission()
     site.send_signal(signal.SIGKILL)
@@ -313,6 +330,7 @@ def test_submission_is_not_repeated_if_the_worker_dies(site):
     assert (process.returncode, len(site.jobs), site.fallbacks) == (1, 1, 0)
 
 
+@thorough_only
 def test_script_is_submitted_once_if_the_worker_dies_before_sending_it(site):
     process = site.spawn("exec sbatch")
     wait_until(lambda: "/memfd" in open_file_kinds(process.pid))
@@ -321,6 +339,7 @@ def test_script_is_submitted_once_if_the_worker_dies_before_sending_it(site):
     assert ([job.script for job in site.jobs], site.fallbacks) == ([SCRIPT], 1)
 
 
+@thorough_only
 def test_interrupted_sbatch_does_not_submit_half_a_script(site):
     process = site.spawn("(echo '#!/bin/sh'; exec sleep 100) | sbatch", start_new_session=True)
     wait_until(site.workers)
@@ -329,6 +348,7 @@ def test_interrupted_sbatch_does_not_submit_half_a_script(site):
     assert (site.check(ONE_JOB), site.jobs) == ("70000\n", [])
 
 
+@thorough_only
 @pytest.mark.parametrize("frozen", [Launchers.servers, Launchers.workers])
 def test_frozen_process_is_bypassed_and_does_not_submit_later(site, frozen):
     site.check(ONE_JOB)
@@ -342,12 +362,14 @@ def test_frozen_process_is_bypassed_and_does_not_submit_later(site, frozen):
     assert len(site.jobs) == 1
 
 
+@thorough_only
 def test_changed_configuration_applies_to_the_next_command(site):
     site.check(ONE_JOB)
     (site.directory / "slurm.conf").write_text("ClusterName=other\nSlurmctldPort=none\n")
     assert site.compare(ONE_JOB)[2] == 1
 
 
+@thorough_only
 @pytest.mark.parametrize("is_in_place", [False, True])
 def test_new_release_replaces_the_warm_process(tmp_path, is_in_place):
     shutil.copytree(Path(flurm.__file__).parent, tmp_path / "release/flurm")
@@ -366,6 +388,7 @@ def test_new_release_replaces_the_warm_process(tmp_path, is_in_place):
         assert (site.check("squeue -V"), site.fallbacks, len(site.servers())) == ("newer\n", 1, 1)
 
 
+@thorough_only
 def test_command_works_with_a_release_that_has_no_warm_process(tmp_path):
     shutil.copytree(Path(flurm.__file__).parent, tmp_path / "release/flurm")
     (tmp_path / "release/flurm/cli/warm/__main__.py").write_text("raise ImportError")
@@ -373,21 +396,25 @@ def test_command_works_with_a_release_that_has_no_warm_process(tmp_path):
         assert (site.check(f"PYTHONPATH=$PWD/release {ONE_JOB}"), site.fallbacks) == ("70000\n", 1)
 
 
+@thorough_only
 def test_warm_process_exits_when_idle(site):
     assert (site.check(f"FLURM_WARM=1 {ONE_JOB}"), site.fallbacks) == ("70000\n", 0)
     wait_until(lambda: not site.processes())
 
 
+@thorough_only
 def test_user_has_a_limited_number_of_warm_processes(site):
     site.check("for n in {100..108}; do (ulimit -Sn $n; squeue -V); done")
     assert (len(site.servers()), site.fallbacks) == (8, 1)
 
 
+@thorough_only
 def test_simultaneous_first_commands_start_one_server_and_submit_once_each(site):
     assert site.check("for n in {1..6}; do sbatch -J $n --wrap true & done; wait") == SUBMITTED * 6
     assert (sorted(job.name for job in site.jobs), len(site.servers())) == (list("123456"), 1)
 
 
+@thorough_only
 def test_flurm_script_hands_queries_over(site):
     script = Path(sys.executable).with_name("flurm")
     assert site.check(f"{script} {ONE_JOB}; {script} queue -h -j 70000 -o %i") == "70000\n" * 2
@@ -454,6 +481,7 @@ PURE_CACHES = (
 """These depend only on their keys."""
 
 
+@thorough_only
 def test_worker_clears_every_cache_that_depends_on_the_host(tmp_path):
     commands = [
         "sbatch -H --wrap true",

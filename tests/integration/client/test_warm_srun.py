@@ -19,7 +19,7 @@ from tests.support.controller.in_process import running_controller
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [needs_launcher, thorough_only]
+pytestmark = needs_launcher
 WAIT = "sh -c 'trap \"echo USR1\" USR1; echo ready; while :; do sleep 0.1; done'"
 BOTH_WAYS = pytest.mark.parametrize("idle_s", [pytest.param(0, marks=thorough_only), 300])
 
@@ -71,6 +71,7 @@ def test_killed_srun_leaves_no_job_and_no_process(lab, idle_s):
     wait_until(lambda: not any(worker.children() for worker in lab.workers()))
 
 
+@thorough_only
 @BOTH_WAYS
 def test_signals_have_their_usual_effect(lab, idle_s):
     with running_step(lab, idle_s, "trap '' HUP;") as process:
@@ -84,6 +85,7 @@ def test_signals_have_their_usual_effect(lab, idle_s):
         assert process.wait(TIMEOUT_S) == 137
 
 
+@thorough_only
 def test_suspension_stops_the_copy_and_a_kill_still_ends_it(lab):
     with running_step(lab) as process:
         both = psutil.Process(process.pid), *find_copies(lab)
@@ -93,6 +95,7 @@ def test_suspension_stops_the_copy_and_a_kill_still_ends_it(lab):
     wait_until(lambda: not find_copies(lab))
 
 
+@thorough_only
 def test_job_is_not_submitted_again_if_the_copy_dies(lab):
     with running_step(lab) as process:
         job = int(lab.check("squeue -h -o %i"))
@@ -101,6 +104,7 @@ def test_job_is_not_submitted_again_if_the_copy_dies(lab):
     assert lab.check("srun printenv SLURM_JOB_ID") == f"{job + 1}\n"
 
 
+@thorough_only
 def test_step_outlives_the_warm_process(lab):
     with running_step(lab) as process:
         for server in lab.servers():
@@ -110,11 +114,13 @@ def test_step_outlives_the_warm_process(lab):
         assert process.stdout.readline() == "USR1\n"
 
 
+@thorough_only
 @pytest.mark.parametrize("script", ["srun --prolog true echo once", "srun -i <(echo once) cat", "srun echo once <&-"])
 def test_srun_that_needs_its_own_process_runs_once(lab, script):
     assert lab.check(script) == "once\n"
 
 
+@thorough_only
 @BOTH_WAYS
 def test_terminal_is_read_in_the_foreground_only(lab, idle_s):
     primary, secondary = pty.openpty()
@@ -138,6 +144,7 @@ def test_terminal_is_read_in_the_foreground_only(lab, idle_s):
     assert seen.index(b"stopped\r\n") < seen.index(b"got line")
 
 
+@thorough_only
 @pytest.mark.skipif(os.getuid() != 0, reason="needs root to act as another user")
 def test_worker_does_not_serve_another_users_socket(lab):
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:

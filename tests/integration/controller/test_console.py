@@ -23,8 +23,6 @@ from tests.support.power.site import CloudSite
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 @pytest.fixture(scope="module")
 def config(tmp_path_factory):
@@ -42,6 +40,7 @@ def evaluate(config: Path, expression: str) -> str:
     return result.stdout
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("documented", "expected"),
     [
@@ -72,6 +71,7 @@ def test_leadership_transfer_to_non_member_is_rejected(config):
     assert (result.returncode, "controller2 does not belong to the cluster" in result.stderr) == (1, True), result
 
 
+@thorough_only
 def test_register_test_succeeds_and_suggests_name_for_unknown_node(config):
     name = json.loads(flurm("nodes", "list", "--json", config=config).stdout)[0]["node"]
     output = flurm("nodes", "register-test", name, config=config).stdout
@@ -81,6 +81,7 @@ def test_register_test_succeeds_and_suggests_name_for_unknown_node(config):
     assert "one node at a time" in flurm("nodes", "register-test", "n[1-2]", config=config).stderr
 
 
+@thorough_only
 def test_register_test_reports_node_that_responds_without_registering(tmp_path, monkeypatch):
     def fake_successful_rpc(task, attempt, cluster, env, on_result):
         on_result(node_rpcs.TaskResult(task, attempt, reached=True, done=True))
@@ -97,6 +98,7 @@ def test_register_test_reports_powered_down_node(monkeypatch):
     assert "powered down" in calls.NodeManagerCalls(None).register_test("c1")
 
 
+@thorough_only
 def test_backup_error_names_busy_accounting_database(tmp_path, monkeypatch):
     def raise_busy(store):
         raise AccountingUnavailableError("it is busy")
@@ -117,6 +119,7 @@ def test_pending_job_is_explained(config):
     flurm("scancel", job_id, config=config)
 
 
+@thorough_only
 def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
     assert "now rejects new jobs: backup" in flurm("drain", "--reason", "backup", config=config).stdout
     refused = flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config)
@@ -131,6 +134,7 @@ def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
     assert flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config).returncode == 0
 
 
+@thorough_only
 def test_log_level_can_be_set_and_reset_per_module(config):
     assert "actors.consensus" in flurm("log-level", "--module", "flurm_consensus", "debug", config=config).stdout
     assert "actors.consensus" not in flurm("log-level", "--module", "flurm_consensus", config=config).stdout
@@ -140,6 +144,7 @@ def test_log_level_can_be_set_and_reset_per_module(config):
     assert (invalid.returncode, "expected one of debug, info" in invalid.stderr) == (1, True)
 
 
+@thorough_only
 def test_endless_expression_is_stopped_without_harming_cluster(config):
     start_s = time.monotonic()
     result = flurm("eval", "--timeout", "0.5", "while True: pass", config=config)
@@ -155,6 +160,7 @@ def test_control_socket_is_owner_only(config):
     assert stat.S_ISSOCK(mode) and stat.S_IMODE(mode) == 0o600
 
 
+@thorough_only
 def test_remote_console_supports_evaluation_completion_and_history(config, tmp_path):
     primary, secondary = pty.openpty()
     process = subprocess.Popen(

@@ -19,8 +19,6 @@ from tests.support.faults.ha_cluster import RELAXED_TIMINGS
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 TIMEOUT_S = 60
 
 
@@ -81,6 +79,7 @@ def test_diverged_follower_is_repaired_durably_and_its_files_are_kept(three, tmp
     assert set(env(three, "c3").published.cluster.jobs) == jobs
 
 
+@thorough_only
 def test_diverged_controller_is_out_of_service_until_a_repair_succeeds(three):
     obstacle = env(three, "c3").store.directory / diverged.DIRECTORY
     obstacle.touch()
@@ -102,6 +101,7 @@ def test_diverged_controller_is_out_of_service_until_a_repair_succeeds(three):
     assert "flurm_state_repairs_total 1.0" in http_get(three, "c3", "/metrics")[1]
 
 
+@thorough_only
 def test_diverged_leader_of_a_busy_cluster_steps_down_and_is_repaired(three):
     with Submitters(three, ("c2",), count=1) as clients:
         corrupt(three, "c1", next_trigger=99)
@@ -111,6 +111,7 @@ def test_diverged_leader_of_a_busy_cluster_steps_down_and_is_repaired(three):
     assert {job_id for _, job_id in clients.acknowledged} <= set(env(three, "c1").published.cluster.jobs)
 
 
+@thorough_only
 def test_controllers_alert_and_keep_serving_without_an_agreeing_majority(three):
     for name in NAMES:
         three.controllers[name].system.sys_request("flurm_replica_checker", "suspend", None, TIMEOUT_S)

@@ -23,7 +23,7 @@ from tests.thorough import thorough_only
 TIMING = {"raft_election_timeout": [500, 1000], "raft_heartbeat_interval": 100}
 SUBDIRS = ("raft", "snapshots", "blobs")
 
-pytestmark = [pytest.mark.timeout(180), thorough_only]
+pytestmark = pytest.mark.timeout(180)
 
 
 def state_dir(three, name):
@@ -62,6 +62,7 @@ def test_acknowledged_job_survives_a_flipped_bit(tmp_path):
         wait_until(lambda: all(job_id in published(three, name).cluster.jobs for name in NAMES))
 
 
+@thorough_only
 def test_controller_keeps_jobs_that_a_rolled_back_peer_forgot_until_the_operator_chooses(tmp_path):
     with ThreeControllers(tmp_path, **TIMING) as three:
         for name in ("c3", "c2"):
@@ -102,6 +103,7 @@ def test_controller_keeps_jobs_that_a_rolled_back_peer_forgot_until_the_operator
         wait_until(lambda: all(sorted(published(three, name).cluster.jobs) == job_ids for name in NAMES))
 
 
+@thorough_only
 def test_single_controller_waits_for_the_command_and_reuses_no_job_id():
     with Daemons() as cluster:
         kept, lost = (cluster.client.submit("true", priority=0, name=name) for name in ("kept", "acknowledged"))
@@ -120,6 +122,7 @@ def test_single_controller_waits_for_the_command_and_reuses_no_job_id():
         assert cluster.run("storage", "check", "--running").returncode == 0
 
 
+@thorough_only
 def test_single_controller_accepts_by_itself_what_its_disk_lost_in_a_power_failure():
     with Daemons() as cluster:
         kept, lost = (cluster.client.submit("true", priority=0, name=name) for name in ("kept", "acknowledged"))

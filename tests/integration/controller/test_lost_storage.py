@@ -10,8 +10,6 @@ from tests.support.controller.three_controllers import NAMES, ThreeControllers
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 TIMING = {"raft_election_timeout": [500, 1000], "raft_heartbeat_interval": 100}
 
 
@@ -44,6 +42,7 @@ def test_acknowledged_job_survives_a_wiped_controller(tmp_path):
         wait_for_replicated_job(three, job_id)
 
 
+@thorough_only
 def test_backup_of_the_survivor_recovers_from_a_wiped_majority(tmp_path):
     with ThreeControllers(tmp_path, **TIMING) as three:
         job_id = three.client("c1").submit("true", priority=0)
@@ -65,6 +64,7 @@ def test_backup_of_the_survivor_recovers_from_a_wiped_majority(tmp_path):
         wait_for_replicated_job(three, job_id)
 
 
+@thorough_only
 def test_cleared_controller_leads_alone_and_then_bootstraps_with_an_empty_peer(tmp_path):
     three = ThreeControllers(tmp_path, **TIMING)
     path = three.controllers["c1"].config_path

@@ -17,8 +17,6 @@ from tests.support.controller.three_controllers import ThreeControllers
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 @pytest.fixture
 def cluster(tmp_path):
@@ -30,6 +28,7 @@ def refuses_clients(cluster, name):
     return is_connection_refused((cluster.hosts[name], cluster.port))
 
 
+@thorough_only
 def test_new_member_refuses_clients_until_added_and_caught_up(cluster):
     jobs = {cluster.client("c1").submit("true", priority=0) for _ in range(50)}
     cluster.make_new_member("c4", "127.0.0.4").start()
@@ -39,6 +38,7 @@ def test_new_member_refuses_clients_until_added_and_caught_up(cluster):
     assert cluster.client("c4").jobs().keys() == jobs
 
 
+@thorough_only
 def test_interrupted_addition_completes_on_retry(cluster):
     cluster.make_new_member("c4", "127.0.0.4").start()
     system, address = cluster.controllers["c1"].system, cluster.raft_address("c4")
@@ -48,12 +48,14 @@ def test_interrupted_addition_completes_on_retry(cluster):
     wait_until(lambda: "c4" in system.env.published.members.voters and not system.env.published.members.learners)
 
 
+@thorough_only
 def test_removed_controller_refuses_clients_immediately(cluster):
     Membership(cluster.controllers["c1"].system).remove("c2")
     wait_until(lambda: refuses_clients(cluster, "c2"), 3)
     assert cluster.client("c1").submit("true", priority=0)
 
 
+@thorough_only
 def test_new_member_can_be_added_through_any_known_member(cluster):
     cluster.make_new_member("c4", "127.0.0.4", members=["c3"]).start()
     Membership(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
@@ -64,6 +66,7 @@ def test_new_member_can_be_added_through_any_known_member(cluster):
     assert cluster.client("c5").submit("true", priority=0)
 
 
+@thorough_only
 def test_follower_explains_failed_add_when_new_member_knows_no_member(cluster, monkeypatch):
     monkeypatch.setattr("flurm.controller.ha.foreign_log.STARTUP_TIMEOUT_S", 0.5)
     cluster.hosts["c9"] = "127.0.0.9"
@@ -73,6 +76,7 @@ def test_follower_explains_failed_add_when_new_member_knows_no_member(cluster, m
     wait_until(lambda: "c4" not in cluster.controllers["c2"].system.env.published.members.members)
 
 
+@thorough_only
 def test_new_member_may_start_shortly_after_add_request(cluster):
     delayed_start = threading.Timer(1, cluster.make_new_member("c4", "127.0.0.4").start)
     delayed_start.start()
@@ -82,6 +86,7 @@ def test_new_member_may_start_shortly_after_add_request(cluster):
         delayed_start.join()
 
 
+@thorough_only
 def test_returning_member_finds_leader_added_during_its_absence(cluster):
     cluster.controllers["c2"].stop()
     cluster.make_new_member("c4", "127.0.0.4").start()
@@ -93,6 +98,7 @@ def test_returning_member_finds_leader_added_during_its_absence(cluster):
     wait_until(lambda: not refuses_clients(cluster, "c2"))
 
 
+@thorough_only
 def test_start_reports_that_controller_is_waiting_to_be_added(cluster):
     path = cluster.make_new_member("c4", "127.0.0.4").config_path
     add_command = f"flurm cluster add c4 {cluster.raft_address('c4')}"
@@ -112,6 +118,7 @@ def test_start_reports_that_controller_is_waiting_to_be_added(cluster):
         invoke_flurm("stop", path)
 
 
+@thorough_only
 def test_start_of_first_controller_names_missing_members(tmp_path, monkeypatch):
     monkeypatch.setattr(start, "ELECTION_WAIT_S", 0.5)
     path = ThreeControllers(tmp_path).controllers["c1"].config_path
@@ -124,6 +131,7 @@ def test_start_of_first_controller_names_missing_members(tmp_path, monkeypatch):
         invoke_flurm("stop", path)
 
 
+@thorough_only
 def test_status_does_not_call_cluster_healthy_without_one_of_its_controllers(cluster):
     cluster.controllers["c2"].stop()
     path = cluster.controllers["c1"].config_path
@@ -143,6 +151,7 @@ def test_start_waits_for_slow_controller_and_reports_progress(tmp_path, monkeypa
     assert capsys.readouterr().err.count("still starting (pid 7)") == 1
 
 
+@thorough_only
 def test_controller_moves_to_new_address_with_its_state(cluster):
     job = cluster.client("c1").submit("true", priority=0)
     cluster.controllers["c2"].stop()
@@ -157,6 +166,7 @@ def test_controller_moves_to_new_address_with_its_state(cluster):
     assert cluster.client("c2").jobs().keys() == {job}
 
 
+@thorough_only
 def test_startup_reports_whether_controller_is_serving(cluster):
     assert cluster.controllers["c1"].await_service() == ""
     cluster.controllers["c2"].stop()
@@ -168,6 +178,7 @@ def test_startup_reports_whether_controller_is_serving(cluster):
     assert new_member.await_service() == "to be added"
 
 
+@thorough_only
 def test_non_member_reports_unhealthy_and_rejects_backup(cluster, tmp_path):
     cluster.make_new_member("c4", "127.0.0.4").start()
     Membership(cluster.controllers["c1"].system).remove("c2")
@@ -182,6 +193,7 @@ def test_non_member_reports_unhealthy_and_rejects_backup(cluster, tmp_path):
     )
 
 
+@thorough_only
 def test_lone_survivor_rejects_backup_that_would_miss_logged_jobs(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(backups, "CATCH_UP_TIMEOUT_S", 0.1)
     monkeypatch.setattr(
@@ -198,6 +210,7 @@ def test_lone_survivor_rejects_backup_that_would_miss_logged_jobs(cluster, tmp_p
     assert "contains  1 jobs" in invoke_flurm(args, path).output
 
 
+@thorough_only
 def test_restore_warns_about_controllers_still_running(cluster, tmp_path):
     path = cluster.controllers["c1"].config_path
     invoke_flurm(f"backup create {tmp_path}/b.tar.gz", path)
@@ -209,6 +222,7 @@ def test_restore_warns_about_controllers_still_running(cluster, tmp_path):
         )
 
 
+@thorough_only
 def test_status_reports_expiring_and_expired_certificate(cluster):
     authority, path = tls.read_authority(cluster.directory / "ca"), cluster.controllers["c2"].config_path
     assert "certificate expires in 8 days" in invoke_flurm("status", path).output

@@ -37,8 +37,6 @@ from tests.support.waiting import wait_until
 from tests.support.web.harness import WebClient
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 JOBS = 520
 """Enough for a listing that the replica writes to the socket, and for a job export."""
 NOBODY = 65534
@@ -304,6 +302,7 @@ FAULTS = {
 }
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "fault", [name if name == "frozen" else pytest.param(name, marks=thorough_only) for name in FAULTS]
 )
@@ -319,6 +318,7 @@ def test_fault_loses_no_job_and_no_history_record(tmp_path, monkeypatch, fault):
         assert list(client(server, os.getuid()).jobs()) == recorded_jobs(server) == list(range(1, last + 1))
 
 
+@thorough_only
 def test_stop_with_a_frozen_replica_saves_all_records(tmp_path):
     with running(tmp_path) as server:
         os.kill(pid := await_replica(server), signal.SIGSTOP)
@@ -328,6 +328,7 @@ def test_stop_with_a_frozen_replica_saves_all_records(tmp_path):
         assert recorded_jobs(server) == submitted
 
 
+@thorough_only
 def test_replica_stores_job_scripts_in_the_history(tmp_path, capfd):
     with running(tmp_path, extra_toml='[flurm.slurm]\nAccountingStoreFlags = "job_script"\n') as server:
         job_id = client_of(server.application).submit("echo kept")
@@ -335,6 +336,7 @@ def test_replica_stores_job_scripts_in_the_history(tmp_path, capfd):
         assert "echo kept" in capfd.readouterr().out
 
 
+@thorough_only
 def test_replica_starts_when_the_queue_grows_and_stops_when_it_has_shrunk(tmp_path, monkeypatch):
     monkeypatch.setattr(demand, "MIN_JOBS", 5)
     monkeypatch.setattr(demand, "IDLE_S", 0.5)

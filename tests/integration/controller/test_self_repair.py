@@ -25,7 +25,7 @@ from tests.support.storage.builders import flip_byte
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = [pytest.mark.timeout(180), thorough_only]
+pytestmark = pytest.mark.timeout(180)
 
 
 @pytest.fixture(autouse=True)
@@ -131,6 +131,7 @@ def test_member_recovers_from_damage_found_at_startup(cluster, damage):
     assert {"storage is damaged", "storage repair finished"} <= {entry["event"] for entry in logs}
 
 
+@thorough_only
 @pytest.mark.parametrize("damage", [corrupt_log, *DAMAGE, delete_pack])
 def test_leader_recovers_from_damage_found_while_running(cluster, damage):
     cluster.stored("c1")
@@ -138,6 +139,7 @@ def test_leader_recovers_from_damage_found_while_running(cluster, damage):
     assert_recovers(cluster, "c1")
 
 
+@thorough_only
 def test_log_is_repaired_under_load_and_healthy_members_find_no_damage(cluster):
     with Submitters(cluster, ("c1",), count=1) as load:
         corrupt_log(cluster.directory / "c3/state")
@@ -148,6 +150,7 @@ def test_log_is_repaired_under_load_and_healthy_members_find_no_damage(cluster):
     assert not any(cluster.directory.glob("c[12]/state/damaged"))
 
 
+@thorough_only
 def test_member_recovers_from_damage_found_by_a_restart_of_consensus(cluster):
     with cluster.env("c1").scrubber._round_lock:
         corrupt_log(cluster.directory / "c1/state")
@@ -156,6 +159,7 @@ def test_member_recovers_from_damage_found_by_a_restart_of_consensus(cluster):
     assert_recovers(cluster, "c1")
 
 
+@thorough_only
 @pytest.mark.parametrize("damage", [corrupt_log, corrupt_vote])
 def test_damaged_member_does_not_elect_a_peer_that_lacks_an_acknowledged_job(cluster, damage):
     cluster.stop("c2")
@@ -174,6 +178,7 @@ def test_damaged_member_does_not_elect_a_peer_that_lacks_an_acknowledged_job(clu
     assert_recovers(cluster, "c3")
 
 
+@thorough_only
 def test_damaged_members_do_not_form_an_empty_cluster(cluster):
     for name in cluster.controllers:
         cluster.stop(name)
@@ -237,6 +242,7 @@ def test_single_controller_answers_queries_while_it_fills_a_gap_in_its_history(t
         wait_until(lambda: sacct() == ids)
 
 
+@thorough_only
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 def test_killed_daemon_with_a_corrupt_log_recovers_and_runs_a_job():
     with HaCluster() as daemons:

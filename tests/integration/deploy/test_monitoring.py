@@ -34,8 +34,6 @@ from tests.support.faults.daemons import RpcClient
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 RULES = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"][0]["rules"]
 needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="no promtool: `make slurm` installs it")
 
@@ -81,6 +79,7 @@ def public_metrics(application) -> dict[str, float]:
     }
 
 
+@thorough_only
 @pytest.mark.parametrize("controller", ["", PRIVATE], indirect=True)
 def test_metrics_report_when_nodes_are_hidden(controller):  # noqa: F811
     assert public_metrics(controller)["flurm_unseen_nodes"] == 1
@@ -91,6 +90,7 @@ def test_metrics_report_when_nodes_are_hidden(controller):  # noqa: F811
     assert for_root["flurm_unseen_nodes"].samples[0].value == 0
 
 
+@thorough_only
 @pytest.mark.parametrize("controller", [""], indirect=True)
 def test_lagging_controller_flags_it_and_omits_job_and_node_metrics(controller, monkeypatch):  # noqa: F811
     cluster_metrics = {"flurm_jobs_pending", "flurm_jobs_running", "flurm_nodes_down", "flurm_usable_cpus"}
@@ -103,6 +103,7 @@ def test_lagging_controller_flags_it_and_omits_job_and_node_metrics(controller, 
     assert values["flurm_jobs_total"] == 2
 
 
+@thorough_only
 @pytest.mark.parametrize("controller", [""], indirect=True)
 def test_removed_controller_is_behind_even_if_it_remembers_leader(controller, monkeypatch):  # noqa: F811
     published = controller.system.env.published
@@ -112,6 +113,7 @@ def test_removed_controller_is_behind_even_if_it_remembers_leader(controller, mo
     assert "flurm_jobs_running" not in values
 
 
+@thorough_only
 def test_raft_log_and_scheduler_plugin_failures_are_exported(tmp_path, monkeypatch):
     with running_controller(tmp_path) as application:
         published = application.system.env.published
@@ -122,6 +124,7 @@ def test_raft_log_and_scheduler_plugin_failures_are_exported(tmp_path, monkeypat
         assert [public_metrics(application)[name] for name in ("flurm_failing", "flurm_storage_log_failing")] == [1, 1]
 
 
+@thorough_only
 @pytest.mark.parametrize("controller", [""], indirect=True)
 def test_jobs_total_counts_each_array_task(controller):  # noqa: F811
     address = "127.0.0.1", controller.config.slurmctld_port

@@ -25,8 +25,6 @@ from tests.support.core.world import World
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 TIMEOUT_S = 100
 
 
@@ -73,6 +71,7 @@ def attributes(record) -> dict:
     return {item.key: getattr(item.value, item.value.WhichOneof("value")) for item in record.attributes}
 
 
+@thorough_only
 def test_job_is_one_trace_from_submission_to_end(collector, tmp_path, monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "Authorization=Bearer%20word")
     expected = {"job", "pending", "running", "REQUEST_SUBMIT_BATCH_JOB", "node launch"}
@@ -96,6 +95,7 @@ def test_job_is_one_trace_from_submission_to_end(collector, tmp_path, monkeypatc
     assert set(collector.asked) == {("/v1/traces", "application/x-protobuf", "Bearer word")}
 
 
+@thorough_only
 def test_unresponsive_collector_blocks_neither_requests_nor_shutdown(tmp_path, monkeypatch):
     monkeypatch.setattr("flurm.controller.tracing.otlp.TIMEOUT_S", 3600)
     with socket.create_server(("127.0.0.1", 0)) as listener, contextlib.ExitStack() as connections:
@@ -109,6 +109,7 @@ def test_unresponsive_collector_blocks_neither_requests_nor_shutdown(tmp_path, m
             assert (exporter.sent, exporter.dropped >= 7) == (0, True)
 
 
+@thorough_only
 def test_spans_are_retried_on_503_and_dropped_on_400(collector, tmp_path):
     collector.status = 503
     with running_controller(tmp_path, otlp_endpoint=collector.url + "/v1/traces") as application:
@@ -123,6 +124,7 @@ def test_spans_are_retried_on_503_and_dropped_on_400(collector, tmp_path):
         wait_until(lambda: env.export.dropped, TIMEOUT_S)
 
 
+@thorough_only
 def test_no_endpoint_loads_no_opentelemetry_and_starts_no_thread(tmp_path):
     program = f"""
 import sys, threading, pathlib

@@ -17,8 +17,6 @@ from flurm.core.records.notifications import Destination, Secret
 from tests.support.controller.notification_services import PATHS, TOKEN, http_service, mail_service, make_certificate
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 MESSAGE = Message("Job 7 (träin) failed", "failure", ("It exited with code 3.",), ("loss 0.5", "Traceback"))
 PLAIN_TEXT = "It exited with code 3.\n\nloss 0.5\nTraceback"
 MARKUP = "<!channel> @everyone <at>bob</at> [x](y) ```"
@@ -130,6 +128,7 @@ def test_title_cannot_add_a_mail_header():
     assert "Bcc" not in mailbox.mails[0][2]
 
 
+@thorough_only
 def test_mail_counts_as_sent_if_the_relay_accepts_it_late_and_ignores_quit():
     with mail_service() as mailbox:
         mailbox.delay_s, mailbox.answers_quit = 12, False
@@ -166,6 +165,7 @@ for port in {service.server_port}, {other.server_port}:
     assert result.stdout == f"{service.server_port}\n" and "not the destination" in result.stderr
 
 
+@thorough_only
 def test_proxy_and_netrc_of_the_controller_are_ignored(service, other, tmp_path, monkeypatch):
     (tmp_path / ".netrc").write_text("default login root password hunter2\n")
     for name, value in (("HTTPS_PROXY", other.origin), ("NO_PROXY", ""), ("NETRC", f"{tmp_path}/.netrc")):
@@ -174,6 +174,7 @@ def test_proxy_and_netrc_of_the_controller_are_ignored(service, other, tmp_path,
     assert other.attempts == []
 
 
+@thorough_only
 @pytest.mark.parametrize("name", ["slack", "discord", "teams"])
 def test_markup_in_names_and_output_stays_text(service, name):
     body = deliver(service, name, Message(MARKUP, "info", ("fact",), (MARKUP,))).body
@@ -185,6 +186,7 @@ def test_markup_in_names_and_output_stays_text(service, name):
         assert not any(text in json.dumps(body) for text in ("<at>", "[x](y)", "mention"))
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("name", "character", "measure", "limit"),
     [
@@ -198,6 +200,7 @@ def test_long_output_loses_its_first_lines_to_the_limit_of_the_service(service, 
     assert measure(body) <= limit and "last line" in json.dumps(body)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("login", "header"), [(":tk_1", "Bearer tk_1"), ("al:p%40ss", f"Basic {base64.b64encode(b'al:p@ss').decode()}")]
 )
@@ -206,12 +209,14 @@ def test_ntfy_login_is_sent(service, login, header):
     assert service.attempts[0].headers["Authorization"] == header
 
 
+@thorough_only
 @pytest.mark.parametrize(("status", "may_retry"), [(404, False), (429, True), (503, True)])
 def test_http_error_decides_whether_to_retry(service, status, may_retry):
     service.status = status
     assert send("discord", service.url("discord")) == Result(f"the server returned HTTP {status}", may_retry)
 
 
+@thorough_only
 def test_connection_errors_are_explained_without_the_url(service, monkeypatch):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -221,12 +226,14 @@ def test_connection_errors_are_explained_without_the_url(service, monkeypatch):
     assert send("slack", service.url("slack")) == Result("the server's certificate is not trusted", may_retry=True)
 
 
+@thorough_only
 def test_attempt_ends_at_its_deadline(service, monkeypatch):
     monkeypatch.setattr(transport, "TIMEOUT_S", 2)
     service.is_open.clear()
     assert send("ntfy", service.url("ntfy")) == Result("the server did not finish its response within 2 s", True)
 
 
+@thorough_only
 @pytest.mark.filterwarnings("ignore:Session.login_data", "ignore:Requiring AUTH")
 @pytest.mark.parametrize("scheme", ["smtps", "smtp+starttls"])
 def test_mail_login_comes_from_a_private_file_and_needs_tls(tls, tmp_path, scheme):
@@ -248,6 +255,7 @@ def test_mail_login_comes_from_a_private_file_and_needs_tls(tls, tmp_path, schem
     assert len(mailbox.mails) == 1
 
 
+@thorough_only
 @pytest.mark.parametrize(("code", "may_retry"), [(451, True), (554, False)])
 def test_smtp_error_decides_whether_to_retry(code, may_retry):
     with mail_service() as mailbox:

@@ -23,9 +23,6 @@ from tests.support.core.world import World
 from tests.support.flurmd.fake_srun import FakeSrun, launch_tasks, srun_step_id
 from tests.support.flurmd.in_process import InProcessCluster
 from tests.support.waiting import wait_until
-from tests.thorough import thorough_only
-
-pytestmark = thorough_only
 
 REGISTRATION = MessageType.MESSAGE_NODE_REGISTRATION_STATUS
 

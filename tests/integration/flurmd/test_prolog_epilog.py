@@ -27,8 +27,6 @@ from tests.support.flurmd.fake_srun import VERSION, FakeSrun, srun_step_id
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 def test_prolog_runs_before_job_and_epilog_before_epilog_complete(site):
     (site.work / "trace").touch()
@@ -47,6 +45,7 @@ def test_prolog_runs_before_job_and_epilog_before_epilog_complete(site):
     assert site.wait_for_epilog(7) == 0
 
 
+@thorough_only
 def test_failed_prolog_requeues_job_and_registers_prolog_failure(site):
     site.write_script("prolog", "exit 3")
     site.start()
@@ -61,6 +60,7 @@ def test_failed_prolog_requeues_job_and_registers_prolog_failure(site):
     assert output.stat().st_uid == USER.pw_uid
 
 
+@thorough_only
 def test_invalid_bytes_in_work_dir_do_not_prevent_prolog(site):
     site.write_script("prolog", f'echo "$SLURM_JOB_WORK_DIR" > {site.directory}/told')
     site.start()
@@ -71,6 +71,7 @@ def test_invalid_bytes_in_work_dir_do_not_prevent_prolog(site):
     assert (site.directory / "told").read_text() == "/tmp\n"
 
 
+@thorough_only
 def test_job_is_killed_if_requeue_after_failed_prolog_is_rejected(site):
     site.write_script("prolog", "exit 3")
     refusal = MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=Errno.ESLURM_DISABLED)
@@ -84,6 +85,7 @@ def test_job_is_killed_if_requeue_after_failed_prolog_is_rejected(site):
     assert (killed.step_id.job_id, killed.signal, killed.flags) == (7, signal.SIGKILL, KillFlag.ARRAY_TASK)
 
 
+@thorough_only
 def test_job_terminated_during_prolog_never_starts(site):
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said")
     site.start()
@@ -106,6 +108,7 @@ def stop_daemon_during(site, program):
     assert site.process.wait(10) == 0
 
 
+@thorough_only
 def test_stopping_daemon_answers_srun_waiting_for_prolog(site):
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said")
     site.start()
@@ -117,6 +120,7 @@ def test_stopping_daemon_answers_srun_waiting_for_prolog(site):
         assert response.result().body.return_code == 0
 
 
+@thorough_only
 def test_stopping_daemon_waits_for_running_epilog(site):
     site.make_script_echo("epilog", "begun", f"read go < {site.directory}/epilog.said")
     site.start()
@@ -127,6 +131,7 @@ def test_stopping_daemon_waits_for_running_epilog(site):
     assert site.wait_for_epilog(7) == 0
 
 
+@thorough_only
 def test_stopping_daemon_reports_running_epilog_and_defers_new_ones(site):
     block = f"echo begun > {site.directory}/epilog.said; read go < {site.directory}/epilog.said"
     site.write_script(
@@ -146,6 +151,7 @@ def test_stopping_daemon_reports_running_epilog_and_defers_new_ones(site):
     assert (site.directory / "runs").read_text() == "7\n8\n"
 
 
+@thorough_only
 def test_prolog_interrupted_by_daemon_crash_is_rerun(site):
     site.make_script_echo("prolog", "$$", "exec sleep 600")
     site.start()
@@ -159,6 +165,7 @@ def test_prolog_interrupted_by_daemon_crash_is_rerun(site):
     assert site.wait_for_completion(7).job_rc == 4 << 8
 
 
+@thorough_only
 @pytest.mark.parametrize("is_answered", [False, True])
 def test_srun_waiting_for_prolog_survives_daemon_crash(site, is_answered):
     site.make_script_echo("prolog", "$$", "exec sleep 600")
@@ -182,6 +189,7 @@ def test_srun_waiting_for_prolog_survives_daemon_crash(site, is_answered):
         wait_until((site.work / "ran").exists)
 
 
+@thorough_only
 @pytest.mark.parametrize("other_rc", [0, Errno.ESLURMD_CPU_BIND_ERROR])
 def test_forwarded_launch_survives_daemon_crash_unless_another_node_rejected_it(site, other_rc):
     srun, other_node = FakeSrun(site.signer, srun_step_id(7)), FakeController(site.signer)
@@ -210,6 +218,7 @@ def test_forwarded_launch_survives_daemon_crash_unless_another_node_rejected_it(
             ]
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("is_cancelled", "expected_rc"), [(False, Errno.ESLURMD_PROLOG_FAILED), (True, Errno.ESLURMD_CREDENTIAL_REVOKED)]
 )
@@ -229,6 +238,7 @@ def test_srun_is_notified_why_accepted_step_did_not_start(site, is_cancelled, ex
         assert srun.wait_for_task_exit().return_code == (signal.SIGTERM if is_cancelled else 182 << 8)
 
 
+@thorough_only
 def test_srun_gets_prolog_failure_even_if_job_was_already_terminated(site):
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said; exit 3")
     site.start()
@@ -241,6 +251,7 @@ def test_srun_gets_prolog_failure_even_if_job_was_already_terminated(site):
         assert (response.result().body.return_code or srun.wait_for_launch().return_code) == Errno.ESLURMD_PROLOG_FAILED
 
 
+@thorough_only
 def test_slow_prolog_failure_sends_requeue_before_step_completion(site):
     def respond(request):
         request_types.append(request.msg_type)
@@ -260,6 +271,7 @@ def test_slow_prolog_failure_sends_requeue_before_step_completion(site):
     assert request_types.index(MessageType.REQUEST_JOB_REQUEUE) < request_types.index(MessageType.REQUEST_STEP_COMPLETE)
 
 
+@thorough_only
 @pytest.mark.parametrize("is_long", [False, True])
 def test_prolog_failure_before_srun_step_requeues_job(site, is_long):
     if is_long:
@@ -276,6 +288,7 @@ def test_prolog_failure_before_srun_step_requeues_job(site, is_long):
         assert site.controller.wait_for(MessageType.REQUEST_JOB_REQUEUE, 7).record.flags & JobStateFlag.LAUNCH_FAILED
 
 
+@thorough_only
 @pytest.mark.parametrize("spool_state", ["a note", "a script that runs"])
 def test_restarted_daemon_does_not_rerun_completed_prolog(site, spool_state):
     site.write_script("prolog", f"echo ran >> {site.directory}/runs")
@@ -301,6 +314,7 @@ def test_restarted_daemon_does_not_rerun_completed_prolog(site, spool_state):
     assert not list(site.directory.glob("**/prologs/7"))
 
 
+@thorough_only
 def test_epilog_runs_once_for_requeued_job_without_credential(site):
     site.write_script("epilog", f"echo $SLURM_JOB_ID $SLURM_JOB_USER >> {site.directory}/runs")
     site.start()
@@ -311,6 +325,7 @@ def test_epilog_runs_once_for_requeued_job_without_credential(site):
     assert (site.directory / "runs").read_text() == f"7 {USER.pw_name}\n"
 
 
+@thorough_only
 @pytest.mark.parametrize("spool_state", ["a note", "a script that runs"])
 def test_epilog_runs_once_for_job_unknown_to_controller(site, spool_state):
     site.write_script("prolog", "true")
@@ -331,6 +346,7 @@ def test_epilog_runs_once_for_job_unknown_to_controller(site, spool_state):
     assert (site.directory / "runs").read_text() == f"7 {USER.pw_name} {USER.pw_gid}\n"
 
 
+@thorough_only
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_step_launched_after_job_suspension_is_stopped(site, is_restarted):
     site.start()
@@ -350,6 +366,7 @@ def test_step_launched_after_job_suspension_is_stopped(site, is_restarted):
     assert not list(site.directory.glob("**/pauses/7"))
 
 
+@thorough_only
 def test_launch_is_reported_for_step_suspended_while_opening_files(site):
     site.start()
     site.jobs.add(7)
@@ -366,6 +383,7 @@ def test_launch_is_reported_for_step_suspended_while_opening_files(site):
             wait_until(lambda: task.status() == psutil.STATUS_STOPPED)
 
 
+@thorough_only
 def test_launch_is_rejected_during_epilog_of_old_job_with_same_id(site):
     site.make_script_echo("epilog", "begun", f"read go < {site.directory}/epilog.said")
     site.start()
@@ -380,6 +398,7 @@ def test_launch_is_rejected_during_epilog_of_old_job_with_same_id(site):
     assert site.wait_for_completion(7).job_rc == 4 << 8
 
 
+@thorough_only
 def test_aborted_job_gets_no_requeue_notice(site):
     site.start()
     site.launch(7, "echo begun; exec sleep 600")
@@ -390,6 +409,7 @@ def test_aborted_job_gets_no_requeue_notice(site):
     assert "REQUEUE" not in site.output(7)
 
 
+@thorough_only
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["under a script", "between two steps, by a restart"])
 def test_newly_configured_prolog_does_not_run_for_started_job(site, is_restarted):
     def run_step(number):
@@ -415,6 +435,7 @@ def test_newly_configured_prolog_does_not_run_for_started_job(site, is_restarted
     assert (site.directory / "runs").read_text() == "8\n"
 
 
+@thorough_only
 def test_running_prolog_is_awaited_after_removal_from_config(site):
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said")
     site.start()
@@ -427,6 +448,7 @@ def test_running_prolog_is_awaited_after_removal_from_config(site):
     assert (is_waiting, site.wait_for_completion(7).job_rc) == (True, 0)
 
 
+@thorough_only
 def test_running_epilog_is_awaited_after_removal_from_config(site):
     site.make_script_echo("epilog", "begun", f"read go < {site.directory}/epilog.said; exit 1")
     site.start()
@@ -438,6 +460,7 @@ def test_running_epilog_is_awaited_after_removal_from_config(site):
     assert (return_code, site.wait_for_epilog(7)) == (0, Errno.ESLURMD_EPILOG_FAILED)
 
 
+@thorough_only
 def test_unreported_prolog_failure_drains_node_after_restart(site):
     site.write_script("prolog", "exit 3")
     site.start()
@@ -450,6 +473,7 @@ def test_unreported_prolog_failure_drains_node_after_restart(site):
     assert site.controller.wait_for(MessageType.REQUEST_UPDATE_NODE).record.reason == "Prolog error"
 
 
+@thorough_only
 def test_an_epilog_that_fails_is_reported(site):
     site.write_script("epilog", "exit 1")
     site.start()
@@ -459,6 +483,7 @@ def test_an_epilog_that_fails_is_reported(site):
     assert site.wait_for_epilog(7) == Errno.ESLURMD_EPILOG_FAILED
 
 
+@thorough_only
 def test_epilogs_beyond_file_limit_are_queued(site):
     site.write_script("epilog", f"while [ ! -e {site.directory}/go ]; do sleep 0.2; done")
     limited, jobs = ["sh", "-c", 'ulimit -n 64; exec "$@"', "sh", *site.command()], range(1, 71)
@@ -472,6 +497,7 @@ def test_epilogs_beyond_file_limit_are_queued(site):
     assert {site.controller.wait_for(MessageType.MESSAGE_EPILOG_COMPLETE).record.return_code for _ in jobs} == {0}
 
 
+@thorough_only
 def test_epilog_runs_once_on_node_that_ran_no_step(site):
     site.make_script_echo("epilog", "$SLURM_JOB_ID")
     site.start()
@@ -483,6 +509,7 @@ def test_epilog_runs_once_on_node_that_ran_no_step(site):
     assert site.read_echo("epilog") == "8"
 
 
+@thorough_only
 def test_requested_prolog_runs_once_and_launch_waits_for_it(site):
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said")
     site.start()
@@ -495,6 +522,7 @@ def test_requested_prolog_runs_once_and_launch_waits_for_it(site):
     assert site.wait_for_completion(7).job_rc == 5 << 8
 
 
+@thorough_only
 def test_extern_step_exits_0_if_job_ends_during_prolog(site):
     site.append_conf("PrologFlags=Contain")
     site.make_script_echo("prolog", "begun", f"read go < {site.directory}/prolog.said")
@@ -506,6 +534,7 @@ def test_extern_step_exits_0_if_job_ends_during_prolog(site):
     assert site.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record.step_rc == 0
 
 
+@thorough_only
 def test_health_is_checked_before_the_node_registers_and_when_asked(site):
     site.make_script_echo("health", "checked $SLURMD_NODENAME")
     site.start()
@@ -516,6 +545,7 @@ def test_health_is_checked_before_the_node_registers_and_when_asked(site):
     assert site.read_echo("health") == "checked n1"
 
 
+@thorough_only
 def test_reboot_program_receives_requested_features(site):
     site.write_script("reboot", f'echo "$#" "$1" > {site.directory}/reboot.said')
     site.start()

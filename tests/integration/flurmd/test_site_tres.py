@@ -4,9 +4,6 @@ from flurm.core.records.registry import STANDARD_TRES
 from protocol.constants import BATCH_STEP, INFINITE64, NO_VAL, MessageType
 from protocol.messages import DbTresNoalloc, NodeRegistrationResponse, ReturnCode, StepId
 from tests.support.waiting import wait_until
-from tests.thorough import thorough_only
-
-pytestmark = thorough_only
 
 TRES_IDS = [*range(1, len(STANDARD_TRES) + 1), 1001, 1002]
 

@@ -16,9 +16,8 @@ from protocol.messages.nodes import RebootRequest
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
 
-
+@thorough_only
 @pytest.mark.keys("PrologTimeout", "SchedulerParameters.nohold_on_prolog_fail")
 def test_prolog_timeout_requeues_without_hold_under_nohold_on_prolog_fail(site):
     site.append_conf("PrologTimeout=1", "SchedulerParameters=nohold_on_prolog_fail")
@@ -28,6 +27,7 @@ def test_prolog_timeout_requeues_without_hold_under_nohold_on_prolog_fail(site):
     assert site.controller.wait_for(MessageType.REQUEST_JOB_REQUEUE, 7).record.flags == JobStateFlag.LAUNCH_FAILED
 
 
+@thorough_only
 @pytest.mark.keys("EpilogTimeout", "PrologEpilogTimeout")
 @pytest.mark.parametrize("key", ["EpilogTimeout", "PrologEpilogTimeout"])
 def test_epilog_timeout_is_reported_as_failure(site, key):
@@ -40,6 +40,7 @@ def test_epilog_timeout_is_reported_as_failure(site, key):
     assert site.wait_for_epilog(7) != 0
 
 
+@thorough_only
 @pytest.mark.keys("PrologFlags.Serial")
 @pytest.mark.parametrize(("flags", "concurrency"), [("Alloc", 2), ("Serial", 1)])
 def test_serial_flag_runs_prologs_one_at_a_time(site, flags, concurrency):
@@ -57,6 +58,7 @@ def test_serial_flag_runs_prologs_one_at_a_time(site, flags, concurrency):
     assert {site.wait_for_completion(7).job_rc, site.wait_for_completion(8).job_rc} == {0}
 
 
+@thorough_only
 @pytest.mark.keys("HealthCheckTimeout")
 def test_health_check_timeout_does_not_block_registration(site):
     site.append_conf("HealthCheckTimeout=1")
@@ -66,6 +68,7 @@ def test_health_check_timeout_does_not_block_registration(site):
     assert "health check failed" in site.log.read_text()
 
 
+@thorough_only
 @pytest.mark.keys("SlurmdParameters.shutdown_on_reboot")
 def test_shutdown_on_reboot_stops_daemon(site):
     site.append_conf("SlurmdParameters=shutdown_on_reboot")
@@ -75,6 +78,7 @@ def test_shutdown_on_reboot_stops_daemon(site):
     assert site.process.wait(20) == 0
 
 
+@thorough_only
 @pytest.mark.keys("KillWait")
 @pytest.mark.parametrize(("kill_wait", "killed_by"), [(60, 0), (1, signal.SIGKILL)])
 def test_kill_wait_sets_grace_period(site, kill_wait, killed_by):
@@ -87,6 +91,7 @@ def test_kill_wait_sets_grace_period(site, kill_wait, killed_by):
     assert os.waitstatus_to_exitcode(site.wait_for_completion(7).job_rc) == -killed_by
 
 
+@thorough_only
 @pytest.mark.keys("TaskPlugin")
 @pytest.mark.skipif(len(core_cpus()) < 2, reason="this machine has one processor")
 def test_cpu_binding_starts_after_reconfigure_to_task_affinity(site):

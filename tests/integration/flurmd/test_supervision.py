@@ -19,8 +19,6 @@ from tests.support.flurmd.fake_controller import TIMEOUT_S
 from tests.support.flurmd.in_process import InProcessCluster
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 @pytest.fixture
 def cluster():
@@ -30,6 +28,7 @@ def cluster():
     cluster.close()
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "name",
     [

@@ -20,7 +20,7 @@ from tests.support.controller.gateway import USERS, client_on_host, controller_w
 from tests.support.ports import free_ports
 from tests.thorough import thorough_only
 
-pytestmark = [needs_launcher, thorough_only]
+pytestmark = needs_launcher
 SUBMIT = "flurm submit --no-sync --hold --parsable"
 MAX_QUERIES_AT_ONCE = 6
 
@@ -86,6 +86,7 @@ def owner_of_new_job(laptop):
     return laptop.check(f"squeue -h -o %U -j $({SUBMIT} true)").strip()
 
 
+@thorough_only
 def test_commands_share_their_connections(application, laptop, router):
     log_in(application, router, "alice")
     before, job = laptop.fallbacks, laptop.check(f"{SUBMIT} true").strip()
@@ -124,6 +125,7 @@ def test_revoked_login_is_refused_on_a_kept_connection(application, laptop, rout
     assert ("flurm login" in error, status, router.count) == (True, 1, 1)
 
 
+@thorough_only
 def test_kept_connection_is_not_used_for_a_login_that_trusts_another_ca(application, laptop, router, tmp_path):
     login = log_in(application, router, "alice")
     laptop.check("squeue")
@@ -133,6 +135,7 @@ def test_kept_connection_is_not_used_for_a_login_that_trusts_another_ca(applicat
     assert "certificate is not valid" in laptop.run("squeue")[1]
 
 
+@thorough_only
 def test_change_is_not_sent_on_a_connection_that_has_died_silently(application, laptop, router):
     log_in(application, router, "alice")
     laptop.check("squeue")

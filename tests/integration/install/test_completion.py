@@ -13,8 +13,6 @@ from flurm.cli.setup.completion import cluster_names
 from tests.support.controller.terminal import Terminal
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 SHELLS = {
     "bash": ("bash --norc", "source ~/.local/share/bash-completion/completions/flurm"),
     "zsh": ("zsh -f", "fpath+=(~/.local/share/zsh/site-functions); autoload compinit; compinit -u"),
@@ -84,6 +82,7 @@ def test_job_name_is_sanitized_to_one_line(flurm, config):
     assert flurm("completion", "zsh", f"--line=flurm why --config={config} ").out == "1:pending: a $(touch x)?\n"
 
 
+@thorough_only
 @pytest.mark.parametrize("shell", SHELLS)
 def test_tab_completes_in_real_shell(shell, config, tmp_path):
     if not (shutil.which(shell) and shutil.which("tmux")):
@@ -124,6 +123,7 @@ def test_every_command_has_man_page_with_its_options(flurm):
     assert ".SS token revoke" in Path("man/man1/flurm-nodes.1").read_text()
 
 
+@thorough_only
 @pytest.mark.skipif(shutil.which("mandoc") is None, reason="needs mandoc (`make slurm` installs it)")
 def test_man_pages_pass_mandoc_lint(flurm):
     flurm("man-pages", "man")

@@ -10,9 +10,6 @@ from flurm.node.launch.plan import StepdSettings
 from flurm.node.prolog_epilog import program_settings
 from flurm.node.step_events import StepEnded, StepEvent, StepFailedToStart
 from tests.support.node.harness import USER, LauncherHarness, batch_spec
-from tests.thorough import thorough_only
-
-pytestmark = thorough_only
 
 GET_USER_ENV = ("PATH=/usr/bin:/bin", "SLURM_GET_USER_ENV=1")
 

@@ -31,8 +31,6 @@ from tests.support.node.harness import (
 )
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 ROOT = Path(flurm.__file__).parent.parent
 
 
@@ -93,6 +91,7 @@ def exit_code(event: StepEnded) -> int:
     return os.waitstatus_to_exitcode(event.wait_status)
 
 
+@thorough_only
 @pytest.mark.parametrize("victims", ["daemon", "zygote then daemon"])
 def test_jobs_survive_daemon_kill_and_report_to_next_daemon(node_dir, daemon, victims):
     gates = {}
@@ -147,6 +146,7 @@ def test_exit_code_is_reported_when_spool_is_full(node_dir):
         daemon.kill()
 
 
+@thorough_only
 def test_job_that_ended_without_daemon_is_recovered_until_forgotten(node_dir, daemon):
     gate = node_dir / "work" / "gate"
     os.mkfifo(gate)

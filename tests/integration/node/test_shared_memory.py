@@ -13,8 +13,6 @@ from tests.support.node.harness import TIMEOUT_S, USER, batch_spec
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 FORK_POOL_SCRIPT = """exec python3 -c '
 import os, signal
 data = b"x" * (40 << 20)
@@ -27,6 +25,7 @@ for _ in range(4):
 AWAIT_SAMPLES = 3
 
 
+@thorough_only
 def test_pages_that_forked_workers_share_count_once(node):
     ready, finish = node.fifo("ready"), node.fifo("finish")
     script = FORK_POOL_SCRIPT.format(worker="pass", parent='open("ready", "w").close(); open("finish").read(1)')

@@ -18,8 +18,6 @@ from flurm.slurm.launch.spec import StepKey
 from tests.support.node.harness import batch_spec, wait_for_exit, wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 DUMP_PROCESS_STATE = "ls /proc/self/fd; grep -E '^(Sig[BIC]|Umask)' /proc/self/status; ulimit -a; env | grep -c SECRET"
 
 
@@ -160,6 +158,7 @@ def test_idle_stepd_exits_with_daemon(node):
     assert wait_for_exit(pidfd)
 
 
+@thorough_only
 def test_idle_stepd_times_out_and_next_job_gets_new_one(node):
     assert wait_for_exit(syscalls.pidfd_open(run_until_idle(node, 1)))
     assert node.run(2, "exit 1").wait_status == 256

@@ -40,8 +40,6 @@ from tests.support.otp.upgradable_app import COUNTER, UpgradableApp
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 def children():
     found = set()
@@ -93,6 +91,7 @@ def test_monitor_and_link_report_exits():
         assert set(system.call("a", "seen")) == {Exit(other, "killed"), Down(ref, other, other, "killed")}
 
 
+@thorough_only
 def test_failure_of_a_linked_process_ends_the_os_process(system):
     before, other = system.call("a", "pid"), system.spawn(Counter)
     system.call("a", ("method", "link", other))
@@ -114,6 +113,7 @@ def test_error_of_the_runtime_keeps_its_type(system):
     assert isinstance(down.value.reason.exception, NoProcess)
 
 
+@thorough_only
 def test_result_that_cannot_be_copied_crashes_the_actor(system):
     with pytest.raises(ProcessDown, match="cannot copy the result to another process"):
         system.call("a", "unpicklable")
@@ -131,6 +131,7 @@ def test_failed_init_leaves_no_os_process(how, reason):
     assert not children()
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("strategy", "epochs"), [(ONE_FOR_ONE, [1, 2, 1]), (REST_FOR_ONE, [1, 2, 2]), (ONE_FOR_ALL, [2, 2, 2])]
 )
@@ -141,6 +142,7 @@ def test_killed_os_process_is_restarted_by_the_strategy(strategy, epochs):
         assert system.call("b", "epoch") == 2
 
 
+@thorough_only
 def test_frozen_os_process_is_replaced_and_its_caller_is_told(system, monkeypatch):
     monkeypatch.setattr(os_process, "MAX_MISSED_TICKS", 2)
     os.kill(frozen := system.call("a", "pid"), signal.SIGSTOP)
@@ -149,6 +151,7 @@ def test_frozen_os_process_is_replaced_and_its_caller_is_told(system, monkeypatc
     assert not psutil.pid_exists(frozen)
 
 
+@thorough_only
 def test_watchdog_restarts_a_spinning_callback(system):
     watchdog, spinning = Watchdog(system, {"a": StallRule(0.05, 0.1)}), system.call("a", "pid")
     system.actor_ref("a").ask("spin", block=False)
@@ -157,6 +160,7 @@ def test_watchdog_restarts_a_spinning_callback(system):
     wait_until(lambda: not psutil.pid_exists(spinning))
 
 
+@thorough_only
 def test_os_process_exits_with_its_parent():
     program = (
         "import os; from flurm.otp import System; from tests.support.otp.isolated_actors import Isolated;"
@@ -233,12 +237,14 @@ def app(tmp_path):
     assert not children()
 
 
+@thorough_only
 def test_hot_upgrade_of_any_module_keeps_the_state(app):
     app.upgrader.upgrade(app.release("2", counter=ISOLATED_COUNTER, helper="def greet(): return 'upgraded'\n"))
     assert (app.call("a", "greet"), app.call("a", "count"), app.system.epoch("a")) == ("upgraded", 1, 1)
     wait_until(lambda: len(children()) == 1)
 
 
+@thorough_only
 def test_code_change_migrates_the_state_in_both_directions(app):
     release = app.release("2", counter=MIGRATING_COUNTER)
     app.upgrader.dry_run(release)
@@ -249,6 +255,7 @@ def test_code_change_migrates_the_state_in_both_directions(app):
     assert app.call("a", "count") == 1
 
 
+@thorough_only
 def test_failed_code_change_leaves_the_old_os_process_in_place(app):
     before = children()
     with pytest.raises(UpgradeError, match="ZeroDivisionError"):

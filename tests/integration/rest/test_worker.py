@@ -34,8 +34,6 @@ from tests.support.rest.server import OTHER, SLURM, SLURMDB, USER, RestServer
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 JOB_COUNT = 12
 JOBS, HISTORY = f"{SLURM}/jobs", f"{SLURMDB}/jobs?start_time=1&end_time=4000000000"
 LISTINGS = [
@@ -252,6 +250,7 @@ def test_broken_channel_fails_only_its_own_request(server, monkeypatch):
         assert stalled.read().endswith(b"}\n")
 
 
+@thorough_only
 def test_stalled_client_is_disconnected(server, monkeypatch):
     monkeypatch.setattr(rest, "CLIENT_TIMEOUT_S", 0.2)
     with stalled_listing(server) as stalled:
@@ -313,6 +312,7 @@ def install_other_code(monkeypatch, directory):
     return source
 
 
+@thorough_only
 def test_controller_converts_if_other_code_is_installed(server, monkeypatch, tmp_path):
     kill_workers()
     install_other_code(monkeypatch, tmp_path)
@@ -330,6 +330,7 @@ def test_worker_starts_after_a_hot_upgrade_that_changes_only_a_comment(server, m
     assert server.client().request("GET", JOBS).status == 200
 
 
+@thorough_only
 def test_new_code_gets_a_new_worker_that_exits_when_idle(server, monkeypatch, tmp_path):
     kill_workers()
     with stalled_listing(server) as stalled:
@@ -342,6 +343,7 @@ def test_new_code_gets_a_new_worker_that_exits_when_idle(server, monkeypatch, tm
     wait_until(lambda: not workers())
 
 
+@thorough_only
 def test_worker_exits_when_its_controller_is_gone():
     control, stdin = socket.socketpair()
     control.close()

@@ -15,7 +15,7 @@ from tests.support.slurm.flurm_cluster import PROGRAMS
 from tests.support.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, CommandResult, Sandbox
 from tests.thorough import thorough_only
 
-pytestmark = [pytest.mark.slurm, thorough_only]
+pytestmark = pytest.mark.slurm
 
 FLURM = PROGRAMS / "flurm"
 SITE_CONF = f"""\
@@ -54,6 +54,7 @@ def run_doctor(box: Sandbox, host: str, setup: str = ":") -> list[str]:
     return [f"{finding['level']} {finding['area']} {finding['text']}" for finding in report["findings"]]
 
 
+@thorough_only
 def test_doctor_checks_never_started_controller_using_slurm_conf(box: Sandbox) -> None:
     findings = run_doctor(box, "ctl")
     assert "ok ports the required ports are available: 7000 (slurmctld_port)" in findings
@@ -61,6 +62,7 @@ def test_doctor_checks_never_started_controller_using_slurm_conf(box: Sandbox) -
     assert any(f"state_dir {CLUSTER_DIR}/state/flurm" in finding for finding in findings)
 
 
+@thorough_only
 def test_doctor_checks_node_using_slurm_conf(box: Sandbox) -> None:
     box.write("/etc/slurm/cgroup.conf", "ConstrainRAMSpace=yess\n")
     findings = run_doctor(box, "n1", WITHOUT_BOB)
@@ -70,12 +72,14 @@ def test_doctor_checks_node_using_slurm_conf(box: Sandbox) -> None:
     assert not [finding for finding in findings if "state_dir" in finding or "job_submit" in finding]
 
 
+@thorough_only
 def test_doctor_accepts_port_held_by_slurmd(box: Sandbox) -> None:
     assert run_on_host(box, "n1", f"{FLURM} slurmd").exit == 0
     box.write("/etc/slurm/slurm.conf", SITE_CONF.replace("/spool", "/another"))
     assert any(finding.startswith("ok ports slurmd_port 7001 is held by slurmd") for finding in run_doctor(box, "n1"))
 
 
+@thorough_only
 def test_doctor_names_config_file_on_login_host(box: Sandbox) -> None:
     assert run_doctor(box, "login")[0] == "ok config /etc/slurm/slurm.conf"
 
@@ -138,6 +142,7 @@ def start_daemon(box: Sandbox, daemon: str) -> str:
     return box.run(f"pgrep -x {daemon}").stdout
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("daemon", "mistake", "message"),
     [
@@ -156,6 +161,7 @@ def test_misconfigured_daemon_leaves_old_daemon_running(box: Sandbox, daemon, mi
     assert box.run(f"kill -0 {old_pid}").exit == 0
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("daemon", "change"),
     [
@@ -173,6 +179,7 @@ def test_valid_daemon_replaces_old_daemon(box: Sandbox, daemon, change) -> None:
     assert (result.exit, f"killing old daemon [{old_pid.strip()}]" in result.stderr) == (0, True), result.stderr
 
 
+@thorough_only
 @pytest.mark.keys("SlurmctldParameters.no_quick_restart")
 def test_no_quick_restart_keeps_the_running_controller_unless_overridden(box: Sandbox) -> None:
     old_pid = start_daemon(box, "slurmctld")
@@ -182,6 +189,7 @@ def test_no_quick_restart_keeps_the_running_controller_unless_overridden(box: Sa
     assert f"killing old daemon [{old_pid.strip()}]" in run_on_host(box, "ctl", f"{FLURM} slurmctld -i").stderr
 
 
+@thorough_only
 def test_job_submit_startup_check_does_not_run_as_root(box: Sandbox) -> None:
     start_daemon(box, "slurmctld")
     box.run(f"cd /etc/slurm; {WITH_HOOK} 'import os; raise ValueError(os.getresuid())' > job_submit.py")
@@ -189,6 +197,7 @@ def test_job_submit_startup_check_does_not_run_as_root(box: Sandbox) -> None:
     assert str((bob, bob, bob)) in run_on_host(box, "ctl", f"{FLURM} slurmctld").stderr
 
 
+@thorough_only
 def test_misconfigured_flurmd_does_not_replace_old_daemon(box: Sandbox) -> None:
     old_pid = start_daemon(box, "slurmd")
     box.write("/mnt/flurm.toml", '[flurm]\nslurm_conf = "/etc/slurm/slurm.conf"\n')
@@ -198,6 +207,7 @@ def test_misconfigured_flurmd_does_not_replace_old_daemon(box: Sandbox) -> None:
     assert box.run(f"kill -0 {old_pid}").exit == 0
 
 
+@thorough_only
 @pytest.mark.parametrize("before", ["rm /etc/slurm/slurm.conf", pytest.param(":", marks=thorough_only)])
 def test_doctor_checks_accounting_host_using_slurmdbd_conf(box: Sandbox, before: str) -> None:
     box.write("/etc/slurm/slurmdbd.conf", SLURMDBD_CONF, mode=0o600)
@@ -210,6 +220,7 @@ def test_doctor_checks_accounting_host_using_slurmdbd_conf(box: Sandbox, before:
     assert not [finding for finding in findings if "no controller is running" in finding or "slurmctld_port" in finding]
 
 
+@thorough_only
 def test_doctor_reports_invalid_slurmdbd_conf_only_on_dbd_host(box: Sandbox) -> None:
     box.write("/etc/slurm/slurmdbd.conf", SLURMDBD_CONF, mode=0o644)
     assert "chmod 600" in run_doctor(box, "db")[0]
@@ -217,6 +228,7 @@ def test_doctor_reports_invalid_slurmdbd_conf_only_on_dbd_host(box: Sandbox) -> 
     assert "DbdHost" in run_doctor(box, "db", "sed -i s/DbdHost/DbdHots/ /etc/slurm/slurmdbd.conf")[0]
 
 
+@thorough_only
 def test_doctor_checks_controller_and_slurmdbd_on_same_host(box: Sandbox) -> None:
     box.write("/etc/slurm/slurmdbd.conf", SLURMDBD_CONF.replace("DbdHost=db", "DbdHost=localhost"), mode=0o600)
     findings = run_doctor(box, "ctl")
@@ -228,6 +240,7 @@ def test_doctor_checks_controller_and_slurmdbd_on_same_host(box: Sandbox) -> Non
     assert box.run("ls /mnt/bob/db").exit != 0
 
 
+@thorough_only
 def test_doctor_checks_running_slurmdbd_and_its_database(box: Sandbox) -> None:
     start_daemon(box, "slurmdbd")
     findings = run_doctor(box, "db", "rm /etc/slurm/slurm.conf")
@@ -239,6 +252,7 @@ def test_doctor_checks_running_slurmdbd_and_its_database(box: Sandbox) -> None:
     assert any(finding.startswith("warning database") and "unable to open" in finding for finding in findings)
 
 
+@thorough_only
 def test_doctor_reports_no_failure_with_real_slurmdbd() -> None:
     if reason := accounting_skip_reason("22.05"):
         pytest.skip(reason)

@@ -24,7 +24,7 @@ ADMIN_COMMANDS = (
     "trace flurm_sup",
     "top",
 )
-pytestmark = [pytest.mark.slurm, thorough_only]
+pytestmark = pytest.mark.slurm
 
 
 @pytest.fixture
@@ -54,6 +54,7 @@ def test_all_users_find_system_cluster_with_flurm_and_slurm_commands(machine):
     assert machine.run("ls -d /run/slurm").exit != 0
 
 
+@thorough_only
 def test_admin_commands_explain_that_they_require_root(machine):
     checked_stdout(run_flurm(machine, "start", "root"))
     for command in ADMIN_COMMANDS:
@@ -64,6 +65,7 @@ def test_admin_commands_explain_that_they_require_root(machine):
         assert expected in checked_stdout(run_flurm(machine, command))
 
 
+@thorough_only
 def test_personal_cluster_takes_precedence_and_site_slurm_conf_is_kept(machine):
     machine.write(
         "/etc/slurm/slurm.conf", "ClusterName=site\nSlurmctldHost=ctl\nNodeName=n1\nPartitionName=p Nodes=n1\n"
@@ -95,6 +97,7 @@ def test_missing_cluster_or_credential_error_lists_searched_paths(machine):
     assert "SLURM_CONF = '/mnt/alice/none'" in missing.stderr
 
 
+@thorough_only
 def test_rejected_credential_error_names_the_key(machine):
     checked_stdout(run_flurm(machine, "start", "root"))
     text = checked_stdout(machine.run("grep -v AuthInfo /var/lib/flurm/slurm.conf"))
@@ -121,6 +124,7 @@ def write_system_file(machine: Sandbox, lines: str, mode: int = 0o644) -> None:
     machine.write(SYSTEM_FILE, f"[flurm]\n{lines}\n", mode=mode)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("lines", "mode"),
     [
@@ -137,6 +141,7 @@ def test_system_configuration_does_not_lock_users_out(machine, lines, mode):
     assert checked_stdout(run_flurm(machine, "srun id -un")) == "alice\n"
 
 
+@thorough_only
 def test_reconfigure_reads_a_file_created_after_the_start(machine):
     checked_stdout(run_flurm(machine, "start", "root"))
     machine.write("/mnt/root/prolog", "#!/bin/sh\necho export CONFIGURED=yes\n", mode=0o755)

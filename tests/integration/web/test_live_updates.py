@@ -19,8 +19,6 @@ from tests.support.waiting import wait_until
 from tests.support.web.harness import TIMEOUT_S, WebClient, make_site, token_of, with_many_jobs
 from tests.thorough import thorough_only
 
-pytestmark = thorough_only
-
 
 def await_update(events, part: str, text: str) -> dict:
     """Return the next update in which the page section `part` contains `text`."""
@@ -129,6 +127,7 @@ def test_render_queue_is_fair_to_users_and_limits_cpu_share(monkeypatch):
     )
 
 
+@thorough_only
 def test_heartbeats_stop_confirming_a_page_without_a_majority(fresh_web_ui):
     fresh_web_ui.show(make_site())
     with WebClient(fresh_web_ui.port).events("/nodes", heartbeats=True) as events:
@@ -146,6 +145,7 @@ def test_heartbeats_do_not_confirm_a_page_that_waits_for_its_data(fresh_web_ui, 
         assert [next(events) for _ in range(3)] == [("user", ""), ("heartbeat", False), ("heartbeat", False)]
 
 
+@thorough_only
 def test_open_usage_page_asks_accounting_again(fresh_web_ui, monkeypatch):
     errors = iter(("first outage", "second outage"))
 

@@ -13,7 +13,7 @@ from tests.support.uv_projects.layouts import BUILDS, LAYOUTS, project
 from tests.support.venvs import UV_BUILD, needs_wheels
 from tests.thorough import thorough_only
 
-pytestmark = [needs_git, thorough_only]
+pytestmark = needs_git
 indexes, lab = jobs.indexes, jobs.lab
 GROUPS = '[dependency-groups]\ndev = ["checker"]\ndocs = ["docs"]\n'
 FILES = {"pyproject.toml": project("tensor", more=BUILDS + GROUPS + UV_BUILD), "src/model/__init__.py": ""}
@@ -51,6 +51,7 @@ def test_uv_keeps_the_packages_and_the_lock(lab, job, script):
     assert (job.directory / "uv.lock").read_bytes() == (lab.top / "uv.lock").read_bytes()
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("script", "expected"),
     [
@@ -73,6 +74,7 @@ def test_script_may_change_its_own_environment_but_no_other(lab, job, script, ex
     assert lab.submit("--extra gpu").run(LIST) == SUBMITTED
 
 
+@thorough_only
 @pytest.mark.parametrize("command", ["cd eval; uv run show.py", *slow("uv run eval/show.py")])
 def test_second_project_changes_nothing_in_the_first(lab, command):
     other = {
@@ -86,39 +88,46 @@ def test_second_project_changes_nothing_in_the_first(lab, command):
     assert (job.directory / "eval/.venv").is_dir()
 
 
+@thorough_only
 def test_uv_needs_neither_its_cache_nor_the_index_for_what_the_job_has(lab, job):
     job.start()
     shutil.rmtree(lab.root / "node/.cache/uv")
     assert job.run(f"export UV_OFFLINE=1; uv run true; uv sync; {LIST}") == SUBMITTED
 
 
+@thorough_only
 def test_wrapper_runs_the_users_own_uv_with_its_input_and_status(lab, job):
     write_tree(lab.root / "own", {"uv": '#!/bin/sh\ncat; echo "$@" ${UV_NO_SYNC-}; exit 7'}).joinpath("uv").chmod(0o755)
     job.variables["PATH"] = f"{lab.root}/own:{job.variables['PATH']}"
     assert job.run('echo in | uv sync "it\'s" || echo $?') == "in\nsync --extra=gpu --frozen it's\n7"
 
 
+@thorough_only
 def test_uv_that_bypasses_the_wrapper_keeps_the_extra(lab, job):
     write_tree(job.directory, {"inline.py": '# /// script\n# dependencies = ["dep"]\n# ///\nimport dep'})
     assert job.run(f"PATH={lab.root}/bin:$PATH; uv sync; uv run inline.py; uv run {LIST}") == SUBMITTED
 
 
+@thorough_only
 def test_next_run_gets_a_new_layer_but_a_later_step_does_not(job):
     job.run("uv venv --clear")
     assert job.run(LIST) == ""
     assert subprocess.check_output(LIST, shell=True, env=job.start(run=1), text=True).strip() == SUBMITTED
 
 
+@thorough_only
 def test_jobs_own_dot_venv_stays(job):
     write_tree(job.directory, {".venv/notes": "mine"})
     assert job.run("cat .venv/notes") == "mine"
 
 
+@thorough_only
 def test_requirements_are_in_dot_venv(lab):
     lab.write({"needs.txt": "dep"})
     assert lab.submit("--requirements needs.txt").run("uv venv; . .venv/bin/activate; uv pip freeze") == "dep==2"
 
 
+@thorough_only
 def test_failed_build_names_the_address(lab, indexes, capfd):
     lab.lock({"pyproject.toml": project("tool")})
     job, wheel = lab.submit(), indexes.root / "public/tool/tool-2-py3-none-any.whl"
@@ -148,6 +157,7 @@ def test_job_after_an_edit_runs_no_program(lab, monkeypatch, name):
     assert job.run("cd /; python -c 'import model; print(model.A)'") == "3"
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("name", "edit", "expression", "expected"),
     [
@@ -162,6 +172,7 @@ def test_edit_that_changes_the_installed_files_is_built(lab, name, edit, express
     assert lab.submit().run(f'python -c "import importlib.metadata as m; print({expression})"') == expected
 
 
+@thorough_only
 def test_removal_leaves_nothing_of_a_job_that_ran_uv(job):
     job.run("uv sync")
     (store := Store(job.directory)).remove_job()
