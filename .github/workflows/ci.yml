@@ -28,4 +28,7 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests run earlier commits.
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2 # The lab gets Jupyter from conda-forge.
+        with:
+          init-shell: none
       - run: .ci/run

@@ -2,6 +2,9 @@
 
 import textwrap
 
+LINK_PYTHON = "ln -sf /usr/bin/python3 /usr/local/bin/python"
+"""Gives a host the command `python`, which the manual uses and Debian lacks."""
+
 
 class Project:
     """A user's directory on one host."""
