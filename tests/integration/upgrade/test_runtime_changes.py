@@ -31,7 +31,7 @@ from tests.support.upgrade.releases import (
 )
 from tests.thorough import thorough_only
 
-pytestmark = [pytest.mark.old_machine_version, thorough_only]
+pytestmark = pytest.mark.old_machine_version
 
 SITE = """\
 ClusterName=site
@@ -129,6 +129,7 @@ def state_with_runtime_change(path):
     return apply(cluster, c.UpdatePartition(now_s=2, user_id=0, name="debug", changes={"max_time_min": 77})).cluster
 
 
+@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit):
     assert len(states[commit]) > 20
@@ -138,6 +139,7 @@ def test_partition_changes_survive_the_upgrade_and_later_restarts(states, commit
         assert limits == dict.fromkeys(stored.partitions, 77), path
 
 
+@thorough_only
 def test_a_leader_of_the_second_release_computes_the_same_generation(states):
     for path, stored in states[SECOND_RELEASE].items():
         assert (
@@ -145,12 +147,14 @@ def test_a_leader_of_the_second_release_computes_the_same_generation(states):
         ), path
 
 
+@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_a_deleted_partition_stays_deleted(states, site, commit):
     cluster = apply(states[commit][site], c.DeletePartition(now_s=2, user_id=0, name="spare")).cluster
     assert list(restart(restart(cluster, site), site).partitions) == ["debug"]
 
 
+@thorough_only
 @pytest.mark.parametrize("keys", ["max_time = 10, default_time = 20", 'resume_timeout = "2:30"'])
 def test_changes_survive_if_an_untouched_file_is_parsed_differently(releases, tmp_path, keys):
     path = tmp_path / "flurm.toml"
@@ -164,6 +168,7 @@ def release_0_3_0(tmp_path_factory):
     return unpack_release(tmp_path_factory.mktemp(RELEASE_0_3_0), RELEASE_0_3_0)
 
 
+@thorough_only
 @pytest.mark.parametrize(
     ("lines", "expected_min"),
     [
@@ -197,6 +202,7 @@ def test_single_machine_of_an_earlier_release_keeps_changes_also_with_new_hardwa
     assert upgraded.nodes[before.name].real_memory_mib == before.real_memory_mib - lost_mib
 
 
+@thorough_only
 def test_keys_that_the_first_release_ignored_take_effect(states, site):
     cluster = restart(states[FIRST_RELEASE][site], site)
     assert cluster.partitions["debug"].max_cpus_per_socket == 2
@@ -204,6 +210,7 @@ def test_keys_that_the_first_release_ignored_take_effect(states, site):
     assert cluster.settings.requeue_exit == (7,)
 
 
+@thorough_only
 @pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
 def test_a_partition_edited_during_the_upgrade_follows_the_file(states, site, commit, tmp_path):
     edited = write_slurm_conf(tmp_path, SITE.replace("MaxTime=10", "MaxTime=20"))
@@ -252,8 +259,9 @@ def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path)
     assert (cluster.partitions["debug"].max_time_min, cluster.settings.kill_wait_s) == (77, 30)
 
 
-@pytest.mark.parametrize("commit", [FIRST_RELEASE, pytest.param(SECOND_RELEASE, marks=thorough_only)])
-@pytest.mark.parametrize("source", ["state", pytest.param("backup", marks=thorough_only)])
+@thorough_only
+@pytest.mark.parametrize("commit", [FIRST_RELEASE, SECOND_RELEASE])
+@pytest.mark.parametrize("source", ["state", "backup"])
 def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(releases, commit, source):
     cluster = Daemons(
         command_prefix=pythonpath_prefix(releases[commit]), embedded_node=False, select_type_parameters="CR_Core,CR_LLN"
@@ -279,6 +287,7 @@ def test_a_controller_opens_the_data_of_an_earlier_release_with_all_changes(rele
         assert sorted(run("sinfo -h -o %R/%a/%l/%w").split()) == ["debug/drain/1:17:00/9", "extra/up/5:00/9"]
 
 
+@thorough_only
 @pytest.mark.skipif(ha_skip_reason() is not None, reason=str(ha_skip_reason()))
 def test_changes_survive_while_leadership_alternates_between_releases(tmp_path):
     previous = unpack_release(tmp_path, RELEASE_0_5_0)
