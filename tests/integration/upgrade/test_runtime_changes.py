@@ -186,6 +186,7 @@ def test_upgrade_drops_only_the_built_in_time_limit_and_keeps_changes(release_0_
     assert upgraded.partitions["debug"] == stored.partitions["debug"].with_(default_time_min=expected_min)
 
 
+@thorough_only
 @pytest.mark.parametrize("lost_mib", [0, 1])
 @pytest.mark.parametrize("lines", ["", "proportional_defaults = true"])
 @pytest.mark.parametrize("commit", [RELEASE_0_4_0, RELEASE_0_5_0])
@@ -244,6 +245,7 @@ def test_the_previous_release_decodes_the_command_of_its_machine_version(site, t
     assert subprocess.run(decode, input=c.encode(for_machine_version(command, 9)), check=False).returncode == 0
 
 
+@thorough_only
 def test_other_fields_and_other_derived_settings_are_not_an_edit(site, tmp_path):
     for package in PACKAGES:
         shutil.copytree(CURRENT_SOURCE / package, tmp_path / package)
