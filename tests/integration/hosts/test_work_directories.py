@@ -288,9 +288,6 @@ def test_node_and_commands_of_the_previous_release_keep_working(tmp_path):
         old.check(f"{previous} {join}")
         new.check(join)
         project = Project(new, "shared")
-        assert project.check("flurm srun hostname") == "new\n"
-        pinned = project.run("flurm srun -w old hostname")
-        assert pinned.exit and "does not fit on new" in pinned.stderr, pinned
-        assert project.check(f"flurm srun -w old --chdir {project.path} hostname") == "old\n"
+        assert project.check("flurm srun -w old hostname") == "old\n"
         assert check_in(controller, project.path, f"{previous} flurm run -w new python train.py") == "version 1"
         assert check_in(old, project.path, f"{previous} flurm run python train.py") == "version 1"

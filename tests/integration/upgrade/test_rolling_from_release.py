@@ -108,8 +108,9 @@ def test_rolling_upgrade_keeps_state_and_history_and_starts_no_job_twice(tmp_pat
         cluster.command("scontrol update partitionname=debug maxtime=77")
         cluster.wait_until("the steps run", lambda: cluster.sandbox.read(STARTS).count("step") == len(long_jobs))
         cluster.run_short_jobs()
+        cluster.wait_until("the history is complete", lambda: len(cluster.history()) >= 12)
         state, history = cluster.live_state(), cluster.history()
-        assert (len(state[0]), state[2], len(history) >= 12) == (3, ["debug* 1:17:00"], True)
+        assert (len(state[0]), state[2]) == (3, ["debug* 1:17:00"])
 
         def check_with_leader(leader, version):
             cluster.make_leader(leader)
