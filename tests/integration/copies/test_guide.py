@@ -10,7 +10,7 @@ from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.project import LINK_PYTHON
 from tests.support.transcripts import ROOT, parse_examples
 from tests.support.waiting import wait_until
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts, needs_firewall]
 lab, laptop, project = rebooting_lab.lab, rebooting_lab.laptop, laptop_lab.project
@@ -36,6 +36,7 @@ def read_copy_time_s(project, job):
     return datetime.fromisoformat(match[1]).timestamp() if match else 0
 
 
+@in_lab("docs/user-guide/failures.md")
 def test_run_from_a_laptop_resumes_from_its_copy_when_its_machine_dies(lab, project):
     (example,) = parse_examples((ROOT / "docs/user-guide/failures.md").read_text())
     project.write("train.py", TRAIN)

@@ -10,7 +10,7 @@ from tests.support.hosts.gpu_lab import GpuLab
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.transcripts import parse_examples, read_section
 from tests.support.waiting import poll, wait_until
-from tests.thorough import thorough_only
+from tests.thorough import in_lab, thorough_only
 
 pytestmark = [thorough_only, needs_hosts]
 PAGE = "docs/user-guide/sharing-gpus.md"
@@ -187,6 +187,7 @@ def test_quotas_and_shares_survive_the_loss_of_the_leader():
         assert "the quota gpus=5 of user alice" in lab.check(f"flurm why {sweep}", "alice")
 
 
+@in_lab("docs/user-guide/sharing-gpus.md")
 def test_commands_of_the_manual():
     with GpuLab.create() as lab:
         lab.check("echo 'import time; time.sleep(999)' > train.py", "alice")
