@@ -88,8 +88,8 @@ class Restorer:
         filling.begin()
         if choice is None:
             self._start_afresh(filling)
-            return self._search.explain_fresh_start() + _describe_aside(self._aside_path)
-        return self._keep_restoring(choice, filling) + _describe_aside(self._aside_path)
+            return self._search.explain_fresh_start() + _describe_aside(self._directory, self._aside_path)
+        return self._keep_restoring(choice, filling) + _describe_aside(self._directory, self._aside_path)
 
     def _start_afresh(self, filling: Filling) -> None:
         self._clear(Restore(_Empty(), str(self._directory), self._kept))
@@ -175,7 +175,7 @@ def _take_out(directory: Path, paths: Collection[str], run: int | None) -> str:
     for path in paths:
         if os.path.lexists(directory / path):  # An earlier attempt may have moved it.
             aside.move(path)
-    return _describe_aside(aside.finish())
+    return _describe_aside(directory, aside.finish())
 
 
 def _describe(choice: Located) -> str:
@@ -184,5 +184,6 @@ def _describe(choice: Located) -> str:
     return f"its directory on {choice.place.node}"
 
 
-def _describe_aside(path: str) -> str:
-    return f"; `flurm cp JOB:{path}` fetches the files that were set aside" if path else ""
+def _describe_aside(directory: Path, path: str) -> str:
+    job = names.job_of_directory(directory.name)
+    return f"; `flurm cp {job}:{path} .` fetches the files that were set aside" if path else ""

@@ -3,5 +3,6 @@
 `filling` writes the files. The unpacker (`flurm.jobdir.unpack`) calls it with the controllers as the source, and
 takes what it can from an `earlier_copy`. For an array, it then saves the snapshot in the `array_cache`, from which the
 node's other tasks fill their directories without a program or a request. `cache_files` locates and bounds that cache.
-`submission_files` keeps the job's submission beside the directory, and `watch_records` how its last run has ended.
+Beside the directory, `submission_files` keeps the job's submission, `watch_records` the last writes of its run,
+`verdict_records` the verdict on them, and `earlier_files` what a restore has set aside.
 """

@@ -20,9 +20,10 @@ from flurm.client.named_jobs import find_job_to_stop
 def command(config_path: Path | None, as_json: bool, names: tuple[str, ...]) -> None:
     """Pause batch jobs, arrays or tasks until `flurm continue`.
 
-    A running job gets SIGTERM, as in a preemption, and has a minute to save and exit (the GraceTime of the QOS
-    `preemptible`). Its resources are then free, and another machine gets its last files. `flurm continue` runs its
-    command again in those files, so the program has to load its checkpoint. A pause uses no retry.
+    A running job's program gets SIGTERM and has a minute to save and exit (the GraceTime of the QOS `preemptible`). No
+    later line of its script runs. Its resources are then free, and another machine gets its last files.
+    `flurm continue` runs its command again in those files, so the program has to load its checkpoint.
+    A pause uses no retry.
 
     \b
     Examples:

@@ -23,6 +23,7 @@ _MISSING_PROGRAM = re.compile(
 """The error messages of Python and the shells for a missing script."""
 _NO_SPACE = re.compile("No space left on device|Disk quota exceeded")
 _BY_EXIT_CODE = {
+    74: "Exit code 74 usually means that files could not be written to the disk. Check the node's disk and its log.",
     126: "Exit code 126 usually means that a command is not executable. Check its permissions and its #! line.",
     127: "Exit code 127 usually means that a command or shared library was not found. Check PATH and loaded modules.",
     132: "An illegal instruction usually means that the program was built for another CPU type.",

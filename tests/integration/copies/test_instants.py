@@ -1,21 +1,18 @@
 """Real jobs whose directories are copied while they write, on hosts that lose power and disks."""
 
-import fcntl
 import json
-import os
 import random
 import re
-import struct
 
 import pytest
 
+from tests.support.hosts import loop_disk
 from tests.support.hosts.network import TIMEOUT_S, needs_hosts
 from tests.support.hosts.three_nodes import STORE
 from tests.support.waiting import wait_until
 from tests.thorough import thorough_only
 
 pytestmark = [thorough_only, needs_hosts, pytest.mark.timeout(900)]
-SHUT_DOWN_EXT4, KEEP_JOURNAL = 0x8004587D, 1
 COUNTER = """
 import mmap, os, sqlite3, time
 database = sqlite3.connect("study.db", isolation_level=None)
@@ -79,27 +76,19 @@ def test_run_that_is_killed_in_a_save_resumes_from_the_copy_and_the_previous_one
     assert project.check(f"flurm cp --previous {job}:ckpt . && cat ckpt") == "epoch 1\n"
     project.check(f"flurm scontrol requeue {job} && flurm scontrol update JobId={job} StartTime=now")
     logs = lab.wait_for(f"flurm logs {job}", "resumed with")
-    assert "resumed with epoch 2" in logs and "which ended while it was saving ckpt" in logs
+    assert "resumed with epoch 2" in logs and "ended while it was saving ckpt" in logs
 
 
 def test_results_survive_a_power_cut_that_drops_unsynced_data(lab, project):
-    node, image = lab.node("node1"), "/var/lib/home.img"
-    attach = f"""
-        [ -e /dev/loop-control ] || mknod /dev/loop-control c 10 237
-        loop=$(losetup --find | cut -d' ' -f1); [ -e $loop ] || mknod $loop b 7 ${{loop#/dev/loop}}
-        mount -o loop {image} /mnt/alice; chown alice /mnt/alice; sync -f /mnt/alice
-    """
-    if (mounted := node.run(f"truncate -s 256M {image}; mkfs.ext4 -q {image}; {attach}")).exit:
-        pytest.skip(f"needs ext4 on a loop device: {mounted.stderr}")
+    loop_disk.create(node := lab.node("node1"))
     job = project.submit("--sync --nodelist node1 'head -c 3M /dev/urandom > model; sha256sum model'")
     project.check(f"flurm wait {job}")
     lab.wait_for(f"flurm show {job}", "StdOutCopy=node")
     wait_until(lambda: any(head["labels"].get("is_final") for head in list_heads(lab, job)), TIMEOUT_S)
     node.check("head -c 1M /dev/urandom > /mnt/alice/unsynced")
-    fcntl.ioctl(fd := os.open(node.path("/mnt/alice"), os.O_RDONLY), SHUT_DOWN_EXT4, struct.pack("I", KEEP_JOURNAL))
-    os.close(fd)
+    loop_disk.fail(node)
     lab.power_off("node1")
-    lab.power_on(before_start=attach)
+    lab.power_on(before_start=loop_disk.ATTACH)
     assert node.check("stat -c %s /mnt/alice/unsynced") == "0\n"
     assert project.check(f"flurm cp {job}:model . && flurm logs {job} | sha256sum --check") == "model: OK\n"
     lab.power_off("node1")
