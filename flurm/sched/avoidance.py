@@ -23,7 +23,6 @@ from flurm.core.nodes.health.failures import FAILURE_CAUSES
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.fault_tolerance import JobRun, RunCause
 from flurm.core.records.jobs import Job
-from flurm.core.records.state_cache import StateCache
 from flurm.core.records.wait_status import split_wait_status
 from flurm.sched.cache.idle_cluster import IdleCluster
 from flurm.sched.job_shapes import JobShape
@@ -32,7 +31,6 @@ from protocol.job_directory import UNPACK_FAILED
 
 RETRY_WAIT_S = 60
 """How long a retry waits for nodes on which it has not failed, counted from the end of its retry delay."""
-_OLD_DAEMONS: StateCache[None, int] = StateCache("nodes")
 
 
 class AvoidedNodes(NamedTuple):
@@ -88,16 +86,6 @@ def required_directory_nodes(cluster: Cluster, job: Job) -> int | None:
     newest = max(directory.run for directory in job.directories)
     recorded = [directory.node for directory in job.directories]
     return _mask_of(cluster, next((run.nodes for run in job.runs if run.number == newest), recorded))
-
-
-def nodes_without_restore(cluster: Cluster, job: Job) -> int:
-    """Return the mask of the nodes whose daemons would ignore the copies that a job has."""
-    if not any(directory.holder for directory in job.directories):
-        return 0
-    if None not in (cache := _OLD_DAEMONS.for_state(cluster)):
-        nodes = cluster.nodes.values()
-        cache[None] = sum(1 << node.index for node in nodes if node.facts and not node.facts.restores_copies)
-    return cache[None] & ~_mask_of(cluster, (directory.node for directory in job.directories))
 
 
 def surviving_first_node(cluster: Cluster, job: Job, now_s: int) -> str | None:

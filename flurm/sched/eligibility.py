@@ -95,7 +95,7 @@ class EligibilityChecker:
             if not avoidance.has_last_state_copied(self._cluster, job):
                 shape = avoidance.with_first_node(self._cluster, job, shape, self._backfill.idle, self._now_s)
             nodes, change_s = avoidance.nodes_to_exclude(self._cluster, job, shape, self._backfill.idle, self._now_s)
-            shape = self.avoiding(shape, nodes | avoidance.nodes_without_restore(self._cluster, job) & shape.eligible)
+            shape = self.avoiding(shape, nodes)
             self.wakes_s.add(change_s)
         if not spec.reservation and self._outlasts_reservation(shape):  # Too long for a MAGNETIC one.
             return PendingReason(Reason.RESERVATION, reservation=reservation)

@@ -11,7 +11,6 @@ from flurm.sched.avoidance import (
     avoided_nodes,
     directory_nodes,
     has_last_state_copied,
-    nodes_without_restore,
     surviving_first_node,
 )
 from flurm.util.terminal_text import pluralize
@@ -34,10 +33,6 @@ def describe_avoidance(cluster: Cluster, job: Job, excluded: int, now_s: int) ->
     for_job, for_user = avoided_nodes(cluster, job, now_s)
     for_user = {name: until_s for name, until_s in for_user.items() if name not in for_job}
     parts = []
-    if too_old := excluded & nodes_without_restore(cluster, job):
-        parts.append(
-            f"{compress(sorted(cluster.names_in(too_old)))} because flurmd there is too old to restore its files"
-        )
     for times_s, cause in ((for_job, "it failed there"), (for_user, "its owner's jobs keep failing there")):
         if names := [name for name in times_s if name in cluster.nodes and excluded >> cluster.nodes[name].index & 1]:
             left_s = max(times_s[name] for name in names) - now_s

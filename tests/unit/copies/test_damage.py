@@ -101,7 +101,7 @@ def test_damage_on_every_holder_names_the_file(tree, holder, tmp_path):
     assert len(list(tmp_path.glob(f"*/{blob_files.DAMAGED_DIR}/copy/*"))) == 2
 
 
-def test_reader_finds_the_damage_that_a_holder_of_0_4_0_passes_on(tree, holder):
+def test_reader_finds_the_damage_that_happens_on_the_way(tree, holder):
     write(tree, {"a": b"0.001"})
     send(tree, holder.call)
     holder.call = direct(lambda request: holder.exchange(request).replace(b"\n0.001", b"\n0.009"))

@@ -141,12 +141,6 @@ def test_running_job_on_a_silent_node_is_not_simply_called_running():
     assert "is listed as RUNNING, but n1 has stopped responding" in lab.why()
 
 
-def test_job_with_a_copy_keeps_off_a_node_of_the_previous_release():
-    (lab := Lab()).set_daemon("n2", restores_copies=False)
-    lab.set_state("n1", "down")
-    assert lab.next_nodes() == ("n3",)
-
-
 def test_job_on_a_network_file_system_needs_no_copy():
     (lab := Lab(JobDirectory(0, 0, "n1", is_shared=True))).set_state("n1", "down")
     assert lab.next_nodes() == ("n2",)
