@@ -64,3 +64,5 @@ def test_next_run_continues_from_the_newest_whole_save(matrix, case):
     assert (EXPORTED in until_finished, EXPORTED in after_finished) == (False, case.has_later_lines)
     assert outcome.changed_files == ""
     assert "slurmstepd: error" not in outcome.output
+    if case.must_save_when_stopped:
+        assert "flurm: the run saved " in outcome.output

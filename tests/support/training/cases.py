@@ -9,13 +9,17 @@ PROGRAMS = {
     "lightning": "python train_lightning.py",
     "torchrun": "torchrun --standalone --nproc-per-node 2 train_torchrun.py",
     # Without --multi_gpu, Accelerate needs MPI for several ranks. The program itself selects the CPU.
-    "accelerate": "accelerate launch --multi_gpu --num_processes 2 --main_process_port {port} train_accelerate.py",
+    "accelerate": (
+        "accelerate launch --multi_gpu --num_processes 2 --max_restarts 1 --main_process_port {port} "
+        "train_accelerate.py"
+    ),
 }
-REMEDIED_PROGRAMS = {
+MORE_PROGRAMS = {
+    "trainer_jit_ddp": "torchrun --standalone --nproc-per-node 2 train_trainer.py",
     "trainer_ddp": "torchrun --standalone --nproc-per-node 2 train_trainer_ddp.py",
     "lightning_ddp": "python train_lightning_ddp.py",
 }
-"""Programs with two ranks and the manual's callbacks, because their libraries' own SIGTERM handlers can deadlock."""
+"""Trainer and Lightning on two ranks. Their own SIGTERM handlers can deadlock, so the last two use the manual's."""
 EXPORTED = "exporting the model"
 _LATER_LINES = f"echo {EXPORTED}\nrm -rf checkpoint.pt snapshot.pt out checkpoints step_*"
 
@@ -58,6 +62,10 @@ class Case(NamedTuple):
         return f"{self.program}-{self.wrapper.value}-{self.ending.value}{suffix}"
 
     @property
+    def must_save_when_stopped(self) -> bool:
+        return self.saves_on_sigterm and self.ending is not Ending.LOST_NODE and self.program != "trainer_jit_ddp"
+
+    @property
     def has_later_lines(self) -> bool:
         return EXPORTED in SCRIPTS.get(self.wrapper, "")
 
@@ -90,9 +98,11 @@ PERIODIC_CASES = [
     Case("torchrun", Wrapper.DIRECT, Ending.CANCELLATION, saves_on_sigterm=False),
 ]
 """Programs that save only at intervals, as the libraries do by default. Those with a slow save are stopped in it."""
-REMEDIED_CASES = [
+TWO_RANK_CASES = [
+    # The deadlock leaves an unfinished checkpoint directory, from which the next run would try to resume.
+    Case("trainer_jit_ddp", Wrapper.DIRECT, Ending.CANCELLATION),
     Case("trainer_ddp", Wrapper.SCRIPT, Ending.PAUSE, moves=True),
     Case("lightning_ddp", Wrapper.DIRECT, Ending.PAUSE),
     Case("lightning_ddp", Wrapper.SRUN, Ending.CANCELLATION, tasks=2),
 ]
-CASES = PAIRWISE_CASES + PERIODIC_CASES + REMEDIED_CASES
+CASES = PAIRWISE_CASES + PERIODIC_CASES + TWO_RANK_CASES

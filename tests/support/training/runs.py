@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from tests.support.faults.training import TORCH_BIN
-from tests.support.training.cases import PROGRAMS, REMEDIED_PROGRAMS, SCRIPTS, Case, Ending, Wrapper
+from tests.support.training.cases import MORE_PROGRAMS, PROGRAMS, SCRIPTS, Case, Ending, Wrapper
 from tests.support.training.lab import TrainingLab
 from tests.support.waiting import poll
 
@@ -79,7 +79,7 @@ class Trial:
     def submit(self, program_options: str = "") -> None:
         """Submit the job, and wait until it has a node."""
         case, options = self.case, "--sync --mem 4G --time 20m"
-        command = f"{(PROGRAMS | REMEDIED_PROGRAMS)[case.program].format(port=next(_ports))} {program_options}"
+        command = f"{(PROGRAMS | MORE_PROGRAMS)[case.program].format(port=next(_ports))} {program_options}"
         if not case.saves_on_sigterm:
             command += " --no-save-on-sigterm"
         if case.wrapper in SCRIPTS:
@@ -106,7 +106,7 @@ class Trial:
         self._stop()
         first_run = parse_runs(self._read_output())[0]
         self.outcome.oldest_allowed_step = max(begun_save, newest_step(first_run, "saved"))
-        if self.case.saves_on_sigterm:
+        if self.case.must_save_when_stopped:
             # The Trainer may train one more step after its save.
             self.outcome.oldest_allowed_step = newest_step(first_run, "trained") - (self.case.program == "trainer")
         if self.case.ending is Ending.PAUSE:
