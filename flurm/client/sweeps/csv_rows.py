@@ -12,13 +12,14 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from flurm.client.errors import CommandError
-from flurm.client.sweeps.parameters import Axis, Sweep
+from flurm.client.sweeps.parameters import Axis, Sweep, is_option
 
 MAX_FILE_BYTES, MAX_TITLE_LINES = 16 << 20, 20
 _SEPARATORS = ",;\t|"
 _SPREADSHEET_ERRORS = ("#DIV/0!", "#N/A", "#NAME?", "#NUM!", "#REF!", "#VALUE!")
 _NUMBER = re.compile(r"[-+]?[0-9.]+([eE][-+]?[0-9]+)?")
 _DECIMAL_COMMA = re.compile(r"[-+]?[0-9.]*,[0-9]+([eE][-+]?[0-9]+)?")
+_Row = tuple[int, list[str]]
 
 
 def read_axis(path: Path, needed: Collection[str]) -> Axis:
@@ -42,10 +43,9 @@ def _parse(lines: list[str], needed: Collection[str]) -> Axis:
     (_, written), *rows = _split(lines, start, separator)
     header = _spell_as_needed(written, needed)
     columns = [position for position, name in enumerate(header) if name]
+    rows = [(line, cells) for line, cells in rows if cells != written]  # Files may have been concatenated.
     values, empty_lines = [], dict[str, int]()
-    for line, cells in rows:
-        if cells == written:  # Files have been concatenated.
-            continue
+    for line, cells in _without_filler(rows, len(written)):
         if len(cells) <= columns[-1] or any(cell for n, cell in enumerate(cells) if n not in columns):
             raise ValueError(f"line {line} does not have one value for each of the {len(columns)} names in the header")
         for name, cell in zip(header, cells, strict=False):
@@ -59,6 +59,20 @@ def _parse(lines: list[str], needed: Collection[str]) -> Axis:
         if name not in Sweep([axis]).flags:
             raise ValueError(f"line {line} has no value for {name}")
     return axis
+
+
+def _without_filler(rows: list[_Row], width: int) -> list[_Row]:
+    """Leave out the empty rows that only space out a file. Among flags, an empty row is the task without any."""
+    values = [cell for _, cells in rows for cell in cells if cell]
+    if not (values and all(map(is_option, values))):
+        # No program writes `""` alone on a line as a spacer, so that is a missing value.
+        return [(line, cells) for line, cells in rows if any(cells) or len(cells) == width == 1]
+    # With one column, a spreadsheet saves an empty cell as a blank line, and an editor leaves those too.
+    if width == 1 and (blank := next((line for line, cells in rows if not cells), None)):
+        raise ValueError(f'line {blank} is blank; write "" there for a task without a flag, or delete the line')
+    if repeated := [line for line, cells in rows if cells and not any(cells)][1:]:
+        raise ValueError(f"line {repeated[0]} is a second task without any flag; delete the line")
+    return [(line, cells) for line, cells in rows if cells]
 
 
 def _spell_as_needed(cells: list[str], needed: Collection[str]) -> list[str]:
@@ -101,12 +115,12 @@ def _find_header(lines: list[str], needed: Collection[str]) -> tuple[int, str]:
     )
 
 
-def _split(lines: list[str], start: int, separator: str) -> Iterator[tuple[int, list[str]]]:
-    """Yield the line number and cells of each row that is not empty."""
+def _split(lines: list[str], start: int, separator: str) -> Iterator[_Row]:
+    """Yield the line number and cells of each row. A blank line has no cells."""
     reader = csv.reader(lines[start:], delimiter=separator, skipinitialspace=True, strict=True)
     try:
         for row in reader:
-            if any(cells := [cell.strip() for cell in row]):
-                yield start + reader.line_num, cells
+            is_blank = len(row) < 2 and not lines[start + reader.line_num - 1].strip()
+            yield start + reader.line_num, [] if is_blank else [cell.strip() for cell in row]
     except csv.Error as error:
         raise ValueError(f"line {start + reader.line_num}: {error}; check its quotes") from None

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from flurm.client.errors import CommandError
 
 _CLOSING_BRACKETS = {"[": "]", "(": ")", "{": "}"}
+_OPTION = re.compile(r"--\w|-(?!(?:inf|infinity|nan)\Z)[^\W\d]", re.IGNORECASE)
 
 
 class Axis(NamedTuple):
@@ -72,7 +73,12 @@ def build_sweep(axes: Sequence[Axis]) -> Sweep:
 
 def is_flag(values: Collection[str]) -> bool:
     """Return whether a parameter's values are options of a program, and an empty one that stands for their absence."""
-    return "" in values and any(values) and all(value.startswith("-") for value in values if value)
+    return "" in values and any(values) and all(is_option(value) for value in values if value)
+
+
+def is_option(value: str) -> bool:
+    """Return whether a value is an option of a program, such as `--amp` or `-O2`. A negative number is none."""
+    return _OPTION.match(value) is not None
 
 
 def parse_grid(text: str) -> Axis:

@@ -73,6 +73,40 @@ def test_csv_file_can_sweep_a_flag(tmp_path):
 
 
 @pytest.mark.parametrize(
+    ("text", "rows"),
+    [
+        ('a\n--amp\n""\n-O2\n', [["--amp"], [""], ["-O2"]]),
+        ("a,b\n--amp,\n\n,\n,--fp8\n", [["--amp", ""], ["", ""], ["", "--fp8"]]),
+        ("a\n-1\n \n-2\n\n", [["-1"], ["-2"]]),
+    ],
+)
+def test_empty_row_is_a_task_only_among_flags(tmp_path, text, rows):
+    (path := tmp_path / "runs.csv").write_text(text)
+    assert read_axis(path, ["a"]).rows == rows
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("seed,a\n1,-0.5\n2,\n", "line 3 has no value for a"),
+        ('a\n1\n""\n2\n', "line 3 has no value for a"),
+        ("a\n--amp\n\n--fp8\n", "line 3 is blank"),
+        ("a,b\n--amp,\n,\n,--fp8\n,\n", "line 5 is a second task"),
+    ],
+)
+def test_empty_cell_that_could_be_a_mistake_is_refused(tmp_path, text, message):
+    (path := tmp_path / "runs.csv").write_text(text)
+    with pytest.raises(CommandError, match=message):
+        read_axis(path, ["a"])
+
+
+@pytest.mark.parametrize("value", ["-1", "-0.5", "-.5", "-1e-3", "-inf", "-Infinity", "-5%", "-", "--"])
+def test_negative_number_is_no_flag(value):
+    with pytest.raises(CommandError, match="empty value"):
+        parse_grid(f"bias={value},")
+
+
+@pytest.mark.parametrize(
     ("text", "values"),
     [
         ("[8,8],[16,16]", ["[8,8]", "[16,16]"]),
