@@ -5,6 +5,7 @@ import contextlib
 import os
 import sys
 import webbrowser
+from functools import partial
 from pathlib import Path
 
 import click
@@ -15,7 +16,7 @@ from flurm.cli.jobs.forward import LOCAL_PORT
 from flurm.client import caller, job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.named_jobs import find_job
-from flurm.client.tunnels import forwarding, web_ui, websocket
+from flurm.client.tunnels import forwarding, guarded_port, web_ui, websocket
 from flurm.util.threads import background_thread
 from protocol.gateway import UI_PATH
 
@@ -45,13 +46,13 @@ def command(config_path: Path | None, port: int | None, no_browser: bool, job: s
     ):
         path, gateway = _page_of(find_job(job, controller), controller) if job else "/", controller.gateway()
         websocket.probe_path(gateway, UI_PATH, "the web UI")
-        guard = web_ui.RequestGuard(listener.getsockname()[1])
+        guard = guarded_port.RequestGuard(listener.getsockname()[1])
         click.echo(link := guard.link(path))
         job_commands.print_notice("serving the web UI; press Ctrl-C to stop")
         if not no_browser:
             _open_browser(link)
         with contextlib.suppress(KeyboardInterrupt):
-            asyncio.run(web_ui.serve(listener, guard, gateway, job_commands.print_notice))
+            asyncio.run(guarded_port.serve(listener, guard, partial(web_ui.relay, gateway), job_commands.print_notice))
 
 
 def _page_of(name: str, controller: ControllerClient) -> str:

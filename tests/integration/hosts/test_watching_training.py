@@ -163,7 +163,7 @@ def test_pages_give_curves_files_and_earlier_runs_only_to_the_owner(lab):
 def test_tensorboard_shows_two_jobs_from_two_nodes_also_after_one_has_moved(lab):
     def last_steps():
         url = "127.0.0.1:6006/data/plugin/scalars/scalars?tag=loss&run={}/logs"
-        replies = (lab.project.run(f"curl -sf --noproxy '*' '{url.format(run)}'").stdout for run in runs)
+        replies = (lab.laptop.run(f"{curl} -b jar '{url.format(run)}'", USER).stdout for run in runs)
         return [max((point[1] for point in json.loads(reply or "[]")), default=0) for reply in replies]
 
     lab.project.write("events.py", WRITE_EVENTS)
@@ -171,9 +171,13 @@ def test_tensorboard_shows_two_jobs_from_two_nodes_also_after_one_has_moved(lab)
     moving = lab.project.submit(f"-J a -x one {command}")
     first = wait_until(lambda: lab.project.check(f"flurm squeue -hj {moving} -o %N").strip(), TIMEOUT_S)
     staying = lab.project.submit(f"-J b -w one {command}")
-    runs = f"{moving}-a", f"{staying}-b"
-    lab.laptop.spawn(f"echo $$ > pid; PATH=$PATH:{TENSORBOARD}/bin exec flurm tensorboard a {staying}", "tb.log", USER)
+    runs, curl = (f"{moving}-a", f"{staying}-b"), "curl -sf --noproxy '*'"
+    lab.laptop.spawn(
+        f"echo $$ > pid; PATH=$PATH:{TENSORBOARD}/bin exec flurm tensorboard a {staying} > link", "tb.log", USER
+    )
+    wait_until(lambda: not lab.laptop.run(f'{curl} -c jar "$(cat link)"', USER).exit, TIMEOUT_S)
     before = wait_until(lambda: all(steps := last_steps()) and steps, TIMEOUT_S)
+    assert lab.laptop.run(f'{curl} "$(cat ~{USER}/link)"').exit  # Not even root gets in with the link.
     lab.machines["one"].check(f"flurm drain {first} --move")
     wait_until(lambda: (steps := last_steps())[0] > 1000 and steps[1] > before[1], TIMEOUT_S)
     assert lab.project.check(f"flurm squeue -hj {moving} -o %N").strip() != first

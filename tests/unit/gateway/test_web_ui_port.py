@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.client.tunnels.web_ui import Answer, RequestGuard
+from flurm.client.tunnels.guarded_port import Answer, RequestGuard
 
 
 def request(target="/", **headers):
