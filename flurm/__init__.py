@@ -20,8 +20,8 @@ else:
     _MODULES = ("aio", "testing")
     __all__ = [  # noqa: F405
         "Cluster", "Error", "Executor", "FileInfo", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob",
-        "NodeInfo", "Refused", "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "nodes",
-        "resume", "submit", "sweep",
+        "NodeInfo", "Refused", "RunInfo", "TaskResult", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs",
+        "nodes", "resume", "submit", "sweep",
     ]  # fmt: skip
     _NAMES = (*__all__, "map")  # `from flurm import *` must not shadow the built-in `map`.
 

@@ -114,6 +114,7 @@ class Job:
     signal = _async_method(api.Job.signal)
     pause = _async_method(api.Job.pause)
     ls = _async_method(api.Job.ls)
+    results = _async_method(api.Job.results)
 
     @wraps(api.Job.continue_)
     async def continue_(self, /, *args: Any, **kwargs: Any) -> Job:

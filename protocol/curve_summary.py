@@ -1,24 +1,26 @@
 """Turning the lines of `metrics.jsonl` into last values and thinned curves.
 
-A curve keeps at most `MAX_BUCKETS` buckets of equally many points. When it would have more, neighbors are merged and
-the stride doubles. Each bucket keeps its extremes, so a spike stays visible however long the series gets. Lines are
-added in blocks and metric by metric, which leaves the work on each point to built-in functions.
+Lines are added in blocks and metric by metric, which leaves most of the work on each point to built-in functions.
+`curve_steps` decides where the points belong, and `curve_buckets` thins them.
 """
 
 import json
 import math
 import re
-from collections.abc import Iterator, Sequence
-from itertools import batched, chain, compress
+from collections.abc import Iterator
+from itertools import chain, compress, islice
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
-from protocol.curves import MAX_BUCKETS, MAX_CURVES, MAX_VALUES, Bucket, Curve, Curves, ReadCurves, Value
+from protocol.curve_buckets import thin
+from protocol.curve_steps import add_steps
+from protocol.curves import MAX_CURVES, MAX_VALUES, Curve, Curves, ReadCurves, Value
 
 AXES = ("step", "global_step", "_step", "iteration", "iter", "epoch")
 """The first of these in a metric's first line gives the positions of its points. They have no curves of their own."""
-MAX_TEXT_CHARS = 200
+MAX_TEXT_CHARS, MAX_OBJECTS_TRIED = 200, 50
 MAX_NUMBER = 1e150
 """Anything larger counts as infinite, so that no sum or chart overflows."""
 _NUMBERS = {int, float}
@@ -57,16 +59,8 @@ def add_lines(summary: Curves, data: bytes) -> None:
 def select_curves(summary: Curves, request: ReadCurves) -> Curves:
     """Return a summary with only the requested curves, in the requested resolution."""
     names = [name for name in summary.curves if request.max_buckets and request.only in ("", name)]
-    curves = {name: _thin(summary.curves[name], request.max_buckets) for name in names[: request.max_curves]}
-    return msgspec.structs.replace(summary, curves=curves)
-
-
-def _thin(curve: Curve, max_buckets: int) -> Curve:
-    """Return a curve with at most so many buckets."""
-    buckets, stride = curve.buckets, curve.stride
-    while len(buckets) > max_buckets:
-        buckets, stride = [_merge(*pair) for pair in batched(buckets, 2, strict=False)], 2 * stride
-    return msgspec.structs.replace(curve, buckets=buckets, stride=stride)
+    curves = {name: thin(summary.curves[name], request.max_buckets) for name in names[: request.max_curves]}
+    return replace(summary, curves={name: replace(curve, counter=None) for name, curve in curves.items()})
 
 
 def _parse_lines(data: bytes) -> tuple[list[Row], int]:
@@ -74,12 +68,21 @@ def _parse_lines(data: bytes) -> tuple[list[Row], int]:
     try:
         rows, invalid = _decoder.decode_lines(data), 0
     except ValueError, RecursionError:  # This decoder also refuses the NaN that Python writes.
-        parsed = [_parse_line(line) for line in data.splitlines() if line.strip()]
+        parsed = [row for line in data.splitlines() if line.strip() for row in _parse_joined(line)]
         rows = [row for row in parsed if row is not None]
         invalid = len(parsed) - len(rows)
     if invalid or data.count(b"{") > len(rows):
         rows = [dict(_flatten(row)) for row in rows]
     return rows, invalid
+
+
+def _parse_joined(line: bytes) -> list[Row | None]:
+    """Parse a line, which may be one that a kill has torn, with the first line of the next run appended to it."""
+    if (row := _parse_line(line)) is None and line.startswith((b"{", b"\0")):  # A power failure can leave zeros.
+        for brace in islice(re.finditer(rb"(?<=.)\{", line), MAX_OBJECTS_TRIED):
+            if (appended := _parse_line(line[brace.start() :])) is not None:
+                return [_parse_line(line[: brace.start()]), appended]
+    return [row]
 
 
 def _parse_line(line: bytes) -> Row | None:
@@ -122,14 +125,32 @@ def _add_metric(summary: Curves, key: str, rows: list[Row], line_numbers: list[i
             next((axis for axis in AXES if _is_finite(_to_number(first.get(axis)))), "")
         )
     xs: list[Any]
+    epochs: list[Any]
     xs, ys = [row.get(curve.axis) for row in rows] if curve.axis else line_numbers, [row[key] for row in rows]
+    epochs = [None] * len(rows) if curve.axis in ("", "epoch") else _list_epochs(rows)
     if not (_are_finite(xs) and _are_finite(ys)):
         xs, ys = list(map(_to_number, xs)), list(map(_to_number, ys))
         curve.not_finite += sum(y is not None and not _is_finite(y) for y in ys)
         is_point = [_is_finite(x) and _is_finite(y) for x, y in zip(xs, ys, strict=True)]
-        xs, ys = list(compress(xs, is_point)), list(compress(ys, is_point))
+        xs, ys, epochs = list(compress(xs, is_point)), list(compress(ys, is_point)), list(compress(epochs, is_point))
     if ys:
-        _add_points(curve, xs, ys)
+        add_steps(curve, xs, epochs, ys, _find_first_step(summary, curve, xs[0]))
+
+
+def _find_first_step(summary: Curves, curve: Curve, next_step: float) -> float:
+    """Return the step to which a counter within epochs would return, judging by all metrics."""
+    if curve.axis in ("epoch", "global_step"):
+        return -math.inf
+    firsts = [other.first[0] for other in summary.curves.values() if other.axis == curve.axis and other.buckets]
+    return min(firsts if curve.buckets else [next_step, *firsts])
+
+
+def _list_epochs(rows: list[Row]) -> list[Any]:
+    """Return the epoch of each row, or None for a row without one that is a number."""
+    epochs = [row.get("epoch") for row in rows]
+    if epochs.count(None) == len(epochs) or _are_finite(epochs):
+        return epochs
+    return [number if _is_finite(number) else None for number in map(_to_number, epochs)]
 
 
 def _to_number(value: Any) -> float | None:
@@ -147,35 +168,3 @@ def _are_finite(values: list[Any]) -> bool:
     """Return the same as `all(map(_is_finite, values))`, several times faster. NaN makes the sum NaN."""
     is_bounded = set(map(type, values)) <= _NUMBERS and min(values) > -MAX_NUMBER and max(values) < MAX_NUMBER
     return is_bounded and not math.isnan(sum(values))
-
-
-def _add_points(curve: Curve, xs: Sequence[Any], ys: Sequence[Any]) -> None:
-    if not curve.buckets:
-        curve.first = float(xs[0]), float(ys[0])
-    start = 0
-    while start < len(ys):
-        is_last_open = bool(curve.buckets) and curve.buckets[-1].count < curve.stride
-        if not is_last_open and len(curve.buckets) >= MAX_BUCKETS:
-            thinned = _thin(curve, MAX_BUCKETS // 2)
-            curve.buckets, curve.stride = thinned.buckets, thinned.stride
-        end = start + curve.stride - (curve.buckets[-1].count if is_last_open else 0)
-        values = ys[start:end]
-        count = len(values)
-        bucket = Bucket(count, sum(xs[start:end]) / count, sum(values) / count, float(min(values)), float(max(values)))
-        curve.buckets.append(_merge(curve.buckets.pop(), bucket) if is_last_open else bucket)
-        start = end
-    curve.last = float(xs[-1]), float(ys[-1])
-
-
-def _merge(first: Bucket, second: Bucket | None = None) -> Bucket:
-    if second is None:
-        return first
-    count = first.count + second.count
-    weight = second.count / count
-    return Bucket(
-        count,
-        first.x + weight * (second.x - first.x),
-        first.mean + weight * (second.mean - first.mean),
-        min(first.low, second.low),
-        max(first.high, second.high),
-    )

@@ -7,12 +7,17 @@ import msgspec
 from protocol.job_files import DIRECTORY_NAME
 from protocol.request import Request
 
-FILE_NAME = "metrics.jsonl"
+FILE_NAME, FINAL_FILE_NAME = "metrics.jsonl", "metrics.json"
 MAX_DIRECTORIES, MAX_VALUES, MAX_CURVES, MAX_BUCKETS, MAX_EVENT_FILES = 250, 200, 50, 256, 1000
 
 Value = str | int | float | bool | None
 _DirectoryName = Annotated[str, msgspec.Meta(pattern=rf"^{DIRECTORY_NAME}\Z")]
 _Path = Annotated[str, msgspec.Meta(max_length=4096)]
+
+
+def is_event_file(name: str) -> bool:
+    """Return whether TensorBoard reads a file of this name."""
+    return "tfevents" in name
 
 
 class Bucket(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -25,8 +30,23 @@ class Bucket(msgspec.Struct, array_like=True, frozen=True, gc=False):
     high: float
 
 
+class StepCounter(msgspec.Struct):
+    """What `protocol.curve_steps` remembers of a curve's steps. A point's position is its step plus `offset`."""
+
+    step: float
+    epoch: float | None
+    offset: float = 0
+    points_since_rewind: int = 0
+    epoch_offsets: list[tuple[float, float]] = []
+    """The epochs in which the steps began again, and their offsets."""
+    longest_pass: float = 0
+    """Without epochs, the highest step before the steps last began again."""
+    pass_start: tuple[float, float] = (0, 0)
+    """The step and the value with which they did."""
+
+
 class Curve(msgspec.Struct, omit_defaults=True):
-    """The finite values of one metric, in the order of the file. All buckets but the last have `stride` points."""
+    """The finite values of one metric, without abandoned steps. All buckets but the last have `stride` points."""
 
     axis: str
     """The key that gives each point's position, or "" for the number of its line."""
@@ -36,6 +56,8 @@ class Curve(msgspec.Struct, omit_defaults=True):
     last: tuple[float, float] = (0, 0)
     not_finite: int = 0
     """The number of values that are NaN or infinite."""
+    counter: StepCounter | None = None
+    """Only the reader of the file has this."""
 
 
 class Curves(msgspec.Struct, omit_defaults=True):

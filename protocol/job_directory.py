@@ -12,7 +12,9 @@ ORIGINALS_NAME = ".flurm-originals"
 """The versions of the files as they were put there before the job started."""
 EARLIER_NAME = ".flurm-earlier"
 """The name under which `flurm cp` fetches what a restore has set aside (`flurm.unpacking.earlier_files`)."""
-OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME, ORIGINALS_NAME, EARLIER_NAME)
+INHERITED_NAME = ".flurm-inherited"
+"""Which metrics a continuation has from the earlier job's snapshot (`flurm.unpacking.received_metrics`)."""
+OWN_NAMES = (MARKER_NAME, MANIFEST_NAME, SUBMISSION_NAME, ORIGINALS_NAME, EARLIER_NAME, INHERITED_NAME)
 """FLURM's own files in a job directory, which are left out of snapshots and of `flurm cp`."""
 CACHE_NAMES, CACHE_REASON = ("CACHEDIR.TAG", "pyvenv.cfg", "conda-meta"), "it is a cache or a Python environment"
 """A copy leaves out a directory that has one of these names in it, and gives this reason."""

@@ -17,11 +17,12 @@ from flurm.api.executor import Executor
 from flurm.api.handle import Job
 from flurm.api.records import FileInfo, JobInfo, NodeInfo
 from flurm.client.history.report import JobHistory, RunInfo
+from flurm.client.sweeps.task_result import TaskResult
 
 __all__ = [
     "Cluster", "Error", "Executor", "FileInfo", "Job", "JobFailed", "JobHistory", "JobInfo", "NoSuchJob", "NodeInfo",
-    "Refused", "RunInfo", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "map", "nodes", "resume",
-    "submit", "sweep",
+    "Refused", "RunInfo", "TaskResult", "Unreachable", "WorkerLost", "cancel", "drain", "job", "jobs", "map", "nodes",
+    "resume", "submit", "sweep",
 ]  # fmt: skip
 
 _DEFAULT_CLUSTER = Cluster()

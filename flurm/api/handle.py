@@ -31,6 +31,7 @@ from flurm.client.output.paths import STREAMS
 from flurm.client.output.reader import OutputReader
 from flurm.client.output.task_outputs import SiblingOutputs
 from flurm.client.read_ahead import ReadAhead
+from flurm.client.sweeps.task_result import TaskResult
 from flurm.client.task_runs import EndedRuns
 from protocol import messages as wire
 from protocol.constants import KillFlag
@@ -305,6 +306,27 @@ class Job:
             )
             for entry in entries
         ]
+
+    def results(self) -> list[TaskResult]:
+        """Fetch the parameters, state and metrics of the job or of each of its tasks, as `flurm results` does.
+
+        Returns:
+            A `TaskResult` for the job, or for each task in index order. A task that was retried has its latest retry's.
+
+        Raises:
+            NoSuchJob: The job is unknown.
+            Error: The job is not a batch job, or belongs to another user.
+
+        Example:
+            best = min(sweep.results(), key=lambda row: row.metrics["loss"])
+        """
+        from flurm.client.sweeps.results import fetch_results  # Slow to import.
+
+        with translate_errors(self._controller, self):
+            table = fetch_results(str(self), self._controller)
+        for note in table.notes:
+            log.warning(note)
+        return table.tasks
 
     def cancel(self) -> None:
         """Cancel the job. Cancelling a job that has already ended has no effect.

@@ -21,7 +21,7 @@ from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.results import fetch_sweep
 from flurm.client.sync.expiry import directory_of
 from flurm.util.threads import create_thread_pool
-from protocol.curves import MAX_EVENT_FILES, ReadEvents
+from protocol.curves import MAX_EVENT_FILES, ReadEvents, is_event_file
 from protocol.hostlist import expand
 from protocol.messages import JobInfo
 
@@ -128,7 +128,7 @@ class EventMirror:
 def check_event_path(path: str) -> str:
     """Return a path from a node if it names an event file inside the job's directory. Raises CommandError."""
     names = path.split("/")
-    if {"", ".", ".."} & set(names) or "tfevents" not in names[-1] or not path.isprintable():
+    if {"", ".", ".."} & set(names) or not is_event_file(names[-1]) or not path.isprintable():
         raise CommandError(f"the node sent the unexpected path {path[:200]!r}")
     return path
 

@@ -12,7 +12,7 @@ from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
 from flurm.client.cp.node_files import NoDirectoryError
-from flurm.client.cp.originals import OriginalsReader
+from flurm.client.cp.originals import OriginalsReader, to_file_reader
 from flurm.client.cp.places import Located, Place, locate_latest
 from flurm.client.cp.whole_saves import choose_instant
 from flurm.client.errors import CommandError
@@ -21,8 +21,10 @@ from flurm.trees.calls import CopyError
 from flurm.trees.removing import remove_path
 from flurm.trees.source import read_file
 from flurm.trees.writing import Writer
+from flurm.unpacking.filling import write_own_file
+from flurm.unpacking.received_metrics import encode_inherited, load_inherited
 from protocol.code_snapshots import CHUNK_BYTES
-from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, RESTORING, UNPACKING
+from protocol.job_directory import INHERITED_NAME, MANIFEST_NAME, MARKER_NAME, RESTORING, UNPACKING
 
 Content = tuple[int, bytes | memoryview]
 """The offset and the data of one piece of a file."""
@@ -54,6 +56,7 @@ class EarlierDirectory:
         deleted, links = set(self._originals), listing.HardLinks()
         snapshot_directories = {str(parent) for path in deleted for parent in Path(path).parents}
         unwritten: dict[str, listing.Entry] = {}
+        changed_paths: list[str] = []
         with Writer(root) as writer:
             for entry, pieces in self._read_entries():
                 deleted.discard(entry.path)
@@ -68,8 +71,11 @@ class EarlierDirectory:
                     for parent in filter(None, parents):
                         _write_over(writer, root, parent, [(0, b"")])
                     _write_over(writer, root, links.link_up(entry), changed)
+                    changed_paths.append(entry.path)
                     if entry.has_content:
                         on_file(f"{root}/{entry.path}")
+        inherited = load_inherited(to_file_reader(self._source)) or {}
+        write_own_file(root, INHERITED_NAME, encode_inherited(changed_paths, self._originals, inherited))
         for path in deleted:
             # The job may have replaced a parent by a link, which must not be followed.
             if (

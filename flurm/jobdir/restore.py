@@ -117,7 +117,7 @@ class Restorer:
             originals += [entry.path] if entry.is_marked(ORIGINAL) else []
         if lacks_originals := any(not entry.target for entry in omitted):  # Release 0.4.0 has made the copy.
             start_afresh()
-        left_out = {*self._kept, *_list_outputs(choice)} - {names.MANIFEST_NAME}
+        left_out = {*self._kept, *_list_outputs(choice)} - {names.MANIFEST_NAME, names.INHERITED_NAME}
         restore = Restore(source, root, left_out, is_doubted=self._search.is_doubted)
         with room_for(root, self._clear(restore)):
             restore.write()

@@ -2,7 +2,7 @@
 
 The process lives for one request. What it has learned about a file is a `Progress`, which flurmd keeps as opaque bytes
 and gives to the next process, so each line is summarized once. Only a glance at the end of a long file, for
-its latest values, comes ahead of that.
+its latest values, comes ahead of that. What came with the snapshot is skipped (`flurm.unpacking.received_metrics`).
 """
 
 import contextlib
@@ -12,22 +12,39 @@ import stat
 import time
 from collections import deque
 from collections.abc import Iterator
+from functools import partial
 from typing import Any, BinaryIO
 
 import msgspec
 
+from flurm.unpacking.originals import ManifestReader
+from flurm.unpacking.received_metrics import Received, find_received, load_inherited
 from protocol import curve_summary
-from protocol.curves import MAX_EVENT_FILES, Curves, EventPiece, EventPieces, ReadCurves, ReadEvents, Value
+from protocol.curves import (
+    MAX_EVENT_FILES,
+    Curves,
+    EventPiece,
+    EventPieces,
+    ReadCurves,
+    ReadEvents,
+    Value,
+    is_event_file,
+)
+from protocol.job_directory import MARKER_NAME, RESTORING, UNPACKING
 
 BLOCK_BYTES, TAIL_BYTES, OVERLAP_BYTES = 1 << 20, 8 << 10, 256
 MAX_REPLY_BYTES, MAX_EVENT_BYTES = 4 << 20, 4 << 20
 MAX_SEARCHED_ENTRIES = 100_000
 _SKIPPED_DIRECTORIES = {".git", ".venv", "site-packages", "node_modules", "__pycache__"}
+_manifests = ManifestReader()
 
 
 class Progress(msgspec.Struct):
     """The summary of a file up to `offset`, and the bytes before that, which change if the file is rewritten."""
 
+    received: Received | None = None
+    start: int = 0
+    """Where the job's own lines begin."""
     summary: Curves = msgspec.field(default_factory=Curves)
     offset: int = 0
     overlap: bytes = b""
@@ -57,7 +74,11 @@ def read_curves(operation: dict[str, Any], block_fd: int) -> None:
     for directory, known in work.directories:
         try:
             with _open_regular_file(f"{directory}/{work.request.path}") as file:
-                result = _read_file(file, known, work.request, deadline_s)
+                if known:
+                    progress = msgspec.msgpack.decode(known, type=Progress)
+                else:
+                    progress = Progress(_find_received(directory, [work.request.path])[work.request.path])
+                result = _read_file(file, progress, work.request, deadline_s)
         except OSError as error:
             result = Result(Curves(error=error.errno or errno.EIO))
         results.append(result)
@@ -66,11 +87,40 @@ def read_curves(operation: dict[str, Any], block_fd: int) -> None:
     _append_to_block(block_fd, msgspec.msgpack.encode(results))
 
 
-def _read_file(file: BinaryIO, known: bytes, request: ReadCurves, deadline_s: float) -> Result:
+def _find_received(directory: str, paths: list[str]) -> dict[str, Received | None]:
+    """Return files as the job has received them. Raises FileNotFoundError while its directory is being filled."""
+
+    def read_file(name: str, max_bytes: int) -> bytes:
+        with contextlib.suppress(FileNotFoundError), _open_regular_file(f"{directory}/{name}") as file:
+            return file.read(min(max_bytes, os.fstat(file.fileno()).st_size))
+        return b""
+
+    if read_file(MARKER_NAME, len(RESTORING)) in (UNPACKING, RESTORING):
+        raise FileNotFoundError(errno.ENOENT, "the directory is being filled")
+    originals, inherited = _manifests.read(read_file) or {}, load_inherited(read_file) or {}
+    return {path: find_received(path, originals, inherited) for path in paths}
+
+
+def _find_start(file: BinaryIO, status: os.stat_result, received: Received | None) -> int:
+    read_at = partial(os.pread, file.fileno())
+    return received.count_bytes_in(status.st_size, status.st_mtime_ns, read_at) if received else 0
+
+
+def _resume(file: BinaryIO, status: os.stat_result, progress: Progress) -> Progress:
+    """Return the progress if it still describes the file, or else a new one from the job's first line."""
+    overlap = os.pread(file.fileno(), len(progress.overlap), progress.offset - len(progress.overlap))
+    is_unchanged = overlap == progress.overlap
+    if is_unchanged and (progress.received is None or progress.offset > progress.received.size):
+        return progress
+    start = _find_start(file, status, progress.received)
+    return progress if is_unchanged and start == progress.start else Progress(progress.received, start, offset=start)
+
+
+def _read_file(file: BinaryIO, progress: Progress, request: ReadCurves, deadline_s: float) -> Result:
     status = os.fstat(file.fileno())
-    progress = msgspec.msgpack.decode(known, type=Progress) if known else Progress()
-    if os.pread(file.fileno(), len(progress.overlap), progress.offset - len(progress.overlap)) != progress.overlap:
-        progress = Progress()
+    progress = _resume(file, status, progress)
+    if 0 < progress.start == status.st_size:
+        return Result(Curves(error=errno.ENOENT), msgspec.msgpack.encode(progress))
     is_complete = _read_on(file, progress, status.st_size, deadline_s)
     if not is_complete and progress.tail_size != status.st_size:
         progress.tail_values, progress.tail_size = _read_tail_values(file, status.st_size), status.st_size
@@ -108,9 +158,10 @@ def read_events(operation: dict[str, Any], block_fd: int) -> None:
     """Append the `EventPieces` for the `ReadEvents` in `block_fd`. Raises OSError if the directory is gone."""
     request, reply, room = msgspec.json.decode(_read_block(block_fd), type=ReadEvents), EventPieces(), MAX_EVENT_BYTES
     paths, reply.is_search_cut = _find_event_files(operation["path"])
-    for path in paths:
+    for path, received in (_find_received(operation["path"], paths) if paths else {}).items():
         with contextlib.suppress(OSError), _open_regular_file(f"{operation['path']}/{path}") as file:
-            if data := os.pread(file.fileno(), room, request.sizes.get(path, 0)):
+            start = _find_start(file, os.fstat(file.fileno()), received)
+            if data := os.pread(file.fileno(), room, start + request.sizes.get(path, 0)):
                 reply.pieces.append(EventPiece(path, data))
                 room -= len(data)
         if not room:
@@ -133,7 +184,7 @@ def _find_event_files(root: str) -> tuple[list[str], bool]:
                     continue
                 if entry.is_dir(follow_symlinks=False):
                     directories.append(f"{prefix}{entry.name}/")
-                elif "tfevents" in entry.name:
+                elif is_event_file(entry.name):
                     found.append(prefix + entry.name)
     return found, False
 

@@ -92,7 +92,7 @@ def fill(source: Source, root: str, marker: int, previous: bytes, inputs: Inputs
         if has_copy:
             record_originals(root, [*(entry.path for entry in entries if entry.kind == FILE), *copied])
     if (status := _status(root, MANIFEST_NAME)) is None or status.st_size != len(packed):
-        _write_own_file(root, MANIFEST_NAME, packed)
+        write_own_file(root, MANIFEST_NAME, packed)
 
 
 def _find_present(root: str, files: list[Entry]) -> list[tuple[Entry, os.stat_result]]:
@@ -104,10 +104,11 @@ def _find_present(root: str, files: list[Entry]) -> list[tuple[Entry, os.stat_re
 def record_originals(root: str, paths: Iterable[str]) -> None:
     """Record that these files are as the job has received them."""
     versions = {path: describe(path, status).version for path in paths if (status := _status(root, path))}
-    _write_own_file(root, ORIGINALS_NAME, json.dumps(versions).encode())
+    write_own_file(root, ORIGINALS_NAME, json.dumps(versions).encode())
 
 
-def _write_own_file(root: str, name: str, data: bytes) -> None:
+def write_own_file(root: str, name: str, data: bytes) -> None:
+    """Write one of the `OWN_NAMES`."""
     with Writer(root) as writer:
         writer.write(Entry(FILE, name, 0o600, time.time_ns(), len(data)), 0, data)
 

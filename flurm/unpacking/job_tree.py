@@ -34,7 +34,8 @@ def open_tree(root: Path) -> Tree:
     with contextlib.suppress(OSError):  # The job's files matter more, and `flurm rerun` says if this one is missing.
         if submission := submission_files.find(root):
             attached[names.SUBMISSION_NAME] = str(submission)
-    tree = open_own_files(root, but=frozenset({names.MARKER_NAME, names.MANIFEST_NAME, *attached}))
+    copied = frozenset({names.MARKER_NAME, names.MANIFEST_NAME, names.INHERITED_NAME, *attached})
+    tree = open_own_files(root, but=copied)
     return tree._replace(attached=attached)
 
 

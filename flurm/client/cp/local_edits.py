@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from flurm.client.cp.fetched_files import FetchedFiles, origin_of, stamp_of
-from flurm.client.cp.originals import Original, Originals, OriginalsReader, Version
+from flurm.client.cp.originals import OriginalsReader
 from flurm.trees.listing import FAILED, SKIPPED, Entry
+from flurm.unpacking.originals import Original, Originals, Version
 from protocol.code_snapshots import CHUNK_BYTES
 
 

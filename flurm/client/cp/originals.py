@@ -1,66 +1,44 @@
-"""The files of a job's snapshot as they were sent, from the manifest that the job's directory keeps."""
-
-import os
-import posixpath
-from typing import NamedTuple
+"""Reading a job's originals (`flurm.unpacking.originals`) from its node or from a copy."""
 
 from flurm.client.cp.transfer import explaining_errors
-from flurm.trees.listing import FILE, LINK
-from flurm.trees.snapshots import list_entries
 from flurm.trees.source import Source, read_file
-from protocol.code_snapshots import MAX_MANIFEST_BYTES, InvalidSnapshotError, Manifest, decode_manifest
-from protocol.job_directory import MANIFEST_NAME, MARKER_NAME, digest_in_marker
-
-_MAX_MARKER_BYTES = 256
-
-
-class Version(NamedTuple):
-    """The size of a file or link, and the digests of its chunks or its target."""
-
-    size: int
-    content: tuple[bytes, ...] | bytes
+from flurm.unpacking.originals import ManifestReader, Originals, ReadFile
+from flurm.unpacking.received_metrics import Received, find_received, load_inherited
+from protocol.job_directory import job_of_directory
 
 
-class Original(NamedTuple):
-    """A file or link of a snapshot."""
-
-    version: Version
-    mtime_ns: int | None = None
-    target: Original | None = None
-    """The file to which a link leads."""
-
-
-Originals = dict[str, Original]
-
-
-def list_originals(manifest: Manifest) -> Originals:
-    """Return the files and links of a snapshot by their paths."""
-    originals = Originals()
-    for entry in list_entries(manifest):
-        if entry.kind == FILE:
-            version = Version(entry.size, tuple(map(bytes.fromhex, entry.blobs)))
-            originals[entry.path] = Original(version, entry.mtime_ns if manifest.mtimes_ns else None)
-        elif entry.kind == LINK:
-            file = originals.get(posixpath.normpath(posixpath.join(posixpath.dirname(entry.path), entry.target)))
-            originals[entry.path] = Original(Version(len(target := os.fsencode(entry.target)), target), target=file)
-    return originals
+def to_file_reader(source: Source) -> ReadFile:
+    """Return a function that reads whole files of a job's directory. It raises CopyError."""
+    return lambda name, max_bytes: read_file(source, name, max_bytes)[1]
 
 
 class OriginalsReader:
     """Reads manifests, and remembers the last one, which all tasks of an array share."""
 
     def __init__(self) -> None:
-        self._digest, self._originals = "", Originals()
+        self._manifests = ManifestReader()
 
     @explaining_errors()
     def read(self, source: Source) -> Originals | None:
         """Return the snapshot of a job's directory, or None if that has no valid manifest. Raises CommandError."""
-        if not (digest := digest_in_marker(read_file(source, MARKER_NAME, _MAX_MARKER_BYTES)[1])):
-            return None
-        if digest != self._digest:
-            try:
-                manifest = decode_manifest(digest, read_file(source, MANIFEST_NAME, MAX_MANIFEST_BYTES)[1])
-            except InvalidSnapshotError:
-                return None
-            self._digest, self._originals = digest, list_originals(manifest)
-        return self._originals
+        return self._manifests.read(to_file_reader(source))
+
+
+class ReceivedMetrics:
+    """Tells what the tasks of an array have received of a file of metrics, with few requests to their directories."""
+
+    def __init__(self) -> None:
+        self._manifests = ManifestReader()
+        self._shared: dict[tuple[str, str], Received | None] = {}
+
+    @explaining_errors()
+    def find(self, source: Source, directory_name: str, path: str) -> Received | None:
+        """Return the file as a task has received it, or None if all of it is the task's. Raises CommandError."""
+        if (key := (job_of_directory(directory_name).partition("_")[0], path)) in self._shared:
+            return self._shared[key]
+        inherited = load_inherited(to_file_reader(source))
+        originals = self._manifests.read(to_file_reader(source))
+        received = find_received(path, originals or {}, inherited or {})
+        if inherited is None and originals is not None:  # Only the tasks of a continuation differ.
+            self._shared[key] = received
+        return received

@@ -14,7 +14,7 @@ from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.job_directories import JobDirectory
 from flurm.client.cp.node_files import NoDirectoryError
-from flurm.client.cp.originals import Original, Originals, OriginalsReader
+from flurm.client.cp.originals import OriginalsReader
 from flurm.client.cp.places import Located
 from flurm.client.cp.transfer import explaining_errors
 from flurm.client.errors import CommandError
@@ -32,6 +32,7 @@ from flurm.trees.calls import CopyError
 from flurm.trees.listing import DIRECTORY, FILE, Entry, is_within
 from flurm.trees.messages import Find
 from flurm.trees.source import read_file
+from flurm.unpacking.originals import Original, Originals
 from flurm.util.terminal_text import sanitize_text
 from flurm.util.threads import create_thread_pool
 from protocol.code_snapshots import CHUNK_BYTES, requested_snapshot

@@ -16,7 +16,7 @@ from flurm.client.connection import ControllerClient
 from flurm.client.cp.array_download import prepare_places
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
-from flurm.client.cp.originals import OriginalsReader
+from flurm.client.cp.originals import ReceivedMetrics
 from flurm.client.cp.places import ClientNodes, Place
 from flurm.client.cp.transfer import explaining_errors
 from flurm.client.cp.whole_saves import locate
@@ -24,6 +24,7 @@ from flurm.client.errors import CommandError, RpcError
 from flurm.client.sync.expiry import directory_of
 from flurm.trees.live import LiveTree
 from flurm.trees.source import Selection, Source, read_file
+from flurm.unpacking.received_metrics import Received
 from flurm.util.terminal_text import pluralize
 from flurm.util.threads import create_thread_pool
 from protocol import curve_summary
@@ -46,11 +47,6 @@ class CurveFile(NamedTuple):
     directory: str
     path: str
 
-    @classmethod
-    def locate(cls, job_id: int, node: str, directory: str, work_dir: str) -> CurveFile:
-        """Return the file in a job's working directory."""
-        return cls(job_id, node, directory, posixpath.relpath(posixpath.join(work_dir, FILE_NAME), directory))
-
 
 class JobCurves(NamedTuple):
     """The content of a file, and what is wrong with it or with its source."""
@@ -70,13 +66,14 @@ class _KnownCopy(NamedTuple):
 _UNREAD = _KnownCopy(JobCurves(Curves(is_complete=False), _STILL_READING))
 
 
-def list_curve_files(records: Iterable[JobInfo]) -> list[CurveFile]:
-    """Return the files of the jobs that have started in a directory of their own."""
-    return [
-        CurveFile.locate(job.job_id, job.batch_host, directory, job.work_dir or "")
-        for job in records
-        if job.batch_host and not jobs.is_pending(job) and (directory := directory_of(job))
-    ]
+def locate_curve_files(records: Iterable[JobInfo]) -> dict[str, CurveFile]:
+    """Return the files of the jobs that have started in a directory of their own, by IDs such as `12_3`."""
+    files = {}
+    for job in records:
+        if job.batch_host and (directory := directory_of(job)):
+            path = posixpath.relpath(posixpath.join(job.work_dir or "", FILE_NAME), directory)
+            files[jobs.format_job_id(job)] = CurveFile(job.job_id, job.batch_host, directory, path)
+    return files
 
 
 class CurveReader:
@@ -85,7 +82,7 @@ class CurveReader:
     def __init__(self, controller: ControllerClient) -> None:
         """Prepare to ask as the user of `controller`."""
         self._controller = controller
-        self._snapshot_mtimes_ns: dict[str, int | None] = {}
+        self._received = ReceivedMetrics()
         self._copies: dict[CurveFile, _KnownCopy] = {}
 
     def read(self, files: Sequence[CurveFile], wanted: ReadCurves, copies_until_s: float = 0) -> dict[int, JobCurves]:
@@ -115,7 +112,7 @@ class CurveReader:
         try:
             for file, content in self._ask_node(files, wanted):
                 if content.error not in (NO_DIRECTORY, DOUBTED):
-                    found[file.job_id] = self._check(file, content, LiveTree(self._place_of(file).call))
+                    found[file.job_id] = self._check(file, content)
         except NodeOffError:
             pass
         except CommandError as error:
@@ -154,16 +151,18 @@ class CurveReader:
         name = posixpath.basename(file.directory)
         return Place(ClientNodes(self._controller), file.job_id, file.node, name, file.directory)
 
-    def _check(self, file: CurveFile, content: Curves, source: Source) -> JobCurves:
-        """Leave out a file that the snapshot has from a local run. Raises CommandError."""
+    def _find_received(self, file: CurveFile, source: Source) -> Received | None:
+        return self._received.find(source, posixpath.basename(file.directory), file.path)
+
+    def _check(self, file: CurveFile, content: Curves) -> JobCurves:
+        """Add the note to a node's reply. Raises CommandError."""
         if content.error == errno.ENOENT:
             return JobCurves(_MISSING)
         if content.error:
             return JobCurves(content, f"cannot read {FILE_NAME}: {os.strerror(content.error)}")
-        if file.path not in self._snapshot_mtimes_ns:
-            original = (OriginalsReader().read(source) or {}).get(file.path)
-            self._snapshot_mtimes_ns[file.path] = (original.target or original).mtime_ns if original else None
-        is_original = content.mtime_ns == self._snapshot_mtimes_ns[file.path]
+        # A node of release 0.5.0 also sends a file that the job has only received.
+        received = self._find_received(file, LiveTree(self._place_of(file).call))
+        is_original = received is not None and content.mtime_ns == received.mtime_ns
         return JobCurves(_MISSING) if is_original else JobCurves(content, _describe_problems(content))
 
     def _read_copy(self, file: CurveFile, place: Place, known: _KnownCopy) -> _KnownCopy:
@@ -177,8 +176,8 @@ class CurveReader:
                     return _KnownCopy(JobCurves(*too_large) if entry else JobCurves(_MISSING))
                 if (version := (entry.size, entry.mtime_ns)) == known.version:
                     return known
-                content = _summarize(read_file(located.source, file.path, MAX_COPY_BYTES)[1])
-            found = self._check(file, replace(content, mtime_ns=entry.mtime_ns), located.source)
+                data = read_file(located.source, file.path, MAX_COPY_BYTES)[1]
+            found = _summarize(data, entry.mtime_ns, self._find_received(file, located.source))
         except NoDirectoryError:
             return _KnownCopy(JobCurves(_MISSING))
         except NodeOffError:
@@ -189,11 +188,14 @@ class CurveReader:
         return _KnownCopy(found if is_current else found._replace(note=located.notice or found.note), version)
 
 
-def _summarize(data: bytes) -> Curves:
-    summary, file = Curves(), io.BytesIO(curve_summary.split_whole_lines(data))
+def _summarize(data: bytes, mtime_ns: int, received: Received | None) -> JobCurves:
+    start = received.count_bytes_in(len(data), mtime_ns, lambda size, at: data[at : at + size]) if received else 0
+    if 0 < start == len(data):
+        return JobCurves(_MISSING)
+    summary, file = Curves(), io.BytesIO(curve_summary.split_whole_lines(data[start:]))
     while lines := file.readlines(1 << 20):
         curve_summary.add_lines(summary, b"".join(lines))
-    return summary
+    return JobCurves(summary, _describe_problems(summary))
 
 
 def _describe_problems(content: Curves) -> str:

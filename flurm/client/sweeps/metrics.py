@@ -8,16 +8,14 @@ import os
 import posixpath
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from functools import cached_property
 from itertools import islice
 from typing import Any, NamedTuple
 
-from flurm.client import jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.cp.array_download import prepare_places
 from flurm.client.cp.job_directories import MAX_CONCURRENT_NODES
 from flurm.client.cp.node_files import NodeFiles, NodeOffError, NoDirectoryError
-from flurm.client.cp.originals import OriginalsReader
+from flurm.client.cp.originals import ReceivedMetrics
 from flurm.client.cp.places import ClientNodes, Place
 from flurm.client.cp.transfer import explaining_errors
 from flurm.client.cp.whole_saves import locate
@@ -26,10 +24,11 @@ from flurm.client.sync.expiry import directory_of
 from flurm.trees.live import LiveTree
 from flurm.trees.source import Selection, Source, read_file
 from flurm.util.threads import create_thread_pool
+from protocol.curves import FINAL_FILE_NAME
 from protocol.job_files import DOUBTED, MAX_DIRECTORIES, MAX_FILE_BYTES, NO_DIRECTORY, JobFile, ReadJobFiles
 from protocol.messages import JobInfo
 
-FILE_NAME, MAX_VALUES = "metrics.json", 200
+FILE_NAME, MAX_VALUES = FINAL_FILE_NAME, 200
 Value = str | int | float | bool | None
 _MISSING = f"no {FILE_NAME}"
 _ERRORS = {
@@ -78,7 +77,7 @@ def read_metrics(records: Sequence[JobInfo], controller: ControllerClient) -> di
     """Return the metrics of those tasks of one job that have started, by job ID."""
     metrics, by_node = {}, defaultdict(list)
     for job in records:
-        if not job.batch_host or jobs.is_pending(job):
+        if not job.batch_host:
             continue
         if directory_of(job):
             by_node[job.batch_host, _path_in_directory(job)].append(job)
@@ -109,8 +108,7 @@ class _NodeReader:
     def __init__(self, controller: ControllerClient, node: str, path: str, tasks: list[JobInfo]) -> None:
         self._controller, self._node, self._path, self._tasks = controller, node, path, tasks
         self._metrics: dict[int, Metrics] = {}
-        self._sample: Source | None = None
-        """The files of a task, which tell what the snapshot has."""
+        self._received = ReceivedMetrics()
 
     def read(self) -> dict[int, Metrics]:
         """Return the metrics of all tasks by job ID."""
@@ -130,7 +128,8 @@ class _NodeReader:
                 raise CommandError(f"node {self._node} sent no files")
             for job, file in zip(remaining, page, strict=False):
                 if file.error not in (NO_DIRECTORY, DOUBTED):
-                    self._metrics[job.job_id] = self._parse(LiveTree(self._place_of(job, nodes).call), file)
+                    source = LiveTree(self._place_of(job, nodes).call)
+                    self._metrics[job.job_id] = self._parse(source, _directory_name(job), file)
             remaining = remaining[len(page) :]
 
     def _read_each(self, tasks: list[JobInfo]) -> None:
@@ -153,22 +152,15 @@ class _NodeReader:
         if entry is None or entry.size > MAX_FILE_BYTES:
             metrics = _explain(errno.EFBIG if entry else errno.ENOENT)
         else:
-            metrics = self._parse(located.source, JobFile(data, entry.mtime_ns))
+            metrics = self._parse(located.source, place.name, JobFile(data, entry.mtime_ns))
         notice = "" if located.copy and located.copy.head.labels.get("is_final") else located.notice
         return metrics._replace(note="; ".join(filter(None, (metrics.note, notice))))
 
     def _place_of(self, job: JobInfo, nodes: ClientNodes) -> Place:
         return Place(nodes, job.job_id, self._node, _directory_name(job), directory_of(job) or "")
 
-    def _parse(self, source: Source, file: JobFile) -> Metrics:
+    def _parse(self, source: Source, directory_name: str, file: JobFile) -> Metrics:
         if file.error:
             return _explain(file.error)
-        self._sample = source
-        return Metrics({}, _MISSING) if file.mtime_ns == self._snapshot_mtime_ns else parse_metrics(file.data)
-
-    @cached_property
-    def _snapshot_mtime_ns(self) -> int | None:
-        """The time of the file that the snapshot itself has from a local run, which is no task's result."""
-        assert self._sample is not None
-        original = (OriginalsReader().read(self._sample) or {}).get(self._path)
-        return (original.target or original).mtime_ns if original else None
+        received = self._received.find(source, directory_name, self._path)
+        return Metrics({}, _MISSING) if received and file.mtime_ns == received.mtime_ns else parse_metrics(file.data)

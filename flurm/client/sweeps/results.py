@@ -1,21 +1,23 @@
-"""The table of a job's tasks with their parameters, states and metrics."""
+"""The table of a job's tasks with their parameters, states and metrics, for the command, Python and the web UI."""
 
 import contextlib
 import json
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from flurm.client import job_monitor, jobs
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
+from flurm.client.history.last_nodes import with_last_hosts
 from flurm.client.history.later_jobs import with_latest_retries
 from flurm.client.job_targets import array_task_ids
 from flurm.client.rerun.stored import find_submission
-from flurm.client.sweeps.curves import CurveReader, JobCurves, list_curve_files
+from flurm.client.sweeps.curves import CurveFile, CurveReader, JobCurves, locate_curve_files
 from flurm.client.sweeps.metrics import MAX_VALUES, Metrics, Value, read_metrics
 from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.script import parse_sweep
+from flurm.client.sweeps.task_result import TaskResult
 from flurm.slurm import state_names
 from flurm.util.terminal_text import sanitize_text
 from protocol import messages as wire
@@ -24,16 +26,7 @@ from protocol.errno import Errno
 
 MAX_CELL_CHARS = 80
 _OWN_COLUMNS = ("task", "state", "note")
-
-
-class TaskResult(NamedTuple):
-    """One row. `task` is an ID such as `12_3`, and `note` says why metrics are missing."""
-
-    task: str
-    state: str
-    parameters: dict[str, str]
-    metrics: dict[str, Value]
-    note: str
+ReadLastValues = Callable[[Sequence[CurveFile]], Mapping[int, JobCurves]]
 
 
 class ResultTable(NamedTuple):
@@ -43,6 +36,8 @@ class ResultTable(NamedTuple):
     metric_names: list[str]
     tasks: list[TaskResult]
     notes: list[str]
+    curve_files: Mapping[str, CurveFile] = frozendict()
+    """The `metrics.jsonl` behind each row that has started, by its `task`."""
 
     @property
     def columns(self) -> list[str]:
@@ -112,23 +107,30 @@ def fetch_results(name: str, controller: ControllerClient) -> ResultTable:
         raise CommandError(f"job {name} is not a batch job, so it has no results")
     if records[0].user_id != controller.uid and controller.uid != 0:
         raise CommandError(f"job {name} belongs to another user")
-    return fetch_table(with_latest_retries(records, controller), controller)
+    return fetch_latest_table(records, controller)
+
+
+def fetch_latest_table(
+    records: Sequence[wire.JobInfo], controller: ControllerClient, read_last_values: ReadLastValues | None = None
+) -> ResultTable:
+    """Return the same as `fetch_table`, with each task that has been retried replaced by its latest retry."""
+    return fetch_table(with_latest_retries(records, controller), controller, read_last_values)
 
 
 def fetch_table(
-    records: Sequence[wire.JobInfo], controller: ControllerClient, curves: Mapping[int, JobCurves] | None = None
+    records: Sequence[wire.JobInfo], controller: ControllerClient, read_last_values: ReadLastValues | None = None
 ) -> ResultTable:
     """Return the table for some of the records of one of the caller's jobs. Raises CommandError or RpcError.
 
-    Without `curves`, this waits until the nodes have read each `metrics.jsonl` to its end.
+    Without `read_last_values`, this waits until the nodes have read each `metrics.jsonl` to its end.
     """
+    records = with_last_hosts(records, controller)
     sweep = fetch_sweep(records, controller) if records[0].array_job_id else Sweep()
-    metrics = read_metrics(records, controller)
-    if curves is None:
-        curves = CurveReader(controller).read_last_values(list_curve_files(records))
+    metrics, files = read_metrics(records, controller), locate_curve_files(records)
+    curves = (read_last_values or CurveReader(controller).read_last_values)([*files.values()])
     for job_id, (content, note) in curves.items():
         metrics[job_id] = metrics.get(job_id, Metrics({})).with_last_values(content.values, note)
-    return build_table(records, sweep, metrics)
+    return build_table(records, sweep, metrics)._replace(curve_files=files)
 
 
 def fetch_sweep(records: Sequence[wire.JobInfo], controller: ControllerClient) -> Sweep | None:

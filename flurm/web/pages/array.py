@@ -12,9 +12,9 @@ from flurm.client.rerun.submission import Submission, fetch_submission_text
 from flurm.client.sweeps.parameters import Sweep
 from flurm.client.sweeps.results import ResultTable, build_table, format_value
 from flurm.client.sweeps.summary import STATES
+from flurm.client.sweeps.task_result import TaskResult
 from flurm.client.sync.upload import confirm_snapshot
 from flurm.core.records.bits import bit_indexes
-from flurm.core.records.jobs import Job
 from flurm.slurm.provenance import RETRIES, Link, Provenance, with_link
 from flurm.web.pages import results, rows
 from flurm.web.pages.array_failures import fetch_last_lines
@@ -41,7 +41,6 @@ class _Selection(NamedTuple):
     total: int
     offset: int
     records: list[JobInfo]
-    jobs: list[Job]
 
     @property
     def is_sortable(self) -> bool:
@@ -96,6 +95,7 @@ def view(page: PageRequest) -> dict[str, Any]:
         "columns": table.columns if has_notes else table.columns[:-1],
         "rows": task_rows if has_notes else [cells[:-1] for cells in task_rows],
         "curves": page.gathered["curves"],
+        "hidden": results.list_hidden_tasks(page),
         "max_overlaid": results.MAX_OVERLAID_TASKS,
         "selection": selection,
         "per_page": PAGE_SIZE,
@@ -147,24 +147,32 @@ def _select_tasks(page: PageRequest, array: ArrayTasks) -> _Selection:
     # The controller's records come first, and replace those of accounting.
     by_task = {task: job for job in reversed(array.records) for task in task_ids(job) if task in wanted}
     records = [results.to_job_info(by_task[task], task) for task in sorted(by_task)]
-    return _Selection(total, offset, records, [by_task[task] for task in sorted(by_task)])
+    return _Selection(total, offset, records)
 
 
 async def _fetch_results(page: PageRequest, array: ArrayTasks, selection: _Selection) -> None:
     """Store the table of `flurm results` and the charts for the selected tasks, as far as they have arrived."""
     filters = page.query.get("state"), page.query.get("cause"), 0 if selection.is_sortable else selection.offset
-    key, empty = (array.id, filters, not array.summary.unfinished), ResultTable([], [], [], [])
-    page.gathered["results"] = await results.fetch_results(page, key, selection.records) if selection.records else empty
-    overlaid = selection.jobs[: results.MAX_OVERLAID_TASKS]
-    page.gathered["curves"] = await results.fetch_charts(page, key, overlaid, is_overlay=True)
+    key = array.id, filters, not array.summary.unfinished
+    table: ResultTable | None = ResultTable([], [], [], [])
+    if selection.records:
+        table = await results.fetch_results(page, key, selection.records, follows_retries=True)
+    page.gathered["results"] = table
+    page.gathered["curves"] = await results.fetch_charts(page, key, table, is_overlay=True)
 
 
 def _with_results(table: ResultTable, cached: ResultTable | None) -> ResultTable:
     """Add the cached parameters and metrics to the current tasks and states, which the counts must match."""
     if cached is None:
         return table
-    by_task = {row.task: row for row in cached.tasks}
-    return cached._replace(tasks=[by_task.get(row.task, row)._replace(state=row.state) for row in table.tasks])
+    by_number = {results.task_number(row.task): row for row in cached.tasks}
+
+    def complete(row: TaskResult) -> TaskResult:
+        known = by_number.get(results.task_number(row.task), row)
+        is_retry = known.task != row.task
+        return known if is_retry else known._replace(state=row.state)
+
+    return cached._replace(tasks=[*map(complete, table.tasks)])
 
 
 def _sort(table: ResultTable, sort: str) -> ResultTable:

@@ -66,8 +66,9 @@ async def gather(page: PageRequest) -> None:
     job = await _find_job(page)
     page.gathered["tail"] = page.gathered["history"] = None
     page.gathered["gpu_samples"] = []
-    page.gathered["result"] = await results.fetch_job_result(page, job)
-    page.gathered["curves"] = await results.fetch_charts(page, (job.id, job.submit_s), [job], is_overlay=False)
+    table = await results.fetch_job_result(page, job)
+    page.gathered["result"] = table.tasks[0] if table and table.tasks else None
+    page.gathered["curves"] = await results.fetch_charts(page, (job.id, job.submit_s), table, is_overlay=False)
     if (await _check_access(page, job)).may_read:
         page.site.usage_sampler.watch(job)
         await page.site.usage_sampler.wait_for_history(job)
@@ -175,7 +176,7 @@ async def _find_job(page: PageRequest) -> Job:
         if not records and user and "job" not in gathered:
             gathered["finished"] = await user.run_in_thread(lambda: purged_jobs.fetch_finished_job(user, target))
         if not records and gathered.get("finished"):
-            records = [gathered["finished"].job]
+            records = [await runs.with_earlier_runs(page, gathered["finished"].job)]
         if not records and _was_cancelled_while_pending(context, target):
             raise PageError(404, "This array task was cancelled while pending", "No job record exists for it.")
     if (job := next(filter_visible_jobs(context, records), None)) is None:

@@ -18,6 +18,7 @@ from flurm.client.cp.places import Place
 from flurm.client.cp.transfer import explaining_errors
 from flurm.client.cp.whole_saves import locate
 from flurm.client.errors import CommandError
+from flurm.client.history.last_nodes import find_last_nodes
 from flurm.client.job_listing import list_located
 from flurm.controller.node_queries import query_node
 from flurm.core.jobs.arrays import format_job_id
@@ -113,9 +114,8 @@ def directory_of(job: Job) -> str | None:
 
 
 def nodes_by_rank(job: Job) -> dict[int, str]:
-    """Return the nodes with the newest files. A job that waits for its next run has only recorded directories."""
-    recorded = {directory.rank: directory.node for directory in job.directories}
-    return recorded if job.is_pending else dict(enumerate(job.node_names))
+    """Return the nodes with the newest files. Those of a paused or requeued job are its last run's."""
+    return dict(enumerate(job.node_names or find_last_nodes(job.runs)))
 
 
 def view(page: PageRequest, job: Job) -> dict[str, Any]:

@@ -51,6 +51,17 @@ def _css_class(cause: RunCause) -> str:
     return "bad" if cause.is_failure else "good" if cause is RunCause.COMPLETED else "waits"
 
 
+async def with_earlier_runs(page: PageRequest, job: Job) -> Job:
+    """Add the runs to the record from accounting of a job that ended between two runs, which names no node."""
+    if job.node_names or not job.restarts:
+        return job
+    if "earlier runs" not in page.gathered:
+        source = WebSource(user := page.require_user(), page.site.probes, job)
+        known = (await user.run_in_thread(lambda: fetch_runs(source, job.id, _task_id(job)))).get(job.id)
+        page.gathered["earlier runs"] = known.runs if known else ()
+    return job.with_(runs=page.gathered["earlier runs"])
+
+
 async def fetch_history(page: PageRequest, job: Job) -> JobHistory | None:
     """Return the job's cached history, or None if it has none or the query is still in progress."""
     if (user := page.user) is None or not (job.restarts or (job.state.is_finished and job.node_names)):

@@ -55,6 +55,15 @@ def test_sync_brings_new_code_but_keeps_what_the_job_wrote_and_deleted(project):
     ]  # fmt: skip
 
 
+def test_continuation_with_new_code_has_the_metrics_that_the_series_wrote(project):
+    project.write("metrics.jsonl", '{"local": 1}\n')
+    project.write("log.sh", 'echo "{\\"$1\\": 1}" >> metrics.jsonl')
+    first = finish(project, "submit -w gpu1 sh log.sh first")
+    project.check("rm metrics.jsonl")
+    second = finish(project, f"continue {first} -w gpu2 --sync -- sh log.sh second")
+    assert json.loads(project.check(f"flurm results {second} --json"))[0]["metrics"] == {"first": 1, "second": 1}
+
+
 def test_continuation_keeps_inputs_whose_source_is_gone(project):
     project.check("mkdir ../corpus; echo text > ../corpus/file; flurm data put corpus ../corpus")
     source = finish(project, "submit 'echo 7 > tokens'")

@@ -19,13 +19,15 @@ from protocol.job_copies import Holder as Address
 from protocol.job_copies import Holders
 from protocol.messages import ForwardData
 from protocol.read_batch import Answer, ReadBatch
+from tests.support.code_snapshots import LocalSource, snapshot_of
 from tests.support.copies import Holder, write
 
 TASKS = 100
 
 
-def test_number_of_requests_does_not_follow_the_number_of_tasks(tmp_path, monkeypatch):
-    write(tmp_path / "job", {"metrics.jsonl": b'{"loss": 0.25}\n'})
+def test_copies_give_the_tasks_own_lines_with_few_requests(tmp_path, monkeypatch):
+    LocalSource(snapshot_of(tmp_path / "project", {"metrics.jsonl": '{"local": 1}\n'})).unpack(tmp_path / "job")
+    write(tmp_path / "job", {"metrics.jsonl": b'{"local": 1}\n{"loss": 0.25}\n'})
     holder, requests = Holder(tmp_path / "store"), Counter()
     send_tree(Tree(str(tmp_path / "job")), holder.call, Commit(labels={"node": "n1", "run": 0, "is_final": True}))
 
@@ -45,8 +47,8 @@ def test_number_of_requests_does_not_follow_the_number_of_tasks(tmp_path, monkey
     monkeypatch.setattr(read_ahead, "find_holders", lambda *_: Holders([Address("n2", "n2", 1, True)], False))
     files = [CurveFile(task, "n1", f"/jobs/job-1_{task}-abcdef", "metrics.jsonl") for task in range(TASKS)]
     found = CurveReader(None).read_last_values(files)
-    assert [(each.content.is_complete, each.content.error, each.note) for each in found.values()] == [
-        (True, 0, "")
+    assert [(each.content.is_complete, each.content.values, each.note) for each in found.values()] == [
+        (True, {"loss": 0.25}, "")
     ] * TASKS
     assert requests.total() < TASKS / 2, requests
 

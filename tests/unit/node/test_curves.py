@@ -1,5 +1,6 @@
 """Reading `metrics.jsonl` and event files on a node."""
 
+import errno
 import json
 import os
 import random
@@ -14,6 +15,8 @@ from flurm.node import curve_files, job_directory
 from flurm.node.daemon import curve_progress
 from flurm.node.daemon.curve_progress import ProgressStore
 from flurm.node.daemon.curves import find_own_records, read_many
+from flurm.unpacking.originals import list_originals
+from flurm.unpacking.received_metrics import encode_inherited
 from protocol import curve_summary
 from protocol.auth import Identity
 from protocol.curves import (
@@ -25,7 +28,9 @@ from protocol.curves import (
     ReadCurves,
     ReadEvents,
 )
+from protocol.job_directory import INHERITED_NAME, MARKER_NAME, UNPACKING
 from protocol.job_files import NO_DIRECTORY
+from tests.support.code_snapshots import LocalSource, snapshot_of
 
 ALICE = Identity(1001, 1001, name="alice")
 
@@ -46,15 +51,18 @@ class Node:
         (root / job_directory.RECORDS_DIR).mkdir()
         (root / self.name).mkdir()
         job_directory.save(root, {"uid": 1001, "user": "alice", "path": str(root / self.name)})
-        self.file = root / self.name / "m"
+        self.file = root / self.name / FILE_NAME
 
     def append(self, text):
         with self.file.open("a") as file:
             file.write(text)
 
+    def unpack(self, files):
+        LocalSource(snapshot_of(self.root / "project", files)).unpack(self.file.parent)
+
     def read(self, caller=ALICE, work_s=2):
         request, records = (
-            ReadCurves([self.name], "m", MAX_BUCKETS, work_s),
+            ReadCurves([self.name], FILE_NAME, MAX_BUCKETS, work_s),
             find_own_records([self.name], self.root, caller),
         )
         (found,) = read_many(request, records, self.store, lambda *args: (0, run(curve_files.read_curves, *args)))
@@ -191,10 +199,57 @@ def test_example_in_the_manual_gives_a_curve(node, monkeypatch):
     page = Path(curve_files.__file__).parents[2] / "docs/user-guide/curves.md"
     monkeypatch.chdir(node.file.parent)
     exec(page.read_text().split("```python")[1].partition("```")[0])
-    Path(FILE_NAME).rename(node.file)
     assert node.read().curves["loss"].last == (99, 0.01)
 
 
 def test_numbers_as_text_and_carriage_returns_give_the_same_curve(node):
     node.append('{"step": "1", "loss": "2.5e0"}\r{"step": 2, "loss": "-1.25"}\r')
     assert points(node.read().curves["loss"]) == [(1, 2.5), (2, -1.25)]
+
+
+LOCAL_RUN = lines({"step": 1, "loss": 9}, {"step": 2, "acc": 9})
+
+
+@pytest.mark.parametrize("is_watched", [False, True])
+@pytest.mark.parametrize("received", [LOCAL_RUN, LOCAL_RUN + '{"ste', LOCAL_RUN * 20000], ids=["whole", "torn", "long"])
+def test_only_appended_lines_are_the_jobs(node, received, is_watched):
+    node.unpack({FILE_NAME: received})
+    if is_watched:
+        assert node.read().error == errno.ENOENT
+        node.file.touch()
+        node.read()
+    node.append(lines({"step": 5, "loss": 1}))
+    found = node.read()
+    assert (found.values, points(found.curves["loss"]), found.invalid_lines) == ({"step": 5, "loss": 1}, [(5, 1)], 0)
+
+
+@pytest.mark.parametrize("text", [LOCAL_RUN, LOCAL_RUN.replace("2", "3") + lines({"step": 4})], ids=["same", "longer"])
+def test_file_that_the_job_replaces_is_all_its_own(node, text):
+    node.unpack({FILE_NAME: LOCAL_RUN})
+    node.read()
+    node.file.write_text(text)
+    os.utime(node.file, (1, 1))
+    assert node.read().values.keys() == {"step", "loss", "acc"}
+
+
+def test_directory_that_is_being_filled_has_no_metrics(node):
+    (node.file.parent / MARKER_NAME).write_bytes(UNPACKING)
+    node.append(LOCAL_RUN)
+    assert node.read().error == errno.ENOENT
+
+
+@pytest.mark.parametrize("has_fetched_it", [False, True])
+def test_continuation_with_another_snapshot_keeps_what_the_earlier_job_wrote(node, has_fetched_it):
+    earlier = list_originals(snapshot_of(node.root / "earlier", {FILE_NAME: LOCAL_RUN}).manifest)
+    taken_over = LOCAL_RUN + lines({"first": 1})
+    node.unpack({FILE_NAME: taken_over} if has_fetched_it else {"train.py": ""})
+    node.file.write_text(taken_over + lines({"second": 2}))
+    (node.file.parent / INHERITED_NAME).write_bytes(encode_inherited([FILE_NAME], earlier, {}))
+    assert node.read().values == {"first": 1, "second": 2}
+
+
+def test_events_that_came_with_the_snapshot_are_left_out(node):
+    node.unpack({"runs/tfevents.1": "old", "runs/tfevents.2": "old"})
+    (node.file.parent / "runs/tfevents.2").write_text("old+new")
+    pieces = node.read_events({"runs/tfevents.2": 1}).pieces
+    assert [(piece.path, piece.data) for piece in pieces] == [("runs/tfevents.2", b"new")]
