@@ -76,6 +76,8 @@ class Holder(msgspec.Struct, frozen=True):
     is_up: bool
     started_s: int = 0
     """When its daemon has started."""
+    damage: str = ""
+    """A digest of what it reports about damage."""
 
 
 class Holders(msgspec.Struct, frozen=True):
@@ -137,7 +139,7 @@ class Pinned(msgspec.Struct, omit_defaults=True):
     error: str = ""
 
 
-class PinFiles(msgspec.Struct, Request[Pinned], frozen=True):
+class PinFiles(msgspec.Struct, Request[Pinned], frozen=True, omit_defaults=True):
     """A request for the caller's pin with a key, which lasts as long as the job or array `job_id`.
 
     If there is none, it is made of a `path` in the `directory_name` of a `run` or a later one, or else of `copy_name`.

@@ -79,7 +79,7 @@ class Scrubber(GenServer[NodeEnvironment]):
 
     def _repair(self, state: State) -> None:
         earlier, state.attempts = state.attempts, {}
-        for what, repair in repairs.list_repairs(self.system.env):
+        for what, repair in repairs.list_repairs(self.system):
             due_s, delay_s = state.attempts[what] = earlier.get(what, (0.0, TICK_S))
             if time.monotonic() < due_s:
                 continue
@@ -87,12 +87,13 @@ class Scrubber(GenServer[NodeEnvironment]):
                 log.error("stored files are damaged; check this node's disk", files=what)
             try:
                 repair()
-            except (CopyError, OSError) as error:
+            except (CopyError, OSError, OtpError) as error:
                 log.warning("cannot repair stored files; will retry", files=what, reason=str(error))
             state.attempts[what] = time.monotonic() + delay_s, min(2 * delay_s, MAX_REPAIR_DELAY_S)
 
     def _record(self, state: State) -> None:
-        scrubbing.record_new_versions(open_cache(self.system.env), Pacer(partial(_sleep, state)))
+        env = self.system.env
+        scrubbing.check_used_versions(service.open_store(env.settings), open_cache(env), Pacer(partial(_sleep, state)))
 
     def _scrub(self, state: State) -> None:
         env, pause = self.system.env, Pacer(partial(_sleep, state))

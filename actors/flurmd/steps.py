@@ -1,7 +1,8 @@
 """The actor that owns the launcher and tracks the state of every job on this node.
 
 Calls    Launch, LaunchProlog -> Errno | 0; Terminate -> TerminateResult; GetJobOwner -> uid | None;
-         Signal, Suspend, TimeLeft, Notify, SendPmiData, TerminateStep, SendToZygote, PrepareToStop -> bool;
+         Signal, Suspend, TimeLeft, Notify, SendPmiData, TerminateStep, SendToZygote, PrepareToStop,
+         InputDamaged -> bool;
          ListSteps -> tuple[StepKey]; ListHeldGpus -> set[str]; Attach -> dict[task, pid]; ResolveComponent -> job ID
 Casts    ResendReports, Acknowledged, DisownSteps, EpilogDelivered, ResendSrunEvents, SrunEventsDelivered,
          GpusMeasured, GpusReleased
@@ -122,6 +123,8 @@ class StepTracker(GenServer[NodeEnvironment]):
                 return Reply(time_limits.apply_update(request, state.launcher), state)
             case m.Notify():
                 return Reply(state.launcher.notify(request.job_id, request.text), state)
+            case m.InputDamaged(version_id, path):
+                return Reply(state.launcher.kill_readers(version_id, path), state)
             case m.GetJobOwner(job_id):
                 return Reply(job_owner_uid(job_id, state), state)
             case m.ListSteps():

@@ -144,8 +144,10 @@ class StorageKeeper(GenServer[NodeEnvironment]):
                 return
             result = RoundDone(orders.interval_s, orders)
             wanted = {*orders.uploads, *declined, orders.copy and orders.copy.id}
-            for version_id in {*orders.discard, *(key for key in heads if not digests[key] and key not in wanted)}:
+            for version_id in orders.discard:
                 store.remove(holding.PREFIX + version_id)
+            for version_id in (key for key in heads if not digests[key] and key not in wanted):
+                holding.remove_unfinished(store, version_id)
             cache.evict({*orders.evict, *(each for each in cached if cache.find(each) is None)})
             cache.free_up(-cache.room_bytes())
         except CopyError as error:  # Other actors report that the controllers are away.

@@ -5,6 +5,7 @@ like those of the snapshot. So is the whole directory of a job that this one con
 """
 
 import contextlib
+import gc
 import math
 import os
 import time
@@ -175,4 +176,5 @@ def _keep_trying[T](attempt: Callable[[], T | None]) -> T:
                 isinstance(error, RpcError) and not error.is_transient
             ):
                 raise
+            gc.collect()  # The error of a thread refers to itself, and to all blobs that were being fetched.
         time.sleep(delay_s := min(1.3 * delay_s, MAX_DELAY_S))

@@ -91,7 +91,7 @@ class Search:
         """Ask the controller where the job's files are. `marker` is what this node's directory says."""
         self._controller, self._position, self._directory, self._marker = controller, position, directory, marker
         self._nodes, self._selection = ClientNodes(controller), Selection.of_file(str(directory))
-        self._copies = self._ask_controller()
+        self._copies, self._damage = self._ask_controller(), set[str]()
         self.own_run = names.run_in_marker(marker)
         """The run that has left the files on this node, if that is known."""
         if self.own_run is None and marker not in (names.UNPACKING, names.RESTORING):
@@ -213,7 +213,7 @@ class Search:
     def _list_candidates(self) -> Iterator[Candidate]:
         nodes_by_run = self._list_nodes_by_run()
         places = [self._to_place(node) for node in sorted({*nodes_by_run.values()})]
-        for copy in {copy.holder: copy for place in places for copy in place.find_copies()}.values():
+        for copy in {copy.holder: copy for place in places for copy in place.find_copies(self._damage.add)}.values():
             labels = copy.head.labels
             located = open_copy(self._to_place(labels["node"]), copy, self._selection)
             yield Candidate(labels["run"], bool(labels.get("is_final")), copy.head.updated_s, located)
@@ -239,6 +239,8 @@ class Search:
         newest = _find_rank(self._copies, self._position)
         if newest is None or newest.is_shared or newest.is_given_up or has_empty_copy:
             return
+        if self._damage:
+            raise CommandError(f"cannot read the copy of {_describe(newest)} on {min(self._damage)}; {self.advise()}")
         if newest.holder:
             raise CommandError(f"cannot reach the copy of {_describe(newest)} on {newest.holder}; {self.advise()}")
         if newest.node != self._position.node:

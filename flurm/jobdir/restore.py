@@ -5,6 +5,7 @@ newer one or lost. Only the rest is fetched. The marker says RESTORING meanwhile
 """
 
 import errno
+import gc
 import os
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -106,6 +107,7 @@ class Restorer:
                 if error.number not in _TRANSIENT or time.monotonic() > deadline_s:
                     text = f"cannot restore the job's directory from {_describe(choice)}: {error}"
                     raise CommandError(f"{text}; {self._search.advise()}") from None
+            gc.collect()  # The error of a thread refers to itself, and to all blobs that were being fetched.
             time.sleep(RETRY_DELAY_S)
             choice = self._search.choose_again(choice)
 

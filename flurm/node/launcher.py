@@ -303,6 +303,19 @@ class Launcher:
         """Send a "time limit" command (see `stepd.run_monitor`) to the matching steps; return whether any matched."""
         return self._send_command(job_id, {"do": "time limit", **fields}, only)
 
+    def kill_readers(self, version_id: str, path: str) -> bool:
+        """Kill the steps whose programs have a data set in which a file is damaged. Return whether any has it."""
+        with self._lock:
+            keys, is_used = [*self._steps], False
+        for key in keys:
+            for item in (
+                (spool.read_record(self.spool_dir / key.name, spool.PLAN) or {}).get("run", {}).get("inputs", ())
+            ):
+                if item["data_id"] == version_id:
+                    text = f"--data {item['source']}: {path} has changed or is damaged, so the run is killed"
+                    is_used |= self._send_command(key.job_id, {"do": "abort", "text": text}, key.__eq__)
+        return is_used
+
     def notify(self, job_id: int, text: str) -> bool:
         """Write a `scontrol notify` message to the stderr of the job's batch step, or else of its other steps."""
         command = {"do": "notify", "text": text}

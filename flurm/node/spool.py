@@ -40,6 +40,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from flurm.portable import files, trusted_paths
+from flurm.util import sealed_json
 from flurm.util.output_errors import write_all
 
 if TYPE_CHECKING:
@@ -115,8 +116,8 @@ def remove_step(spool: Path, name: str) -> None:
 
 
 def write_record(directory: Path | str, name: str, record: Mapping[str, Any]) -> None:
-    """Atomically write `record` as JSON to the file `name` in `directory`, without syncing it."""
-    _write(f"{directory}/.{name}", json.dumps(record).encode(), 0o600)
+    """Atomically write `record` as sealed JSON to the file `name` in `directory`, without syncing it."""
+    _write(f"{directory}/.{name}", sealed_json.dumps(record), 0o600)
     os.rename(f"{directory}/.{name}", f"{directory}/{name}")
 
 
@@ -131,9 +132,9 @@ def make_durable(directory: Path | str, name: str) -> None:
 
 
 def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
-    """Return a spool file's JSON content, or None if it is missing or a power failure truncated it."""
+    """Return a spool file's JSON content, or None if it is missing, damaged or truncated by a power failure."""
     try:
-        record: dict[str, Any] = json.loads(files.read_small_file(f"{directory}/{name}"))
+        record: dict[str, Any] = sealed_json.loads(files.read_small_file(f"{directory}/{name}"))
     except FileNotFoundError, ValueError:
         return None
     return record

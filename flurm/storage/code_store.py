@@ -2,7 +2,8 @@
 
 Chunks are shared only among the snapshots of one user, so an upload reveals nothing about other users' files and never
 waits for their transactions. Adding a manifest reserves the space of its chunks, and only reserved chunks are accepted.
-Every change is synced before its method returns. Adding a snapshot again replaces its corrupt parts.
+Every change is synced before its method returns. Adding a snapshot again replaces its corrupt parts. Damage to the
+database itself is a `DamagedStoreError`, which `code_salvage` repairs.
 """
 
 import contextlib
@@ -11,8 +12,11 @@ import hashlib
 import os
 import shutil
 import sqlite3
+import zlib
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
 from flurm.storage.errors import StorageError, from_os_error
 from flurm.storage.files import make_directory
@@ -42,21 +46,31 @@ CREATE TABLE IF NOT EXISTS contents (digest BLOB PRIMARY KEY, data BLOB);
 PRAGMA user_version = 1;
 COMMIT;
 """
+DAMAGED_INFIX, SCRUBBED_SUFFIX = ".damaged-", ".scrubbed"
+SELECT_DATA = "SELECT CAST(ifnull(data, '') AS BLOB) FROM {} WHERE digest = ?"
+"""The query for a manifest or a chunk, whose type may be damaged too."""
+_NO_DAMAGE = ("BUSY", "LOCKED", "FULL", "CANTOPEN", "NOMEM", "PERM", "PROTOCOL", "IOERR")
+"""The errors of SQLite that say nothing about a file's content, except for a failed read."""
 _DELETE_ALL = ("DELETE FROM snapshots", "DELETE FROM manifests", "DELETE FROM chunks", "DELETE FROM contents")
 
 
 class SnapshotMissingError(StorageError):
     """This controller does not have all of a snapshot."""
 
-    def __init__(self) -> None:
-        super().__init__("the code snapshot is not stored")
+    def __init__(self, path: Path | None = None) -> None:
+        was_damaged = path and any(path.parent.glob(f"{path.stem}{DAMAGED_INFIX}*"))
+        super().__init__("the code snapshot is not stored" + (f", and {path} has been damaged" if was_damaged else ""))
 
 
 class CorruptSnapshotError(StorageError):
     """A stored chunk or manifest does not match its digest."""
 
-    def __init__(self, path: Path, cause: InvalidSnapshotError) -> None:
+    def __init__(self, path: Path, cause: object) -> None:
         super().__init__(f"{path} is corrupt: {cause}")
+
+
+class DamagedStoreError(CorruptSnapshotError):
+    """A user's database cannot be read, or contradicts itself."""
 
 
 class OtherOwnerError(StorageError):
@@ -69,24 +83,62 @@ class QuotaExceededError(StorageError):
 
 def owners(state_dir: Path) -> list[int]:
     """Return the users who have stored snapshots."""
-    return sorted(int(path.stem) for path in (state_dir / DIRECTORY).glob("*.db") if path.stem.isdecimal())
+    paths = (path for path in (state_dir / DIRECTORY).glob("*") if path.suffix in (".db", SCRUBBED_SUFFIX))
+    return sorted({int(path.stem) for path in paths if path.stem.isdecimal()})
+
+
+def locate(state_dir: Path, uid: int) -> Path:
+    """Return a user's database."""
+    return state_dir / DIRECTORY / f"{uid}.db"
 
 
 @contextlib.contextmanager
 def open_store(state_dir: Path, uid: int, *, create: bool = False) -> Iterator[CodeStore]:
     """Open a user's snapshots for the current thread. Raises StorageError, also for errors of SQLite in the block."""
-    path = state_dir / DIRECTORY / f"{uid}.db"
+    path = locate(state_dir, uid)
     try:
-        if not path.exists():
+        has_been_whole = path.with_suffix(SCRUBBED_SUFFIX).exists()
+        if not (has_been_whole or path.exists()):
             if not create:
                 raise SnapshotMissingError
             make_directory(path.parent)
-        with contextlib.closing(sqlite3.connect(path, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
-            yield CodeStore(database, path)
-    except sqlite3.Error as error:
+        with locked(path):
+            if has_been_whole and not (path.exists() and path.stat().st_size):
+                raise DamagedStoreError(path, "it is missing or empty")
+            with contextlib.closing(sqlite3.connect(path, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
+                yield CodeStore(database, path)
+    except (sqlite3.Error, UnicodeDecodeError) as error:  # SQLite's message may quote a damaged schema.
+        name = getattr(error, "sqlite_errorname", "").removeprefix("SQLITE_")
+        if not name.startswith(_NO_DAMAGE) or name.endswith(("_READ", "_CORRUPTFS")):
+            raise DamagedStoreError(path, error) from error
         raise StorageError(f"cannot use the code snapshots in {path}: {error}") from error
     except OSError as error:
         raise from_os_error("opening", path, error) from error
+
+
+@contextlib.contextmanager
+def locked(path: Path, *, is_exclusive: bool = False) -> Iterator[None]:
+    """Keep a database from being replaced, or keep all users out of it. Raises OSError."""
+    fd = os.open(path.with_suffix(".lock"), os.O_RDONLY | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX if is_exclusive else fcntl.LOCK_SH)
+        yield
+    finally:
+        os.close(fd)
+
+
+def read_owner(database: sqlite3.Connection, path: Path) -> str | None:
+    """Return the name in the first row of `owner`. The second has its checksum, unless release 0.5.0 wrote it."""
+    if not database.execute("SELECT 1 FROM sqlite_master WHERE name = 'owner'").fetchone():
+        return None
+    match [str(name) for (name,) in database.execute("SELECT name FROM owner ORDER BY id")]:
+        case [name, *checksum] if checksum in ([], [_checksum(name)]):
+            return name
+    raise DamagedStoreError(path, "its owner's name does not match its checksum")
+
+
+def _checksum(name: str) -> str:
+    return f"crc {zlib.crc32(name.encode())}"
 
 
 class CodeStore:
@@ -101,9 +153,7 @@ class CodeStore:
     @property
     def owner_name(self) -> str | None:
         """The owner's login name (`flurm.util.user_names`), or None if no upload has stated it."""
-        if not self._database.execute("SELECT 1 FROM sqlite_master WHERE name = 'owner'").fetchone():
-            return None
-        return str(self._database.execute("SELECT name FROM owner").fetchone()[0])
+        return read_owner(self._database, self._path)
 
     def claim(self, user_name: str, is_in_use: Callable[[], bool]) -> None:
         """Record the owner's name, and delete the snapshots of an earlier user with the same uid.
@@ -121,7 +171,7 @@ class CodeStore:
                 for statement in _DELETE_ALL:
                     execute(statement)
             execute("CREATE TABLE IF NOT EXISTS owner (id INTEGER PRIMARY KEY, name TEXT)")
-            execute("REPLACE INTO owner VALUES (0, ?)", (user_name,))
+            execute("REPLACE INTO owner VALUES (0, ?), (1, ?)", (user_name, _checksum(user_name)))
 
     def add_manifest(
         self,
@@ -177,12 +227,12 @@ class CodeStore:
         """Return a complete snapshot's manifest, compressed and decoded. Raises SnapshotMissingError."""
         packed, manifest = self._load_manifest(digest)
         if (awaited := self._awaited()) and not awaited.isdisjoint(manifest.chunk_sizes()):
-            raise SnapshotMissingError
+            raise SnapshotMissingError(self._path)
         return packed, manifest
 
     def read_packed_manifest(self, digest: str) -> bytes:
         """Like `read_manifest`, but decode it only if some snapshot is incomplete. Its receiver checks it."""
-        row = self._database.execute("SELECT data FROM manifests WHERE digest = ?", (digest,)).fetchone()
+        row = self._database.execute(SELECT_DATA.format("manifests"), (digest,)).fetchone()
         return self.read_manifest(digest)[0] if row is None or self._awaited() else bytes(row[0])
 
     def read_chunks(self, digests: Iterable[bytes], *, checks: bool = True) -> Iterator[bytes]:
@@ -191,9 +241,9 @@ class CodeStore:
         The check takes most of the time, so it is worth leaving to a receiver that makes it anyway.
         """
         for digest in digests:
-            row = self._database.execute("SELECT data FROM contents WHERE digest = ?", (digest,)).fetchone()
+            row = self._database.execute(SELECT_DATA.format("contents"), (digest,)).fetchone()
             if row is None:
-                raise SnapshotMissingError
+                raise self._explain_absence("contents", "chunks WHERE stored AND", digest)
             try:
                 if checks:
                     wire.open_chunk(digest, row[0])
@@ -210,6 +260,8 @@ class CodeStore:
         for (digest,) in self._database.execute("SELECT digest FROM chunks WHERE stored").fetchall():
             try:
                 next(self.read_chunks([digest]))
+            except DamagedStoreError:
+                raise
             except CorruptSnapshotError:
                 damaged += 1
             except SnapshotMissingError:  # It has been deleted meanwhile.
@@ -217,9 +269,34 @@ class CodeStore:
             pause()
         return damaged
 
-    def list_broken(self) -> Iterator[str]:
-        """Yield the snapshots that lack chunks or whose manifest is corrupt."""
-        for (digest,) in self._database.execute("SELECT digest FROM snapshots").fetchall():
+    def verify(self) -> None:
+        """Raise DamagedStoreError unless the database is sound and its tables agree. This reads no chunk."""
+        execute = self._database.execute
+
+        def select(query: str) -> set[Any]:
+            return {*execute(query)}
+
+        with self._transaction("DEFERRED"):
+            read_owner(self._database, self._path)
+            uses = Counter[tuple[bytes, int]]()
+            for (digest,) in (listed := select("SELECT digest FROM snapshots WHERE typeof(used_s + size) = 'integer'")):
+                try:
+                    uses.update(self._load_manifest(digest)[1].chunk_sizes().items())
+                except CorruptSnapshotError, SnapshotMissingError:
+                    raise DamagedStoreError(self._path, "a manifest cannot be read") from None
+            counts = {(*chunk, count) for chunk, count in uses.items()}
+            is_sound = (
+                select("PRAGMA integrity_check") == {("ok",)}
+                and listed == select("SELECT digest FROM manifests")
+                and select("SELECT digest FROM chunks WHERE stored") == select("SELECT digest FROM contents")
+                and counts == select("SELECT digest, size, uses FROM chunks")
+            )
+        if not is_sound:
+            raise DamagedStoreError(self._path, "its tables contradict each other")
+
+    def list_broken(self, expected: Iterable[str] = ()) -> Iterator[str]:
+        """Yield the snapshots that lack chunks or whose manifest is corrupt, and the `expected` ones that are gone."""
+        for digest in {*expected, *(digest for (digest,) in self._database.execute("SELECT digest FROM snapshots"))}:
             try:
                 self.read_manifest(digest)
             except SnapshotMissingError, CorruptSnapshotError:
@@ -234,8 +311,10 @@ class CodeStore:
     def delete_expired(self, now_s: int) -> None:
         """Delete the snapshots that have not been used for `RETENTION_S`."""
         with self._transaction():
-            for digest in self._unused_since(now_s - RETENTION_S):
+            for digest in (expired := self._unused_since(now_s - RETENTION_S)):
                 self._delete(digest)
+            if expired:
+                self._require_chunks(now_s, ())
 
     def used_bytes(self) -> int:
         """Return what the snapshots count towards the quota: their distinct chunks, uncompressed, and manifests."""
@@ -244,13 +323,35 @@ class CodeStore:
 
     def _evict(self, quota_bytes: int, now_s: int, needed: Callable[[], Collection[str]]) -> int:
         """Delete snapshots until the rest fits the quota, if that is possible, and return the bytes still used."""
-        used = self.used_bytes()
-        kept = needed() if used > quota_bytes else ()
+        if (used := self.used_bytes()) <= quota_bytes:
+            return used
+        kept = needed()
         for digest in self._unused_since(now_s - GRACE_S):
             if used > quota_bytes and digest not in kept:
                 self._delete(digest)
                 used = self.used_bytes()
+        self._require_chunks(now_s, kept)
         return used
+
+    def _require_chunks(self, now_s: int, kept: Collection[str]) -> None:
+        """Undo a deletion that has taken a chunk from a snapshot in use, because its count of uses was damaged."""
+        execute = self._database.execute
+        recent = [digest for (digest,) in execute("SELECT digest FROM snapshots WHERE used_s >= ?", (now_s - GRACE_S,))]
+        left = {digest for (digest,) in execute("SELECT digest FROM chunks")}
+        for digest in {*kept, *recent}:
+            try:
+                chunks = self._load_manifest(digest)[1].chunk_sizes()
+            except CorruptSnapshotError, SnapshotMissingError:
+                continue
+            if not left.issuperset(chunks):
+                raise DamagedStoreError(self._path, "a chunk that is in use counts as unused")
+
+    def _explain_absence(self, table: str, listing: str, digest: str | bytes) -> StorageError:
+        """Return the error for a row that a table lacks, which is damage if another one lists it."""
+        query = f"SELECT 1 FROM {listing} digest = ?1 AND NOT EXISTS (SELECT 1 FROM {table} WHERE digest = ?1)"  # noqa: S608
+        if self._database.execute(query, (digest,)).fetchone():
+            return DamagedStoreError(self._path, f"a row of its {table} is lost")
+        return SnapshotMissingError(self._path)
 
     def _delete(self, digest: str) -> None:
         execute = self._database.execute
@@ -277,9 +378,9 @@ class CodeStore:
         self._database.execute("DELETE FROM snapshots WHERE digest = ?", (digest,))
 
     def _load_manifest(self, digest: str) -> tuple[bytes, Manifest]:
-        row = self._database.execute("SELECT data FROM manifests WHERE digest = ?", (digest,)).fetchone()
+        row = self._database.execute(SELECT_DATA.format("manifests"), (digest,)).fetchone()
         if row is None:
-            raise SnapshotMissingError
+            raise self._explain_absence("manifests", "snapshots WHERE", digest)
         try:
             return row[0], wire.decode_manifest(digest, row[0])
         except InvalidSnapshotError as error:
@@ -297,8 +398,8 @@ class CodeStore:
             raise StorageError(f"the disk of {self._path.parent} has too little free space for code snapshots")
 
     @contextlib.contextmanager
-    def _transaction(self) -> Iterator[None]:
-        self._database.execute("BEGIN IMMEDIATE")
+    def _transaction(self, kind: str = "IMMEDIATE") -> Iterator[None]:
+        self._database.execute(f"BEGIN {kind}")
         with self._database:
             yield
 

@@ -22,7 +22,7 @@ to the `Writer`:
     sending     makes generations from a directory, with the blobs of `packing`
     instants    makes generations from a directory that is in use
     restoring   makes a directory equal to a generation, with `removing`
-    store       the holder's side, with `blob_files`
+    store       the holder's side, with `blob_files` and `head_files`
     holders     reads a generation that several holders have, and gives it to another
 
 A holder never interprets a tree's paths. A *generation* is a list of pages, which becomes current in one step once the

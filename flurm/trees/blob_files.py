@@ -22,7 +22,7 @@ from flurm.util.direct_io import write_uncached
 
 EQUAL_DIR, DAMAGED_DIR = "_equal", "_damaged"
 _LAST_DAMAGE = "_last"
-_DISK_ERRORS = (errno.EIO, errno.EBADMSG)
+DISK_ERRORS = (errno.EIO, errno.EBADMSG)
 
 
 class BlobFiles:
@@ -78,7 +78,7 @@ class BlobFiles:
         except FileNotFoundError:
             return None
         except OSError as error:
-            if error.errno not in _DISK_ERRORS:
+            if error.errno not in DISK_ERRORS:
                 raise
         else:
             if (not checks and blobs.digest_in(name)) or self._is_intact(name, data):

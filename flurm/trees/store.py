@@ -1,6 +1,6 @@
 """The holder's side of copies: a private directory with a subdirectory for each.
 
-    NAME/head      the `listing.Head` in JSON, which is replaced to commit a generation
+    NAME/head      its record, which is replaced to commit a generation (`head_files`)
     NAME/blobs/    the blobs of its generations, and of the one that is being sent (`blob_files`)
 
 `flurm.trees.messages` describes its requests.
@@ -9,7 +9,6 @@
 import contextlib
 import errno
 import io
-import json
 import os
 import re
 import shutil
@@ -27,12 +26,13 @@ from flurm.trees import blob_files, blobs
 from flurm.trees import messages as m
 from flurm.trees.blob_files import BlobFiles
 from flurm.trees.calls import Call, CopyError
+from flurm.trees.head_files import HEAD, SPARE, HeadFiles
 from flurm.trees.listing import BLOB_BYTES, Head, Previous, blobs_of_page
 from flurm.util.disk_sync import sync_directory
 
 NAME_PATTERN = "[a-z][A-Za-z0-9_.-]{0,199}"
 MIN_RESERVE_BYTES, MAX_RESERVE_BYTES, RESERVE_SHARE = 1 << 30, 50 << 30, 0.1
-_LOCKS = [threading.Lock() for _ in range(64)]
+_LOCKS = [threading.RLock() for _ in range(64)]
 _DAMAGED_TEXT = "a stored part fails its checksum; it is repaired once another machine that has these files is up"
 
 
@@ -70,24 +70,39 @@ class Store:
         return sorted(path.name for path in self.root.glob("[a-z]*"))
 
     def head(self, name: str) -> Head | None:
-        """Return the head of a copy, or None if there is none. Raises OSError."""
+        """Return the head of a copy, or None if there is no such copy. Raises OSError, with DAMAGED if it is that."""
+        files = HeadFiles(directory := self._directory(name))
+        if (head := files.read()) or not directory.exists():
+            return head
+        with self._lock(name):
+            return files.recover()
+
+    def intact_head(self, name: str) -> Head | None:
+        """Like `head`, but return None for a damaged one, which must not stop the work on other copies."""
         try:
-            return msgspec.convert(json.loads((self._directory(name) / "head").read_bytes()), Head)
-        except FileNotFoundError, ValueError:
+            return self.head(name)
+        except OSError as error:
+            if error.errno != blobs.DAMAGED:
+                raise
             return None
+
+    def lacks_head(self, name: str) -> bool:
+        """Return whether a copy has lost its head, and has had no commit since. Raises OSError."""
+        return HeadFiles(self._directory(name)).awaits_commit(self.intact_head(name) or Head())
 
     def changed_s(self, name: str, head: Head) -> float:
         """Return the time of a copy's newest files, or of its opening if none has been committed. Raises OSError."""
         try:
-            return head.updated_s or (self._directory(name) / "head").stat().st_mtime
+            return head.updated_s or (self._directory(name) / HEAD).stat().st_mtime
         except FileNotFoundError:
             return 0
 
     def remove(self, name: str) -> None:
         """Delete a copy if it exists. Raises OSError."""
         with self._lock(name), contextlib.suppress(FileNotFoundError):
-            files = self._files(name, self.head(name) or Head())
+            files = self._files(name, self.intact_head(name) or Head())
             files.delete(files.sizes())  # The head keeps the rest findable.
+            (self._directory(name) / SPARE).unlink(missing_ok=True)
             files.forget_damage()
             shutil.rmtree(self._directory(name))
 
@@ -97,10 +112,10 @@ class Store:
 
     def check(self, name: str, pause: Callable[[], None], shared_inodes: set[int]) -> None:
         """Reread a copy and record its damage. Blobs in `shared_inodes` are skipped, and added. Raises OSError."""
-        if (head := self.head(name)) is None:
-            if (self._directory(name) / "head").exists():
-                blob_files.note_damage(self.root)
-            return
+        with self._lock(name):
+            if (head := self.intact_head(name)) is None:
+                return
+            HeadFiles(self._directory(name)).check_spare(head)
         files = self._files(name, head)
         for blob in filter(blobs.NAME.fullmatch, files.sizes()):
             with contextlib.suppress(FileNotFoundError):
@@ -111,9 +126,12 @@ class Store:
         self._find_missing(name)
 
     def list_damaged(self) -> dict[str, Head]:
-        """Return the copies that lack a blob because of damage. Raises OSError."""
+        """Return the copies that lack a blob because of damage, or a head, for which they get an empty one.
+
+        Raises OSError.
+        """
         names = sorted(path.name for path in (self.root / blob_files.DAMAGED_DIR).glob("[a-z]*"))
-        return {name: head for name in names if self._find_missing(name) and (head := self.head(name))}
+        return {name: self.intact_head(name) or Head() for name in names if self._find_missing(name)}
 
     def delete_unshared(self) -> None:
         """Delete the content that a crash has left without any copy. Raises OSError."""
@@ -137,7 +155,7 @@ class Store:
             case m.GetHead():
                 return self._require_head(name)
             case m.Missing(names, owner):
-                head = self.head(name)
+                head = self.intact_head(name)
                 files = self._files(name, head or Head(owner))
                 has_blob = files.provide if head else files.is_shared
                 return m.Names([blob for blob in names if not has_blob(blob)])
@@ -158,7 +176,7 @@ class Store:
 
     def _open(self, name: str, request: m.Open) -> Head:
         with self._lock(name):
-            if (head := self.head(name)) is None:
+            if (head := self.intact_head(name)) is None:
                 make_private(self.root)
                 require_room(self.root, 0)
             elif head.owner != request.owner:
@@ -177,10 +195,10 @@ class Store:
         self._files(name, self._require_head(name)).write(request.blob, request.data)
 
     def _get(self, name: str, request: m.Get) -> bytes:
-        files = self._files(name, self.head(name) or Head())
+        files = self._files(name, self.intact_head(name) or Head())
         if (content := files.read(request.blob, checks=not request.is_checked)) is not None:
             return content
-        if request.blob in self._find_missing(name):
+        if not self._find_missing(name).isdisjoint({request.blob, HEAD}):
             raise CopyError(blobs.DAMAGED, _DAMAGED_TEXT)
         if (content := files.read(request.blob)) is not None:  # Another copy has supplied it.
             return content
@@ -225,6 +243,8 @@ class Store:
     def _discard(self, name: str, request: m.Discard) -> None:
         with self._lock(name):
             files = self._files(name, head := self._require_head(name))
+            if self.lacks_head(name):
+                return
             if request == m.Discard() and head.previous:
                 self._save(name, head := replace(head, labels=head.labels | {"previous": None}))
             chosen = {blob for blob in files.sizes() if blob.startswith(request.prefix)}
@@ -232,8 +252,10 @@ class Store:
             _delete_unused(files, head, _needed_blobs(files, head.all_pages), candidates)
 
     def _find_missing(self, name: str) -> set[str]:
-        """Return the blobs that a copy needs and lacks, and bring the record of its damage up to date."""
+        """Return the blobs that a copy needs and lacks, or `HEAD`, and bring the record of its damage up to date."""
         with self._lock(name):
+            if self.lacks_head(name) and self._directory(name).exists():
+                return {HEAD}
             files = self._files(name, head := self.head(name) or Head())
             if head.previous and not _is_complete(files, head.previous.pages):  # Nobody can supply it again.
                 self._save(name, head := replace(head, labels=head.labels | {"previous": None}))
@@ -253,15 +275,14 @@ class Store:
         return head
 
     def _save(self, name: str, head: Head) -> None:
-        blob_files.write_whole(self._directory(name) / "head", json.dumps(msgspec.to_builtins(head)).encode())
-        sync_directory(self._directory(name))
+        HeadFiles(self._directory(name)).save(head)
 
     def _directory(self, name: str) -> Path:
         if not re.fullmatch(NAME_PATTERN, name):
             raise ValueError("the name of the copy is invalid")
         return self.root / name
 
-    def _lock(self, name: str) -> threading.Lock:
+    def _lock(self, name: str) -> threading.RLock:
         return _LOCKS[hash(name) % len(_LOCKS)]
 
 

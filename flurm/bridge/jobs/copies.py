@@ -1,6 +1,7 @@
 """The controller's handlers of the requests in `protocol.job_copies`."""
 
 import posixpath
+import zlib
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -33,6 +34,7 @@ def list_holders(cluster: Cluster, request: wire.FindHolders) -> wire.Holders:
             node.port,
             node.is_up,
             node.facts.daemon_start_s if node.facts else 0,
+            f"{zlib.crc32(cluster.damaged_disks.get(node.name, '').encode()):x}",
         )
         for node in nodes
     ]

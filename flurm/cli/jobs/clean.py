@@ -92,6 +92,7 @@ def command(
             chosen = _without_inputs(chosen, find_dependents(controller, uid), failures.append)
         if is_asking:
             _confirm(chosen)
+            chosen = _without_inputs(chosen, find_dependents(controller, uid), failures.append)  # As they are now.
         shown = [item for item in (_delete(chosen, nodes, holders) if is_deleting else chosen) if item.exists]
     if as_json:
         click.echo(json.dumps([_to_json(item) for item in shown], indent=2))

@@ -17,6 +17,7 @@ from flurm.client.output.copy_source import describe_age
 from flurm.client.read_ahead import ReadAhead
 from flurm.client.sync.download import Download
 from flurm.trees import snapshots
+from flurm.trees.blobs import DAMAGED
 from flurm.trees.calls import Call, CopyError, Exchange, direct
 from flurm.trees.listing import FAILED, OMITTED, SKIPPED, Entry, Head, Piece, Verdict, is_within
 from flurm.trees.live import LiveTree
@@ -139,14 +140,16 @@ class Place(NamedTuple):
         own = [self.node] if holders.nodes and holders.is_origin_up else []
         return [*(holder.name for holder in holders.nodes if holder.is_up), *own]
 
-    def find_copies(self) -> list[FoundCopy]:
-        """Return the copies that can be reached, with the newest first."""
+    def find_copies(self, on_damage: Callable[[str], None] = lambda text: None) -> list[FoundCopy]:
+        """Return the copies that can be reached and read, with the newest first."""
 
         def find(holder: str) -> FoundCopy | None:
             call = direct(exchange_with(self.nodes, holder, self.copy_name))
             try:
                 head = call(GetHead())
-            except CopyError:
+            except CopyError as error:
+                if error.number == DAMAGED:
+                    on_damage(f"{holder}: {error}")
                 return None
             return FoundCopy(holder, head, call) if head.updated_s else None
 
@@ -194,7 +197,7 @@ def locate_latest(
         reason = f"{place.node} was restarted before the job's files were on its disk"
     except (NodeOffError, NoDirectoryError) as error:
         reason = f"{place.node} is off or unreachable" if isinstance(error, NodeOffError) else str(error)
-        if located := _locate_copy(place, selection, accepts, reason):
+        if located := _locate_copy(place, selection, accepts, reason, is_needed=True):
             return located
         raise
     unchecked = Located(place, live, found, notice=f"{reason}, so they may be incomplete")
@@ -212,8 +215,13 @@ def locate_previous(place: Place, selection: Selection) -> Located:
     )
 
 
-def _locate_copy(place: Place, selection: Selection, accepts: Callable[[Head], bool], reason: str) -> Located | None:
-    if (copy := next((copy for copy in place.find_copies() if accepts(copy.head)), None)) is None:
+def _locate_copy(
+    place: Place, selection: Selection, accepts: Callable[[Head], bool], reason: str, *, is_needed: bool = False
+) -> Located | None:
+    damage: list[str] = []
+    if (copy := next((copy for copy in place.find_copies(damage.append) if accepts(copy.head)), None)) is None:
+        if damage and is_needed:
+            raise CopyError(DAMAGED, f"{reason}, and its copy cannot be read on {damage[0]}")
         return None
     head, labels = copy.head, copy.head.labels
     of = f" of run {labels['run'] + 1} on {labels['node']}" if labels["node"] != place.node else ""

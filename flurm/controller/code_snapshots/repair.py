@@ -1,8 +1,9 @@
 """Finding damage in this controller's code snapshots, and getting the damaged parts again from its peers."""
 
+import re
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -12,7 +13,8 @@ import structlog
 from flurm.controller.code_snapshots.replication import owner_headers
 from flurm.net.code_transfer import TIMEOUT_S
 from flurm.net.gateway_client import GatewayClient, GatewayError, GatewayUnreachableError
-from flurm.storage.code_store import DIRECTORY, CodeStore, open_store, owners
+from flurm.storage import code_salvage
+from flurm.storage.code_store import SCRUBBED_SUFFIX, CodeStore, CorruptSnapshotError, locate, open_store, owners
 from flurm.storage.errors import StorageError
 from flurm.util import scrub_pace
 from flurm.util.threads import background_thread
@@ -24,31 +26,36 @@ _lock = threading.Lock()
 log = structlog.get_logger(__name__)
 
 
-def scrub_if_due(state_dir: Path, peers: Iterable[GatewayClient]) -> bool:
+def scrub_if_due(state_dir: Path, needed: Mapping[int, Collection[str]], peers: Iterable[GatewayClient]) -> bool:
     """Reread and repair the snapshots of each user for whom that is due. Return whether any were damaged."""
     has_damage = False
     for uid in owners(state_dir):
-        record = state_dir / DIRECTORY / f"{uid}.scrubbed"
+        record = locate(state_dir, uid).with_suffix(SCRUBBED_SUFFIX)
         try:
-            if not record.exists() or scrub_pace.is_due(record.stat().st_mtime):
-                with open_store(state_dir, uid) as store:
-                    if damaged := store.discard_damaged_chunks(scrub_pace.Pacer()):
-                        log.error("the disk has damaged code snapshots", uid=uid, chunks=damaged)
-                        has_damage = True
-                    if _repair(store, uid, peers):
-                        record.touch()
+            if record.exists() and not scrub_pace.is_due(record.stat().st_mtime):
+                continue
+            listed = code_salvage.rebuild_if_damaged(state_dir, uid)
+            with open_store(state_dir, uid) as store:
+                if (damaged := store.discard_damaged_chunks(scrub_pace.Pacer())) or listed is not None:
+                    log.error("the disk has damaged code snapshots", uid=uid, chunks=damaged)
+                    has_damage = True
+                if _repair(store, uid, {*(listed or ()), *needed.get(uid, ())}, peers):
+                    record.touch()
+            code_salvage.delete_expired(state_dir)
         except (StorageError, OSError) as error:
             log.warning("cannot check code snapshots", uid=uid, reason=str(error))
+            has_damage |= isinstance(error, CorruptSnapshotError)
     return has_damage
 
 
-def start_repair(state_dir: Path, uid: int, peers: Iterable[GatewayClient]) -> None:
+def start_repair(state_dir: Path, uid: int, needed: Collection[str], peers: Iterable[GatewayClient]) -> None:
     """Repair a user's snapshots on a new thread, unless one is at it already."""
 
     def repair() -> None:
         try:
+            listed = code_salvage.rebuild_if_damaged(state_dir, uid)
             with open_store(state_dir, uid) as store:
-                _repair(store, uid, peers)
+                _repair(store, uid, {*(listed or ()), *needed}, peers)
         except StorageError as error:
             log.warning("cannot repair code snapshots", uid=uid, reason=str(error))
         finally:
@@ -61,9 +68,10 @@ def start_repair(state_dir: Path, uid: int, peers: Iterable[GatewayClient]) -> N
             _repairing.add(uid)
 
 
-def _repair(store: CodeStore, uid: int, peers: Iterable[GatewayClient]) -> bool:
-    """Complete the snapshots that a peer has. Return False if an unreachable one might have more."""
-    broken, has_asked_all = set(store.list_broken()), True
+def _repair(store: CodeStore, uid: int, wanted: Iterable[str], peers: Iterable[GatewayClient]) -> bool:
+    """Get the `wanted` and the broken snapshots from peers. Return False if an unreachable one might have more."""
+    digests = (digest for digest in wanted if re.fullmatch(wire.DIGEST_PATTERN, digest))
+    broken, has_asked_all = set(store.list_broken(digests)), True
     for peer in peers:
         try:
             broken -= {digest for digest in broken if _fetch(store, uid, digest, peer)}

@@ -1,6 +1,7 @@
 """Copying snapshots from this controller's store to the other controllers, and the periodic maintenance."""
 
 import contextlib
+import os
 import queue
 import threading
 import time
@@ -13,7 +14,15 @@ from urllib.parse import quote
 from flurm.net.code_transfer import send_snapshot
 from flurm.net.gateway_client import GatewayClient, GatewayError, GatewayUnreachableError
 from flurm.raft.records import Configuration
-from flurm.storage.code_store import CodeStore, SnapshotMissingError, open_store, owners
+from flurm.storage.code_store import (
+    SCRUBBED_SUFFIX,
+    CodeStore,
+    CorruptSnapshotError,
+    SnapshotMissingError,
+    locate,
+    open_store,
+    owners,
+)
 from flurm.storage.errors import StorageError
 from flurm.util.threads import background_thread
 from protocol.code_snapshots import OWNER_HEADER, OWNER_NAME_HEADER
@@ -110,6 +119,9 @@ def maintain(state_dir: Path, needed: Mapping[int, Collection[str]], peers: Mapp
                     problems += _copy_to_all(Copy(state_dir, uid, digest), reachable)
         except StorageError as error:
             problems.append(str(error))
+            if isinstance(error, CorruptSnapshotError):
+                with contextlib.suppress(OSError):  # This makes its scrub due.
+                    os.utime(locate(state_dir, uid).with_suffix(SCRUBBED_SUFFIX), (0, 0))
     return list(dict.fromkeys(problems))
 
 

@@ -148,7 +148,7 @@ async def maintain(request: Request, caller: Caller) -> Response:
     needed = await in_controller(request, references.needed_snapshots, None)
     state_dir, peers = Path(config_of(request).state_dir), await _peers(request)
     problems = await in_thread(replication.maintain, state_dir, needed, peers)
-    if await in_thread(repair.scrub_if_due, state_dir, peers.values()):
+    if await in_thread(repair.scrub_if_due, state_dir, needed, peers.values()):
         await _report_damage(request)
     return json_response(problems)
 
@@ -233,7 +233,10 @@ async def _with_store[T](request: Request, owner: _Owner, work: Callable[[CodeSt
     except StorageError as error:
         log.error("cannot use the store of code snapshots", uid=owner.uid, reason=str(error))
         if isinstance(error, CorruptSnapshotError):
-            repair.start_repair(state_dir, owner.uid, (await _peers(request)).values())
+            needed: dict[int, set[str]] = {}
+            with contextlib.suppress(HttpError):  # The peers send them within the hour.
+                needed = await in_controller(request, references.needed_snapshots, owner.uid)
+            repair.start_repair(state_dir, owner.uid, needed.get(owner.uid, ()), (await _peers(request)).values())
             await _report_damage(request)
         raise HttpError(503, str(error)) from None
 

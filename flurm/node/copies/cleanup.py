@@ -65,7 +65,7 @@ class CopyCleaner(NamedTuple):
             if len(found) >= limit:
                 break
             is_read = name.startswith("job-") and is_wanted(name.rpartition(".")[0])
-            if is_read and (head := self.directories.head(name)) and is_owner(head.owner):
+            if is_read and (head := self.directories.intact_head(name)) and is_owner(head.owner):
                 job_id, is_final = head.labels["job_id"], head.labels.get("is_final", False)
                 remove = partial(self.directories.remove, name)
                 part = _Part(job_id, head.size, self.directories.changed_s(name, head), is_final, remove)

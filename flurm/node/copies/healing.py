@@ -1,8 +1,9 @@
 """Gives the files of ended jobs their second copy again after a machine is lost.
 
-Whenever a node that may share files with this one restarts, goes down, stays away or leaves the cluster, this node asks
-the others what they have. Nothing else is believed, because a machine may return with an empty or an older disk. Any
-holder of a job's last copy then makes the next one, and the job's own node sends again what its holder has lost.
+Whenever a node that may share files with this one restarts, goes down, stays away, finds damage or leaves the cluster,
+this node asks the others what they have. Nothing else is believed, because a machine may return with an empty or an
+older disk. Any holder of a job's last copy then makes the next one, and the job's own node sends again what its holder
+has lost.
 """
 
 import errno
@@ -45,6 +46,7 @@ class _View(NamedTuple):
     started_s: int
     is_up: bool
     is_given_up: bool
+    damage: str
 
 
 class Healer:
@@ -83,7 +85,9 @@ class Healer:
             name: self._away_since_s.get(name, now_s) for name, each in others.items() if not each.is_up
         }
         views = {
-            name: _View(each.started_s, each.is_up, now_s - self._away_since_s.get(name, now_s) >= ledger.AWAY_S)
+            name: _View(
+                each.started_s, each.is_up, now_s - self._away_since_s.get(name, now_s) >= ledger.AWAY_S, each.damage
+            )
             for name, each in others.items()
         }
         members, earlier_orphans = {"", self._node, *others}, self._orphans
@@ -95,7 +99,7 @@ class Healer:
             self._retry_s = math.inf if is_complete else self._retry_s
 
     def _read_origin(self, name: str) -> str:
-        head = self._store.head(name)
+        head = self._store.intact_head(name)
         return str(head.labels.get("node", "")) if head else ""
 
     def _find(self, node: str, in_use: set[str]) -> dict[str, Holder] | None:
@@ -134,7 +138,7 @@ class Healer:
 
     def _list_held(self) -> Iterator[tuple[str, JobFiles]]:
         for name in self._store.names():
-            if (head := self._store.head(name)) and head.latest_pages and "node" in (labels := head.labels):
+            if (head := self._store.intact_head(name)) and head.latest_pages and "node" in (labels := head.labels):
                 yield labels["node"], JobFiles(labels["job_id"], name, labels["run"], bool(labels.get("is_final")))
         for header in self._outputs.headers():
             yield header.node, JobFiles(header.job_id, header.stream, header.run, header.is_final, header.node)
@@ -193,7 +197,7 @@ class Healer:
         return False
 
     def _copy_directory(self, files: JobFiles, target: Holder) -> None:
-        if head := self._store.head(files.name):
+        if head := self._store.intact_head(files.name):
             exchange = peers.exchange_with((target.host, target.port), self._system.env.authority.signer, files.name)
             with Pipeline(exchange) as call:
                 call(
@@ -204,7 +208,7 @@ class Healer:
                 holders.mirror(self._store.copy(files.name), head, call)
 
     def _copy_output(self, files: JobFiles, target: Holder) -> None:
-        header: OutputHeader | None = self._outputs.header(files.job_id, files.origin, files.name)
+        header: OutputHeader | None = self._outputs.intact_header(files.job_id, files.origin, files.name)
         for offset in range(0, header.size or 1, CHUNK_BYTES) if header else ():
             assert header is not None
             end = offset + len(chunk := self._outputs.read(header, offset))
@@ -234,13 +238,13 @@ def find_files(wanted: Sequence[JobFiles], system: NodeSystem) -> list[bool]:
     for files in wanted:
         needed = files.run, files.is_final
         if files.origin:
-            header = outputs.header(files.job_id, files.origin, files.name)
+            header = outputs.intact_header(files.job_id, files.origin, files.name)
             is_own = (
                 files.origin == settings.node_name and output_records.load_paths(spool_dir, files.job_id) is not None
             )
             found[files] = is_own or (header is not None and (header.run, header.is_final) >= needed)
             continue
-        head, (name, _, rank) = store.head(files.name), files.name.rpartition(".")
+        head, (name, _, rank) = store.intact_head(files.name), files.name.rpartition(".")
         found[files] = bool(
             head and head.updated_s and (head.labels["run"], bool(head.labels.get("is_final"))) >= needed
         )

@@ -30,7 +30,7 @@ from protocol.job_output import CHUNK_BYTES
 
 NODE_PATTERN = "[A-Za-z0-9_][A-Za-z0-9_.-]{0,199}"
 _HEADER_SUFFIX = ".json"
-_lock = threading.Lock()
+_lock = threading.RLock()
 
 
 class OutputStore:
@@ -56,7 +56,16 @@ class OutputStore:
         return stored
 
     def header(self, job_id: int, node: str, stream: str) -> OutputHeader | None:
-        """Return the header of a copy, or None if there is none."""
+        """Return the header of a copy, or None if there is none. Raises CopyError if it is damaged."""
+        if header := self.intact_header(job_id, node, stream):
+            return header
+        for name in record_names(job_id):
+            if self._has_lost_header(path := self._root / _file_name(name, node, stream)):
+                raise CopyError(DAMAGED, f"{path}{_HEADER_SUFFIX} is damaged")
+        return None
+
+    def intact_header(self, job_id: int, node: str, stream: str) -> OutputHeader | None:
+        """Return the header of a copy, or None if there is none or it is damaged."""
         headers = (self._load(_file_name(name, node, stream) + _HEADER_SUFFIX) for name in record_names(job_id))
         found = (header for header in headers if header and header.job_id == job_id)
         return max(found, key=lambda header: header.updated_s, default=None)  # A new cluster repeats job IDs.
@@ -78,6 +87,27 @@ class OutputStore:
                 self.read(header, offset)
                 pause()
 
+    def find_lost_headers(self) -> None:
+        """Record as damaged the copies whose headers cannot be read, and forget those that have been deleted."""
+        for path in self._root.glob("[0-9]*.std???"):
+            self._has_lost_header(path)
+        for mark in self._root.with_name(blob_files.DAMAGED_DIR).glob("[0-9]*"):
+            if not any(self._root.glob(f"{mark.name}*")):
+                mark.unlink(missing_ok=True)
+
+    def _has_lost_header(self, path: Path) -> bool:
+        """Return whether a copy is there without a readable header, and record that."""
+        with _lock:
+            if not path.exists() or self._load(path.name + _HEADER_SUFFIX):
+                return False
+            is_blank = not _read_chunk(path.with_name(path.name + _HEADER_SUFFIX), 0, 100).strip(b"\0")
+            if is_blank and path.stat().st_mtime < time.time() - time.monotonic():  # The power has failed.
+                return False
+            if not (mark := self._root.with_name(blob_files.DAMAGED_DIR) / path.name).exists():
+                blob_files.note_damage(self._root.parent)
+                mark.touch(0o600)
+            return True
+
     def list_damaged(self) -> list[OutputHeader]:
         """Return the copies in which damage has been found, and that have not been sent again since."""
         marks = (self._root.with_name(blob_files.DAMAGED_DIR)).glob("[0-9]*")
@@ -91,7 +121,7 @@ class OutputStore:
             chunks.append(chunk := _read_chunk(self._path(header), offset, size))
             if len(chunk) != size or (crcs is not None and crcs[offset // CHUNK_BYTES :][:1] != [zlib.crc32(chunk)]):
                 self._note_damage(header, is_cut_off=len(chunk) != size or chunk.endswith(b"\0"))
-                raise CopyError(DAMAGED, "the copy is damaged")
+                raise CopyError(DAMAGED, f"the copy is damaged: {self._path(header)}")
         return b"".join(chunks)
 
     def _note_damage(self, header: OutputHeader, *, is_cut_off: bool) -> None:
@@ -120,7 +150,7 @@ class OutputStore:
         """Delete a copy, unless that of another job has replaced it."""
         path = self._path(header)
         with _lock:
-            if self.header(header.job_id, header.node, header.stream):
+            if self.intact_header(header.job_id, header.node, header.stream):
                 path.unlink(missing_ok=True)
                 self._damage_mark(header).unlink(missing_ok=True)
                 path.with_name(path.name + _HEADER_SUFFIX).unlink()

@@ -54,6 +54,8 @@ def pin(request: PinFiles, caller: Identity, system: NodeSystem) -> Pinned:
     if not (owner := caller.name or (is_trusted and name_service.user_name(caller.uid))):
         return Pinned()
     name = PREFIX + blobs.digest_of(repr((owner, request.key)).encode())
+    if store.lacks_head(name):  # Another instant would differ from the one that the job's other nodes have.
+        return Pinned(error=f"{store.root / name}/head is damaged")
     if (head := store.head(name)) and head.generation:
         return Pinned(name)
     if request.copy_name and (copy := store.head(request.copy_name)) and (is_trusted or is_owner(caller, copy.owner)):
@@ -100,7 +102,7 @@ def remove_unused(system: NodeSystem) -> None:
     """Delete the pins whose jobs have finished. Raises OSError."""
     store = open_store(system.env.settings)
     for name in store.names():
-        if name.startswith(PREFIX) and (head := store.head(name)):
+        if name.startswith(PREFIX) and (head := store.intact_head(name)):
             phases = list_job_phases([head.labels["pinned_for"]], system).values()  # An array has those of its tasks.
             if phases and JobPhase.ACTIVE not in phases:
                 store.remove(name)

@@ -2,6 +2,7 @@
 
 A data set never changes, so its holder fetches the lost blobs from another. A copy is sent again by the node that has
 the job's directory or output, which then sends only what is missing, unless another holder has the same generation.
+A copy without its head does not say whose it is, so the other nodes look for it (`healing`).
 """
 
 import errno
@@ -9,8 +10,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from flurm.node.copies import peers, service
-from flurm.node.daemon.environment import NodeEnvironment
-from flurm.node.data_sets import checksums, holding
+from flurm.node.daemon import messages as m
+from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
+from flurm.node.data_sets import checksums, holding, metadata
 from flurm.node.data_sets.leader import ask_leader
 from flurm.node.data_sets.service import open_cache
 from flurm.trees import holders
@@ -23,8 +25,9 @@ from protocol.job_copies import FindHolders, SendAgain
 TIMEOUT_S = 10.0
 
 
-def list_repairs(env: NodeEnvironment) -> Iterator[tuple[str, Callable[[], None]]]:
-    """Yield what is damaged, each with its repair, which raises CopyError or OSError. Raises OSError."""
+def list_repairs(system: NodeSystem) -> Iterator[tuple[str, Callable[[], None]]]:
+    """Yield what is damaged, each with its repair, which raises CopyError, OSError or OtpError. Raises OSError."""
+    env = system.env
     store, cache = service.open_store(env.settings), open_cache(env)
     for name, head in store.list_damaged().items():
         if name.startswith(holding.PREFIX):
@@ -36,7 +39,7 @@ def list_repairs(env: NodeEnvironment) -> Iterator[tuple[str, Callable[[], None]
         request = SendAgain(header.job_id, "", env.settings.node_name)
         yield f"the {header.stream} of job {header.job_id}", partial(_ask_origin, env, header.node, request)
     for path in cache.root.glob(f"*{checksums.DAMAGED_SUFFIX}"):
-        yield f"the cached data set {path.stem}", partial(_repair_cached, env, path.stem)
+        yield f"the cached data set {path.stem}", partial(_repair_cached, system, path.stem)
 
 
 def _find_version(env: NodeEnvironment, version_id: str) -> VersionInfo:
@@ -50,10 +53,12 @@ def _repair_version(env: NodeEnvironment, version_id: str) -> None:
     holding.repair_version(version, store, env.authority.signer)
 
 
-def _repair_cached(env: NodeEnvironment, version_id: str) -> None:
-    version, store = _find_version(env, version_id), service.open_store(env.settings)
-    call, head = holding.connect(version, store, env.authority.signer)
-    checksums.repair(open_cache(env).root / version_id, StoredTree(call, head.pages))
+def _repair_cached(system: NodeSystem, version_id: str) -> None:
+    env, directory = system.env, open_cache(system.env).root / version_id
+    if damaged := checksums.list_damaged(directory):
+        system.call(m.STEPS, m.InputDamaged(version_id, damaged[0]), TIMEOUT_S)
+    call, head = holding.connect(_find_version(env, version_id), service.open_store(env.settings), env.authority.signer)
+    metadata.repair(directory, StoredTree(call, head.pages))
 
 
 def _repair_copy(env: NodeEnvironment, name: str, head: Head, request: SendAgain) -> None:

@@ -29,7 +29,7 @@ from protocol.extensions import CopiedOutput, StoredCopy
 from protocol.job_copies import Appended, AppendOutput, OutputChunk, ReadOutput, SendAgain
 from protocol.messages.launch import ForwardData
 
-STORE_DIR = "copies"
+STORE_DIR, OUTPUT_DIR = "copies", "_output"
 _daemon_slots = threading.BoundedSemaphore(16)
 """Daemons share their threads for slow requests with the controllers, which must always find one."""
 
@@ -41,7 +41,7 @@ def open_store(settings: FlurmdSettings) -> Store:
 
 def open_output_store(settings: FlurmdSettings) -> OutputStore:
     """Return this node's store of output. No copy of a directory can have its name."""
-    return OutputStore(Path(settings.spool_dir, STORE_DIR, "_output"))
+    return OutputStore(Path(settings.spool_dir, STORE_DIR, OUTPUT_DIR))
 
 
 def open_cleaner(system: NodeSystem) -> CopyCleaner:
@@ -67,7 +67,7 @@ def serve(request: StoredCopy, exchange: RpcExchange, system: NodeSystem) -> Res
         if caller.uid not in settings.trusted_uids:
             if not isinstance(operation, operations.StoreRead):
                 raise CopyError(errno.EACCES, "only a node's daemon may change a copy")
-            if (head := store.head(request.name)) is None or not is_owner(caller, head.owner):
+            if not is_owner(caller, store.copy(request.name)(operations.GetHead()).owner):
                 raise CopyError(errno.ENOENT, "there is no such copy")
         return store.copy(request.name)(operation)
 

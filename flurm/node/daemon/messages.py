@@ -254,6 +254,13 @@ class Notify(msgspec.Struct, frozen=True):
     text: str
 
 
+class InputDamaged(msgspec.Struct, frozen=True):
+    """A call to kill the steps whose programs have been given a cached data set with a damaged file."""
+
+    version_id: str
+    path: str
+
+
 class GetJobOwner(msgspec.Struct, frozen=True):
     """A call for a job's UID. The reply is None if the job is unknown on this node."""
 

@@ -22,7 +22,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.node import job_directory, spool
-from flurm.node.data_sets import checksums
+from flurm.node.data_sets import checksums, metadata
 from flurm.portable.files import sync_file_system
 from flurm.trees import restoring
 from flurm.trees.calls import CopyError
@@ -84,7 +84,7 @@ class Cache:
         if size <= 0 or not (cached := list(filter(None, map(self.find, self.ids())))):
             return
         asked_s, used = time.time(), {*self._list_used(), *kept}
-        unused = sorted((each for each in cached if each.id not in used), key=lambda each: self._used_s(each.id))
+        unused = sorted((each for each in cached if each.id not in used), key=lambda each: self.used_s(each.id))
         if sum(map(space_for, unused)) >= size:
             for version in unused:
                 if size > 0 and self._evict(version.id, asked_s):
@@ -116,6 +116,7 @@ class Cache:
             sync_file_system(staging)
             spool.write_record(self.root, f"{version.id}.json", msgspec.to_builtins(version))
         _make_read_only(str(staging / "files"))
+        metadata.record(staging)
         sync_file_system(staging)
         staging.chmod(0o555 if version.is_shared else 0o500)
         staging.rename(self.root / version.id)
@@ -150,17 +151,18 @@ class Cache:
             raise
 
     def _forget(self, version_id: str) -> None:
-        for suffix in (".json", checksums.SUMS_SUFFIX, checksums.DAMAGED_SUFFIX):
+        for suffix in (".json", checksums.SUMS_SUFFIX, checksums.STATS_SUFFIX, checksums.DAMAGED_SUFFIX):
             (self.root / f"{version_id}{suffix}").unlink(missing_ok=True)
 
-    def _used_s(self, version_id: str) -> float:
+    def used_s(self, version_id: str) -> float:
+        """Return when a job last got a version, or 0."""
         with contextlib.suppress(FileNotFoundError):
             return (self.root / f"{version_id}.json").stat().st_mtime
         return 0.0
 
     def _evict(self, version_id: str, asked_s: float) -> bool:
         with _lock:
-            if asked_s - CLOCK_SLACK_S < self._used_s(version_id) < time.time() + CLOCK_SLACK_S:
+            if asked_s - CLOCK_SLACK_S < self.used_s(version_id) < time.time() + CLOCK_SLACK_S:
                 return False
             self._forget(version_id)
             for name in (version_id, f"{version_id}.part"):

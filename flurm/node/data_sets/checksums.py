@@ -1,6 +1,7 @@
 """Checking and repairing the plain files of a cached version, which jobs read without FLURM in between.
 
-    data/ID.sums      a line of JSON with the path and CRC-32C of each file, recorded soon after the download
+    data/ID.sums      a line of JSON with the path and CRC-32C of each file, recorded soon after the download.
+                      Its time is that of the last check
     data/ID.damaged   the paths of the files that no longer match, in JSON. No job gets the version meanwhile
 
 A private version's directory belongs to its owner, who could put a link in the place of `files`. Everything here
@@ -11,6 +12,7 @@ import contextlib
 import errno
 import json
 import os
+import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 
@@ -23,14 +25,16 @@ from flurm.trees.walking import TEMP_PREFIX
 from flurm.trees.writing import Writer
 from flurm.util.atomic_write import replace_file, temp_path_for
 
-SUMS_SUFFIX, DAMAGED_SUFFIX = ".sums", ".damaged"
+SUMS_SUFFIX, STATS_SUFFIX, DAMAGED_SUFFIX = ".sums", ".stats", ".damaged"
 Pause = Callable[[], None]
 """Is called after each piece that has been read, to leave the disk to others."""
 
 
-def has_checksums(directory: Path) -> bool:
-    """Return whether the checksums of the version in a directory of the cache have been recorded."""
-    return directory.with_suffix(SUMS_SUFFIX).exists()
+def last_check_s(directory: Path) -> float:
+    """Return when the version in a directory of the cache was last reread, or 0 if it has no checksums yet."""
+    with contextlib.suppress(FileNotFoundError):
+        return directory.with_suffix(SUMS_SUFFIX).stat().st_mtime
+    return 0
 
 
 def list_damaged(directory: Path) -> list[str]:
@@ -44,7 +48,7 @@ def list_damaged(directory: Path) -> list[str]:
 def record(directory: Path, pause: Pause) -> None:
     """Record the checksums of a version's files. Raises OSError."""
     sums = directory.with_suffix(SUMS_SUFFIX)
-    with _open_files(directory) as top, temp_path_for(sums) as temp_path:
+    with open_files(directory) as top, temp_path_for(sums) as temp_path:
         with open(os.open(temp_path, os.O_WRONLY | os.O_CREAT, 0o600), "w") as lines:
             for parent, _, names, _ in os.fwalk(dir_fd=top):
                 paths = (str(PurePosixPath(parent, name)) for name in names)
@@ -57,19 +61,27 @@ def record(directory: Path, pause: Pause) -> None:
 def check(directory: Path, pause: Pause) -> list[str]:
     """Reread a version's files, and return the damaged ones, which no user can then open. Raises OSError."""
     sums = directory.with_suffix(SUMS_SUFFIX)
-    with _open_files(directory) as top, sums.open("rb") as lines:
+    with open_files(directory) as top, sums.open("rb") as lines:
         try:
             damaged = [path for path, checksum in map(json.loads, lines) if _checksum(top, path, pause) != checksum]
         except ValueError, TypeError:  # Nothing tells any longer which files are right.
             damaged = [
                 str(PurePosixPath(parent, name)) for parent, _, names, _ in os.fwalk(dir_fd=top) for name in names
             ]
-        if damaged:
-            replace_file(directory.with_suffix(DAMAGED_SUFFIX), json.dumps(damaged).encode(), mode=0o600)
-        for path in damaged:
-            with contextlib.suppress(OSError), _open(top, path, os.O_RDONLY) as fd:
-                os.fchmod(fd, 0o200)
+        mark_damaged(directory, top, damaged)
+        os.utime(lines.fileno())
     return damaged
+
+
+def mark_damaged(directory: Path, top: int, damaged: list[str]) -> None:
+    """Record some files, if any, for their repair, and close them to users. Raises OSError."""
+    if damaged:
+        known = [*dict.fromkeys([*list_damaged(directory), *damaged])]
+        replace_file(directory.with_suffix(DAMAGED_SUFFIX), json.dumps(known).encode(), mode=0o600)
+    for path in damaged:
+        with contextlib.suppress(OSError), _open(top, path, os.O_RDONLY) as fd:
+            if stat.S_ISREG(os.fstat(fd).st_mode):
+                os.fchmod(fd, 0o200)
 
 
 def repair(directory: Path, source: StoredTree) -> None:
@@ -77,7 +89,7 @@ def repair(directory: Path, source: StoredTree) -> None:
     damaged = set(list_damaged(directory))
     parents = {str(parent) for path in damaged for parent in PurePosixPath(path).parents}
     entries = (entry for entry in source.entries() if entry.path in damaged or entry.path in parents)
-    with _open_files(directory) as top:
+    with open_files(directory) as top:
         os.fchmod(top, 0o755)
         for parent in sorted(parents):
             with contextlib.suppress(FileNotFoundError):
@@ -124,7 +136,8 @@ def _open(top: int | None, path: str | Path, flags: int) -> Iterator[int]:
 
 
 @contextlib.contextmanager
-def _open_files(directory: Path) -> Iterator[int]:
+def open_files(directory: Path) -> Iterator[int]:
+    """Open the top of a version's files. Raises OSError."""
     with _open(None, directory / "files", os.O_RDONLY | os.O_DIRECTORY) as top:
         if os.fstat(top).st_uid != os.geteuid():
             raise OSError(errno.EPERM, "its owner has replaced the directory", str(directory / "files"))

@@ -3,10 +3,12 @@
 import os
 import time
 from collections.abc import Iterator, Sequence
-from itertools import chain
+from pathlib import Path
 
 import structlog
 
+from flurm.node.copies.scrubbing import RECORDS_MARK
+from flurm.node.copies.service import OUTPUT_DIR
 from flurm.node.daemon.environment import NodeSystem
 from flurm.node.daemon.user_file_ops import request_file_op
 from flurm.node.data_sets.cache import Cache
@@ -44,12 +46,21 @@ def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> I
 
 def describe_damage(store: Store, cache: Cache) -> str:
     """Say what `flurm status` shows for a week after damage was found, and until it is repaired. Raises OSError."""
-    if not (found_s := blob_files.last_damage_s(store.root)):
+    found_s, marks = blob_files.last_damage_s(store.root), sorted((store.root / blob_files.DAMAGED_DIR).glob("[!_]*"))
+    damaged = [path for mark in marks for path in _list_marked(store, mark)]
+    if found_s:  # Otherwise a job has changed the cached files.
+        damaged += [str(mark.with_suffix("")) for mark in cache.root.glob(f"*{DAMAGED_SUFFIX}")]
+    if not (damaged or time.time() - found_s <= DAMAGE_SHOWN_S):
         return ""
-    marks = chain((store.root / blob_files.DAMAGED_DIR).glob("[!_]*"), cache.root.glob(f"*{DAMAGED_SUFFIX}"))
-    is_repaired = not any(marks)
-    if is_repaired and time.time() - found_s > DAMAGE_SHOWN_S:
-        return ""
-    state = "have been repaired" if is_repaired else "are not repaired yet"
-    day = time.strftime("%Y-%m-%d", time.localtime(found_s))
+    state = "have been repaired or deleted"
+    if damaged:
+        state = f"are not repaired yet: {damaged[0][-500:]}" + (f" and {len(damaged) - 1} more" if damaged[1:] else "")
+    day = time.strftime("%Y-%m-%d", time.localtime(found_s or time.time()))
     return f"stored files in {store.root.parent} were found damaged on {day} and {state}; check that disk"
+
+
+def _list_marked(store: Store, mark: Path) -> list[str]:
+    """Return the paths for which a mark of damage stands."""
+    if mark.name == RECORDS_MARK:
+        return [path for path in mark.read_text().splitlines() if Path(path).exists()]
+    return [str(store.root / (OUTPUT_DIR if mark.name[0].isdigit() else "") / mark.name)]

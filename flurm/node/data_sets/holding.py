@@ -20,7 +20,7 @@ PREFIX = "data-"
 def list_heads(store: Store) -> dict[str, Head]:
     """Return the head of each copy of a version, by its ID. Raises OSError."""
     names = (name for name in store.names() if name.startswith(PREFIX))
-    return {name.removeprefix(PREFIX): store.head(name) or Head() for name in names}
+    return {name.removeprefix(PREFIX): store.intact_head(name) or Head() for name in names}
 
 
 def open_copy(store: Store, version: VersionInfo) -> Head:
@@ -45,7 +45,7 @@ def _related_heads(store: Store, version: VersionInfo) -> dict[str, Head]:
 
 def connect(version: VersionInfo, store: Store, signer: FrameSigner) -> tuple[Call, Head]:
     """Return the way to a version's blobs, here and on its holders, and its head. Raises CopyError."""
-    calls = {"this node": store.copy(PREFIX + version.id)} if store.head(PREFIX + version.id) else {}
+    calls = {"this node": store.copy(PREFIX + version.id)} if store.intact_head(PREFIX + version.id) else {}
     for holder in sorted(version.holders, key=lambda holder: not holder.is_up):
         assert holder.address is not None
         calls[holder.node] = direct(exchange_with(holder.address, signer, PREFIX + version.id))
@@ -53,8 +53,10 @@ def connect(version: VersionInfo, store: Store, signer: FrameSigner) -> tuple[Ca
 
 
 def repair_version(version: VersionInfo, store: Store, signer: FrameSigner) -> None:
-    """Fetch the blobs that this node's copy of a version has lost. Raises CopyError."""
-    holders.mirror(*connect(version, store, signer), store.copy(PREFIX + version.id))
+    """Fetch the blobs that this node's copy of a version has lost, or its head. Raises CopyError."""
+    source, head = connect(version, store, signer)
+    open_copy(store, version)
+    holders.mirror(source, head, store.copy(PREFIX + version.id))
 
 
 def copy_version(version: VersionInfo, store: Store, signer: FrameSigner, check: Callable[[], None]) -> None:
@@ -71,5 +73,11 @@ def copy_version(version: VersionInfo, store: Store, signer: FrameSigner, check:
     except CopyError as error:
         if error.number == errno.ENOSPC:
             with contextlib.suppress(OSError):
-                store.remove(PREFIX + version.id)
+                remove_unfinished(store, version.id)
         raise
+
+
+def remove_unfinished(store: Store, version_id: str) -> None:
+    """Delete a copy without a generation, unless that is because of damage. Raises OSError."""
+    if not store.lacks_head(PREFIX + version_id):
+        store.remove(PREFIX + version_id)

@@ -14,11 +14,12 @@ from flurm.node.copies.service import in_background, is_owner, open_store
 from flurm.node.daemon import messages as m
 from flurm.node.daemon.environment import NodeEnvironment, NodeSystem
 from flurm.node.daemon.rpc_exchange import CALL_TIMEOUT_S, DeferredResponse, Response, RpcExchange, rc_response
-from flurm.node.data_sets import checksums, holding
+from flurm.node.data_sets import holding, metadata
 from flurm.node.data_sets.cache import Cache
 from flurm.node.data_sets.leader import ask_leader
 from flurm.slurm import name_service
 from flurm.trees import messages as operations
+from flurm.trees.blobs import DAMAGED
 from flurm.trees.calls import MAX_MESSAGE_BYTES, CopyError, answer
 from flurm.trees.listing import Head
 from flurm.util.terminal_text import sanitize_text
@@ -49,6 +50,8 @@ def perform_for(caller: Identity, version_id: str, env: NodeEnvironment, request
     store, name = open_store(env.settings), holding.PREFIX + version_id
     if isinstance(request, operations.Open):
         return _open_upload(caller, version_id, env)
+    if store.lacks_head(name):
+        raise CopyError(DAMAGED, f"{store.root / name}/head is damaged")
     head = store.head(name)
     is_own = head is not None and _is_owner(caller, head.owner, env)
     if head is None or not (is_own or (head.labels.get("is_shared") and head.generation)):
@@ -85,7 +88,7 @@ def _prepare(caller: Identity, version_id: str, system: NodeSystem) -> CacheStat
         version = cache.find(version_id) or ask_leader(env.controllers, FindVersion(version_id))
         if version is None or not version.number or not (version.is_shared or _is_owner(caller, version.owner, env)):
             return CacheState(error=_UNKNOWN)
-        if damaged := checksums.list_damaged(cache.root / version_id):
+        if cache.find(version_id) and (damaged := metadata.check(cache.root / version_id)):
             text = f"{damaged[0]} is damaged on {env.settings.node_name}, and no holder has supplied it again"
             return CacheState(error=sanitize_text(text), may_recover=True)
         if path := cache.use(version, caller.uid):

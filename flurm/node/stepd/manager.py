@@ -7,6 +7,7 @@ flurmd and the zygote, and a restarted flurmd reconnects (see `control_socket`).
     from flurmd   {"do": "signal", "signum": 10, "target": "script"|"children"|"all"}
                   {"do": "terminate", "grace_s": 30, "reason": "DUE TO TIME LIMIT"}   CONT, TERM, later KILL
                   {"do": "stop", "reason": "DUE TO PREEMPTION", "is_warned": false}   begins an `orderly_stop`
+                  {"do": "abort", "text": "the reason"}   kills the step if its program has started
                   {"do": "suspend"}   {"do": "resume"}   {"do": "notify", "text": "written to the job's stderr"}
                   {"do": "freeze"}   on a connection of its own (`instant_freeze`)
     to flurmd     {"event": "started", "pid": 4711, "manager": 4710}
@@ -48,6 +49,7 @@ from flurm.node.usage_history import UsageHistory
 from flurm.portable import IS_LINUX
 from flurm.portable.processes import orphans_of
 from flurm.trees.instants.verdict import RunEnd
+from flurm.util.terminal_text import sanitize_text
 
 if TYPE_CHECKING:
     from flurm.node.launch.plan_types import BatchPlan, StepPlan
@@ -373,6 +375,10 @@ class Stepd:
                     self.stop.expect()
                 else:
                     self.stop.begin()
+            case {"do": "abort", "text": str(text)}:
+                if any(child.has_started for child in self.tasks):  # Otherwise it is still waiting for its inputs.
+                    self._notify(sanitize_text(text))
+                    self.terminator.terminate(0)
             case {"do": "suspend"}:
                 self.clock.pause("suspended")
                 self.terminator.suspend()

@@ -128,3 +128,37 @@ def test_status_names_a_controller_whose_snapshot_is_damaged(lab, project):
     project.run(f"flurm scontrol release {job}; flurm wait {job}")
     assert "code snapshots in /var/lib/flurm were found damaged" in project.check("flurm status")
     assert "controller ctl1" in lab.controller.check("flurm status | grep damaged")
+
+
+def test_copies_without_a_head_are_sent_again(lab, project):
+    checksum, (bad, good) = put(lab, project, "four")
+    job, holder = project.submit("--sync -w node1 'echo weights > model; echo done'"), lab.nodes[1]
+    heads = f"{STORE}/job-{job}-*/head {STORE}/_output/{job}-*.json"
+    wait_until(lambda: holder.run(f"cat {heads}").stdout.count('is_final": true') == 2, 90)
+    holder.check(f"truncate -s 9 {heads} {STORE}/job-{job}-*/spare")
+    bad.check(f"truncate -s 9 {copy_of('four')}/{{head,spare}}")
+    for node in {holder, bad}:
+        scrub(node)
+        await_repair(lab, node)
+    lab.power_off(good.name)
+    assert project.check("flurm data get four again >&2; md5sum < again/data") == checksum
+    lab.power_on()
+    lab.power_off("node1")
+    assert project.check(f"flurm cp {job}:model . && cat model && flurm logs {job}") == "weights\ndone\n"
+
+
+def test_run_whose_data_set_has_changed_is_killed_and_the_next_gets_the_stored_bytes(lab, project):
+    checksum, _ = put(lab, project, "five")
+    job = project.submit("-w node1 --data five 'readlink five; sleep 600'")
+    cached = lab.wait_for(f"flurm logs {job}", "/files").strip()
+    lab.nodes[0].check(f"echo edited > {cached}/data")
+    assert project.check("flurm run -w node1 --data five 'md5sum < five/data'") == checksum
+    assert "FAILED" in project.run(f"flurm wait {job}").stdout
+    assert "data has changed or is damaged" in project.check(f"flurm why {job}")
+
+
+def test_controller_rebuilds_a_database_that_it_cannot_open(lab, project):
+    project.check("flurm run --sync true")
+    lab.controller.check("printf R | dd of=/var/lib/flurm/code/$(id -u alice).db conv=notrunc status=none")
+    assert project.check("flurm run --sync python train.py") == "version 1\n"
+    assert lab.controller.check("ls /var/lib/flurm/code/*.damaged-*")

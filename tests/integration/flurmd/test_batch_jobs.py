@@ -155,7 +155,7 @@ def test_a_terminated_job_ends_and_the_epilog_follows_its_exit_status(cluster):
     assert cluster.node.call_rc(MessageType.REQUEST_TERMINATE_JOB, kill_request(7)) == 0
     assert cluster.wait_for_completion(7).job_rc == signal.SIGTERM
     assert cluster.controller.wait_for(MessageType.MESSAGE_EPILOG_COMPLETE, 7).record.node_name == "n1"
-    assert "slurmstepd: error: *** JOB 7 ON n1 CANCELLED AT 20" in cluster.output(7)
+    assert "flurm: *** JOB 7 ON n1 CANCELLED AT 20" in cluster.output(7)
 
 
 @thorough_only

@@ -162,16 +162,16 @@ def test_weekly_pass_repairs_a_snapshot_that_nobody_reads(tmp_path, application,
     state_dir, peer = tmp_path / "state", gateway_of(application, os.geteuid())
     store_snapshot(state_dir, OWNER, stored, int(time.time()))
     damage_store()
-    repair.scrub_if_due(state_dir, [peer.only(f"{tmp_path}/off.sock")])
+    repair.scrub_if_due(state_dir, {}, [peer.only(f"{tmp_path}/off.sock")])
     assert not is_whole()
-    repair.scrub_if_due(state_dir, [peer])
+    repair.scrub_if_due(state_dir, {}, [peer])
     assert is_whole()
     damage_store()
-    repair.scrub_if_due(state_dir, [peer])
+    repair.scrub_if_due(state_dir, {}, [peer])
     assert not is_whole()  # The next pass is a week away, but a reader has it repaired at once.
     with open_store(state_dir, OWNER) as store:
         store.discard_damaged_chunks(lambda: None)
-    repair.start_repair(state_dir, OWNER, [peer])
+    repair.start_repair(state_dir, OWNER, (), [peer])
     wait_until(is_whole, 15)
 
 

@@ -63,7 +63,7 @@ class StoredSnapshot:
 def scrub(top):
     cache, store = Cache(top / "spool", list), Holder(top / "spool/copies").store
     (top / "spool" / scrubbing.RECORD_NAME).unlink(missing_ok=True)
-    scrubbing.record_new_versions(cache, lambda: None)
+    scrubbing.check_used_versions(store, cache, lambda: None)
     scrubbing.scrub_if_due(top / "spool", store, OutputStore(store.root / "_output"), cache, lambda: None)
     return store
 
