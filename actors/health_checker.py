@@ -19,7 +19,7 @@ from flurm.controller.names import CONSENSUS, JOB_MANAGER, NODE_AGENT, NODE_MANA
 from flurm.core.nodes.gres_validation import count_unconfined_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
-from flurm.core.storage import damaged_disks
+from flurm.core.storage import damaged_disks, leftovers
 from flurm.core.storage.full_disks import full_nodes
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
@@ -135,6 +135,7 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             "damaged_disks": damaged_disks.describe(published.known_cluster, time.time())
             if published.known_cluster
             else None,
+            "leftovers": leftovers.describe(published.known_cluster) if published.known_cluster else None,
             "single_copies": _single_copies(published.known_cluster),
             "full_disks": full_nodes(published.known_cluster) if published.known_cluster else None,
             "scheduler_failure": cycles.trouble if cycles is not None else None,

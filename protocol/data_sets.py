@@ -99,6 +99,10 @@ class ListDamagedDisks(msgspec.Struct, Request[dict[str, str]]):
     """A request for the nodes that have recently found stored files damaged, each with a description."""
 
 
+class ListLeftovers(msgspec.Struct, Request[dict[str, str]]):
+    """A request for the nodes on which ended jobs have left much in /dev/shm, each with a description."""
+
+
 class ReportDamagedSnapshots(msgspec.Struct, Request[None]):
     """A controller's report that its disk has damaged code snapshots."""
 
@@ -143,6 +147,8 @@ class StorageReport(msgspec.Struct, Request[StorageOrders | None], tag=True):
     spool_free_bytes: int = 0
     damage: Annotated[str, msgspec.Meta(max_length=2000)] = ""
     """The text of `flurm status` about stored files that were recently found damaged."""
+    leftovers: Annotated[str, msgspec.Meta(max_length=2000)] = ""
+    """Its text about what ended jobs have left in /dev/shm."""
 
 
 class FindVersion(msgspec.Struct, Request[VersionInfo | None], tag=True):

@@ -275,6 +275,8 @@ TO_CONTROLLER = _by_address(
         is_relayed=True),
     Extension(data_sets.ListDamagedDisks, "damageddisks", Callers.NODE_VIEWERS, "List the nodes with a damaged disk",
         is_relayed=True),
+    Extension(data_sets.ListLeftovers, "leftovers", Callers.NODE_VIEWERS, "List what ended jobs have left in /dev/shm",
+        is_relayed=True),
     Extension(data_sets.ReportDamagedSnapshots, "damagedcode", Callers.DAEMONS, "Report a controller's damaged disk"),
     Extension(data_sets.StorageRequest, "storage", Callers.DAEMONS, "Report a node's data sets, and get its orders",
         max_json_bytes=16 << 20),

@@ -13,6 +13,8 @@ import time
 from collections.abc import Collection
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -24,6 +26,7 @@ from flurm.node.daemon.environment import NodeEnvironment
 from flurm.node.data_sets import disks, holding
 from flurm.node.data_sets.leader import ask_leader
 from flurm.node.data_sets.service import open_cache
+from flurm.node.leftovers import Leftovers
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Reply, Sender
 from flurm.trees.calls import CopyError
 from flurm.trees.holders import digest_of
@@ -73,6 +76,7 @@ class State:
     """The actor's threads and transfers."""
 
     pool: LinkedPool
+    leftovers: Leftovers | None = None
     copy: Transfer | None = None
     fetches: dict[str, Transfer] = field(default_factory=dict)
     declined_until_s: dict[str, float] = field(default_factory=dict)
@@ -126,9 +130,13 @@ class StorageKeeper(GenServer[NodeEnvironment]):
             state.copy = None
         state.declined_until_s = {key: until_s for key, until_s in state.declined_until_s.items() if until_s > now_s}
         self._forget_old_fetches(state)
-        state.pool.submit(self._run_round, [*state.declined_until_s], {*state.fetches}, state.watched)
+        measure = partial(disks.measure_leftovers, self.system)
+        state.leftovers = state.leftovers or Leftovers(Path(env.settings.spool_dir), measure)
+        state.pool.submit(self._run_round, [*state.declined_until_s], {*state.fetches}, state.watched, state.leftovers)
 
-    def _run_round(self, declined: list[str], fetching: Collection[str], watched: list[WatchedDisk]) -> None:
+    def _run_round(
+        self, declined: list[str], fetching: Collection[str], watched: list[WatchedDisk], leftovers: Leftovers
+    ) -> None:
         """Report, and delete what the leader says. This runs in a thread."""
         env, result = self.system.env, RoundDone(RETRY_S)
         store, cache = open_store(env.settings), open_cache(env)
@@ -138,7 +146,9 @@ class StorageKeeper(GenServer[NodeEnvironment]):
             free, room_bytes = [*disks.measure(watched, cache, self.system)], cache.room_bytes() + cache.size()
             spool_bytes = free_bytes(str(env.settings.spool_dir))
             damage, node = disks.describe_damage(store, cache), env.settings.node_name
-            report = StorageReport(node, digests, room_bytes, declined, cached, free, spool_bytes, damage)
+            report = StorageReport(
+                node, digests, room_bytes, declined, cached, free, spool_bytes, damage, leftovers.describe()
+            )
             if (orders := ask_leader(env.controllers, report)) is None:
                 result = RoundDone(ASK_AGAIN_S)
                 return

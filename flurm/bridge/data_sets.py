@@ -2,17 +2,20 @@
 
 from msgspec.structs import replace
 
+from flurm.bridge.authorization import is_hidden_from_caller
 from flurm.bridge.context import Context
 from flurm.bridge.handler_results import Action, RpcResponse, to_job_manager
 from flurm.core import commands as c
+from flurm.core.compat.capabilities import supports_leftovers
 from flurm.core.effects import Done, Rejected
 from flurm.core.outcome import is_administrator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Node
 from flurm.core.records.storage import DataVersion
-from flurm.core.storage import damaged_disks, data_sets, full_disks, upkeep
+from flurm.core.storage import damaged_disks, data_sets, full_disks, leftovers, upkeep
 from protocol import data_sets as wire
+from protocol.constants import PrivateData
 from protocol.extensions import encode_reply
 
 IDLE_INTERVAL_S, BUSY_INTERVAL_S = 5.0, 1.0
@@ -86,6 +89,8 @@ def handle_node_request(request: wire.StorageRequest, context: Context) -> RpcRe
         return to_job_manager(c.UpdateNode(0, node.name, "undrain", now_s=now_s))
     if request.damage != cluster.damaged_disks.get(node.name, ""):
         return to_job_manager(c.RecordDamagedDisk(node.name, request.damage, now_s=now_s))
+    if request.leftovers != cluster.leftovers.get(node.name, "") and supports_leftovers(cluster):
+        return to_job_manager(c.RecordLeftovers(node.name, request.leftovers, now_s=now_s))
     holdings = upkeep.Holdings(request.node, request.digests, request.room_bytes, request.declined)
     if revisions := upkeep.revise(cluster, holdings, now_s):
         return to_job_manager(c.ReviseDataVersions(tuple(revisions), now_s=now_s))
@@ -134,6 +139,12 @@ def list_full_disks(request: wire.ListFullDisks, context: Context) -> RpcRespons
 def list_damaged_disks(request: wire.ListDamagedDisks, context: Context) -> RpcResponse:
     """Answer with the nodes that have found stored files damaged, for `flurm status`."""
     return encode_reply(damaged_disks.describe(context.cluster, context.now_s))
+
+
+def list_leftovers(request: wire.ListLeftovers, context: Context) -> RpcResponse:
+    """Answer with what ended jobs have left in /dev/shm, unless the caller may not see whose jobs have run."""
+    is_hidden = is_hidden_from_caller(context, PrivateData.JOBS)
+    return encode_reply({} if is_hidden else leftovers.describe(context.cluster))
 
 
 def record_damaged_snapshots(request: wire.ReportDamagedSnapshots, context: Context) -> RpcResponse | Action:

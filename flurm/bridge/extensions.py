@@ -24,7 +24,14 @@ from flurm.bridge.nodes import health_reports, run_reports
 from flurm.bridge.replies import rc_response
 from protocol import extensions, job_copies
 from protocol.constants import MessageType
-from protocol.data_sets import DataRequest, ListDamagedDisks, ListFullDisks, ReportDamagedSnapshots, StorageRequest
+from protocol.data_sets import (
+    DataRequest,
+    ListDamagedDisks,
+    ListFullDisks,
+    ListLeftovers,
+    ReportDamagedSnapshots,
+    StorageRequest,
+)
 from protocol.extensions import Callers
 from protocol.gpu_samples import GpuReport
 from protocol.host_accounts import AccountReport
@@ -72,6 +79,7 @@ HANDLERS: dict[object, Callable[[Any, Context], RpcResponse | Action]] = {
     DataRequest: data_sets.handle_request,
     ListFullDisks: data_sets.list_full_disks,
     ListDamagedDisks: data_sets.list_damaged_disks,
+    ListLeftovers: data_sets.list_leftovers,
     ReportDamagedSnapshots: data_sets.record_damaged_snapshots,
     StorageRequest: data_sets.handle_node_request,
     extensions.MayConvertFiles: lambda _, context: extensions.encode_reply(True),

@@ -43,7 +43,7 @@ from protocol.constants import (
     NodeStateFlag,
     ShowFlag,
 )
-from protocol.data_sets import ListDamagedDisks, ListFullDisks
+from protocol.data_sets import ListDamagedDisks, ListFullDisks, ListLeftovers
 from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.job_copies import CountSingleCopies
@@ -77,6 +77,7 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
     get_single = start_query(controller, partial(ask, controller.request, CountSingleCopies()))
     get_full = start_query(controller, partial(ask, controller.request, ListFullDisks()))
     get_damaged = start_query(controller, partial(ask, controller.request, ListDamagedDisks()))
+    get_leftovers = start_query(controller, partial(ask, controller.request, ListLeftovers()))
     get_tolerance = start_query(controller, partial(tolerance.fetch, controller))
     counts: Counter[int] = Counter()
     for job in _visible_jobs(controller):
@@ -98,6 +99,8 @@ def fetch_status(controller: ControllerClient) -> dict[str, Any]:
                 result["full_disks"] = full
             if damaged := get_damaged():
                 result["damaged_disks"] = damaged
+            if leftovers := get_leftovers():
+                result["leftovers"] = leftovers
     if controller.config.host_role or len(result["controllers"]) > 1:
         result["tolerance"] = get_tolerance()
     elif controller.is_remote_login:

@@ -11,12 +11,14 @@ from typing import Any
 from flurm.client.connection import ControllerClient
 from flurm.client.errors import CommandError, RpcError
 from flurm.client.job_stream import checked
+from flurm.client.sinfo.groups import NodeGroup
 from flurm.net.persistent import PersistentRpcError
 from flurm.net.rpc import lazy_job_listings
 from flurm.rest import operations, responses, versions
 from flurm.rest.calls import ApiCall, Operation, Result
 from flurm.rest.operations.accounting_queries import ENTITY_TYPES
 from flurm.rest.record_codec import Row
+from flurm.rest.tables.sinfo import SINFO
 from flurm.slurm.sanitize import sanitize_record
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -55,6 +57,8 @@ class StructuredPrinter:
             )
         self._call = ApiCall(version, controller.config, self._request, controller.signer)
         self._call.check_server = controller.check_server
+        self.release = versions.slurm_release(version)
+        """The protocol version whose records have all fields of that version."""
 
     def print_resource(self, path: str, query: Mapping[str, Any] | None = None, name: str | None = None) -> int:
         """Print the result of the REST API's GET /slurm/VERSION/`path` and return the exit status.
@@ -76,6 +80,13 @@ class StructuredPrinter:
         if result is not None:
             result["jobs"] = select(map(_prepare_job, checked(result["jobs"])))
         return self.print_document(operation.response, result)
+
+    def print_node_groups(self, groups: Iterable[NodeGroup]) -> int:
+        """Print the lines of sinfo, and return the exit status."""
+        for group in (groups := list(groups)):
+            for record in (group.partition, *group.nodes):
+                sanitize_record(record)
+        return self.print_document(SINFO, {"sinfo": groups})
 
     def print_accounting_records(self, query_type: int, records: list[Any]) -> int:
         """Print the records returned by an accounting query and return the exit status."""

@@ -78,13 +78,15 @@ def list_unavailable(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield "disk full", sanitize_text(f"jobs find no room on {names}; `flurm clean` lists what you can delete")
     for name, text in islice(status.get("damaged_disks", {}).items(), MAX_NAMES):
         yield "damage", sanitize_text(f"{name}: {text}" if name.startswith("controller ") else f"node {name}: {text}")
+    for name, text in islice((status.get("leftovers") or {}).items(), MAX_NAMES):
+        yield "memory", sanitize_text(f"node {name}: ended jobs have left files that only their owners delete: {text}")
     if single := status.get("single_copies"):
         jobs = "1 job has" if single["jobs"] == 1 else f"{single['jobs']:,} jobs have"
         job_ids = [*map(str, single.get("job_ids", ()))]
         named = f": {', '.join(job_ids)}{' and more' if len(job_ids) < single['jobs'] else ''}" if job_ids else ""
         yield "copies", sanitize_text(f"{jobs} files on only one machine ({'; '.join(single['reasons'])}){named}")
     if summary.get("drained"):
-        yield "note", "after the repair, an administrator runs `flurm scontrol update nodename=NODE state=resume`"
+        yield "note", "after the repair, an administrator runs `flurm resume NODE`"
 
 
 def _format_names(names: list[str], count: int) -> str:

@@ -67,7 +67,7 @@ from flurm.core.reservations import updates as reservations
 from flurm.core.scripts import results, triggers
 from flurm.core.steps import lifecycle as step_lifecycle
 from flurm.core.steps import time_limits
-from flurm.core.storage import damaged_disks, data_sets, full_disks, upkeep
+from flurm.core.storage import damaged_disks, data_sets, full_disks, leftovers, upkeep
 from flurm.core.users import rules as users
 
 
@@ -147,6 +147,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.EndOverdrawingJob: gpu_use.end_overdrawing_job,
     c.RecordFullDisk: full_disks.record,
     c.RecordDamagedDisk: damaged_disks.record,
+    c.RecordLeftovers: leftovers.record,
     c.RecordInputSupport: upkeep.record_input_support,
     c.EndShortages: full_disks.end_shortages,
     c.RecordDirectoryNodes: work_directories.record,

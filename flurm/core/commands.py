@@ -492,6 +492,13 @@ class RecordDamagedDisk(Command, frozen=True):
     """If `node` is a controller, which reports only once, how long this is shown."""
 
 
+class RecordLeftovers(Command, frozen=True):
+    """Record what ended jobs have left in a node's /dev/shm, or with "" that it is gone. Reply: Done."""
+
+    node: str
+    text: str
+
+
 class EndShortages(Command, frozen=True):
     """Forget full disks, each given with its user's uid. Reply: Done."""
 
@@ -1224,7 +1231,7 @@ AnyCommand = (
     | StorePackageChunk | SetRollout | SetHostProgress
     | RecordDirectoryNodes | PauseJob | ContinueJob | DrainNodes
     | RecordFullDisk | EndShortages | BeginUpload | PublishUpload | RemoveData | ReviseDataVersions
-    | RecordInputSupport | RecordDamagedDisk
+    | RecordInputSupport | RecordDamagedDisk | RecordLeftovers
     | RebootNodes | RebootTick | RebootSent | PowerSaveTick | SetSuspendExclusions
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | AuditAdminRequest
     | AccountingAcked | DecayUsage | RecalculatePriorities | SetUsage | SetQuota | SuspendJob | GangTick | SuspendAcked

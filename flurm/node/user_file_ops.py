@@ -38,6 +38,7 @@ READ_TREES_OP = "read_trees"
 AGENT_OPS = {
     "read": ("flurm.node.output_records", "read_output_chunk"),
     "read_changes": ("flurm.node.copies.output_changes", "read_changes"),
+    "measure_leftovers": ("flurm.node.leftovers", "write_size"),
     "read_small": ("flurm.node.small_files", "read_small_files"),
     "read_curves": ("flurm.node.curve_files", "read_curves"),
     "read_events": ("flurm.node.curve_files", "read_events"),

@@ -255,8 +255,15 @@ class CodeStore:
             yield row[0]
 
     def discard_damaged_chunks(self, pause: Callable[[], None]) -> int:
-        """Reread all chunks with a pause after each, and return how many were corrupt."""
+        """Reread all chunks with a pause after each, and return how many of them and of the manifests are corrupt."""
         damaged = 0
+        for (digest,) in self._database.execute("SELECT digest FROM snapshots").fetchall():
+            try:
+                self._load_manifest(digest)
+            except CorruptSnapshotError:
+                damaged += 1
+            except SnapshotMissingError:  # It has been deleted meanwhile.
+                continue
         for (digest,) in self._database.execute("SELECT digest FROM chunks WHERE stored").fetchall():
             try:
                 next(self.read_chunks([digest]))
@@ -270,7 +277,7 @@ class CodeStore:
         return damaged
 
     def verify(self) -> None:
-        """Raise DamagedStoreError unless the database is sound and its tables agree. This reads no chunk."""
+        """Raise DamagedStoreError unless the database is sound and its tables agree. This judges no content."""
         execute = self._database.execute
 
         def select(query: str) -> set[Any]:
@@ -278,18 +285,18 @@ class CodeStore:
 
         with self._transaction("DEFERRED"):
             read_owner(self._database, self._path)
-            uses = Counter[tuple[bytes, int]]()
+            uses, is_counted = Counter[tuple[bytes, int]](), True
             for (digest,) in (listed := select("SELECT digest FROM snapshots WHERE typeof(used_s + size) = 'integer'")):
                 try:
                     uses.update(self._load_manifest(digest)[1].chunk_sizes().items())
-                except CorruptSnapshotError, SnapshotMissingError:
-                    raise DamagedStoreError(self._path, "a manifest cannot be read") from None
+                except CorruptSnapshotError, SnapshotMissingError:  # Its chunks are unknown until a peer has sent it.
+                    is_counted = False
             counts = {(*chunk, count) for chunk, count in uses.items()}
             is_sound = (
                 select("PRAGMA integrity_check") == {("ok",)}
                 and listed == select("SELECT digest FROM manifests")
                 and select("SELECT digest FROM chunks WHERE stored") == select("SELECT digest FROM contents")
-                and counts == select("SELECT digest, size, uses FROM chunks")
+                and (not is_counted or counts == select("SELECT digest, size, uses FROM chunks"))
             )
         if not is_sound:
             raise DamagedStoreError(self._path, "its tables contradict each other")

@@ -134,6 +134,7 @@ class Viewer:
         """Return a health report without the nodes, file paths and error details that this user may not see."""
         if self.is_administrator:
             return health
+        health = {name: value for name, value in health.items() if name != "leftovers"}  # It names users and files.
         if "jobs" in health and has_hidden_partitions(self.context):
             health = {
                 name: value

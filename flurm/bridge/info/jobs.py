@@ -7,6 +7,7 @@ A record depends only on the job, its partition, the configured hardware of its 
 depends on the current time, so `flurm.bridge.info.response_cache` can cache its encoding.
 """
 
+import posixpath
 import time
 from collections.abc import Callable
 from typing import Any
@@ -455,7 +456,10 @@ def _command(script: Script, version: int) -> str | None:
     """Return the Command field: the script's path, and up to 22.05 also its arguments."""
     if not script.argv:
         return None
-    return " ".join(script.argv) if version <= Version.V22_05 else script.argv[0]
+    path, *arguments = script.argv
+    if script.job_dir and script.work_dir:  # A script in a code snapshot has a relative path.
+        path = posixpath.normpath(posixpath.join(script.work_dir, path))
+    return " ".join([path, *arguments]) if version <= Version.V22_05 else path
 
 
 def _bitflags(job: Job) -> int:

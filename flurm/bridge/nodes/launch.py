@@ -17,6 +17,7 @@ from flurm.bridge.nodes.credentials import format_tasks_per_node, job_credential
 from flurm.bridge.nodes.identities import job_user_identity, with_launch_identity
 from flurm.bridge.nodes.prologs_health_checks import launches_prologs
 from flurm.bridge.nodes.reports import supports_fast_completion
+from flurm.bridge.nodes.session_variables import without_foreign_session
 from flurm.bridge.nodes.shared_job_data import get_shared_job_data
 from flurm.config.addresses import advertised_host, is_loopback
 from flurm.config.records import Config
@@ -59,6 +60,8 @@ def batch_launch(
     open_mode = _open_mode(job, config)
     environment = [*_batch_environment(job, blobs, open_mode), *_het_job_variables(job, cluster)]
     if cluster.settings.has_lab_defaults:
+        first_node = cluster.nodes[job.batch_host or ""]
+        environment = without_foreign_session(environment, job, first_node.hostname or first_node.name)
         environment = _set_variable(environment, FIRST_JOB_VARIABLE, _format_first_job_id(job))
     if slurm_versions.controller_sets_tasks_per_node(version):
         environment = _set_variable(environment, "SLURM_TASKS_PER_NODE", format_tasks_per_node(job, cluster))

@@ -30,7 +30,7 @@ ACCOUNTING_RPCS = frozenset(kind for kind in DbdMessageType if kind.name.startsw
 EXTENSIONS = (
     extensions.GetFaultTolerance, extensions.GetJobRuns, extensions.GetRetainedJob, extensions.ListGpus,
     extensions.ListQuotas, extensions.LocateGateways, extensions.FindNamedJobs,
-    data_sets.ListData, data_sets.ListFullDisks, data_sets.ListDamagedDisks,
+    data_sets.ListData, data_sets.ListFullDisks, data_sets.ListDamagedDisks, data_sets.ListLeftovers,
     job_copies.CountSingleCopies, job_copies.FindHolders, job_copies.GetJobCopies, notifications.ListRequest,
     AwaitJob, AwaitOutput,
     JobOutputRequest, ReadJobFiles, ReadBatch, ReadCurves,

@@ -26,7 +26,7 @@ _ENV_VAR_BY_OPTION = {
     "open_mode": "SLURM_OPEN_MODE",
 }
 _EXPORT_ITEM = lazy_pattern(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
-_GET_USER_ENV_VALUE = lazy_pattern(r"\d*[LSls]?")
+_GET_USER_ENV_VALUE = lazy_pattern(r"\d*([LSls].*)?")
 _RESOURCE_ENV_PREFIXES = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_", "SLURM_TRES_")
 _TASK_ENV_PREFIXES = (
     "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_TASK", "SLURM_THREADS_PER_CORE",

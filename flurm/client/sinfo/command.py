@@ -22,7 +22,7 @@ from flurm.client.format_strings import (
 from flurm.client.formatting import format_ctime
 from flurm.client.help_lists import HelpList
 from flurm.client.nodes import load_nodes
-from flurm.client.options import flag, parse, shows_all, with_arg
+from flurm.client.options import flag, optional_arg, parse, shows_all, with_arg
 from flurm.client.preempt_mode import inherit_preempt_mode
 from flurm.client.sinfo.fields import FIELDS_BY_LETTER, FIELDS_BY_NAME
 from flurm.client.sinfo.filters import STATE_NAMES, SinfoRequest, build_request
@@ -49,7 +49,7 @@ OPTIONS = (
     *help_lists.help_list_options(_HELP_LISTS),
     flag("hide", ""),
     with_arg("iterate", "i"),
-    flag("json", ""),
+    optional_arg("json"),
     flag("list_reasons", "R"),
     flag("local", ""),
     flag("long", "l"),
@@ -67,7 +67,7 @@ OPTIONS = (
     flag("usage", ""),
     flag("verbose", "v"),
     flag("version", "V"),
-    flag("yaml", ""),
+    optional_arg("yaml"),
 )
 _OPTION_BY_ENV_VAR = {
     "SINFO_ALL": "all",
@@ -132,13 +132,18 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
 
         print_reservation_table(controller, header=not request.has("noheader"))
         return
+    printer = None
+    if request.options.get("json") or request.options.get("yaml"):
+        from flurm.client.structured_output import StructuredPrinter
+
+        printer = StructuredPrinter("sinfo", request.options, controller)
     flags = _show_flags(request)
     is_federated = cluster_selection.wants_federation("sinfo", request.options, controller)
     members = cluster_selection.federation_members(controller) if is_federated else []
     columns = _parse_columns(request, "", lambda _: None)
     needs_preempt_mode = any(item.field and item.field.header == "PREEMPT_MODE" for item in columns)
     for item in members or [controller]:
-        item.prefer_version(required_version(columns))
+        item.prefer_version(printer.release if printer else required_version(columns))
     try:
         results = federation.query_members(
             members or [controller],
@@ -146,6 +151,10 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
         )
     except RpcError as error:
         raise CommandError(f"slurm_load_partitions: {error}") from error
+    by_cluster = {item.cluster if members or is_named else None: result for item, result in results}
+    if printer:
+        printer.print_node_groups(_arrange(request, by_cluster, is_federation=bool(members))[1])
+        return
     if request.has("json") or request.has("yaml"):
         from flurm.client.legacy_json import print_nodes
 
@@ -154,7 +163,6 @@ def _show(request: SinfoRequest, controller: ControllerClient, *, is_named: bool
         return
     if request.has("long") and not request.has("noheader"):
         print(format_ctime(time.time()))
-    by_cluster = {item.cluster if members or is_named else None: result for item, result in results}
     for line in render_clusters(request, by_cluster, is_federation=bool(members)):
         print(line)
 
@@ -190,6 +198,16 @@ def render_clusters(
     request: SinfoRequest, by_cluster: Mapping[str | None, PartitionsAndNodes], *, is_federation: bool = False
 ) -> list[str]:
     """Return the output lines for several clusters, whose nodes never share a line."""
+    columns, ordered = _arrange(request, by_cluster, is_federation=is_federation)
+    if not (request.has("format") or request.has("Format")):
+        columns = [_widen_to_fit(column, ordered) for column in columns]
+    return list(render(columns, ordered, None, header=not request.has("noheader")))
+
+
+def _arrange(
+    request: SinfoRequest, by_cluster: Mapping[str | None, PartitionsAndNodes], *, is_federation: bool
+) -> tuple[list[Column], list[NodeGroup]]:
+    """Return the columns, and the nodes of each line in order."""
     kind = _default_format_name(request)
     default_format = (
         _FORMATS[kind].replace("%9P ", "%9P %8V ") if is_federation and kind != "summary" else _FORMATS[kind]
@@ -208,10 +226,7 @@ def render_clusters(
     if by_node or request.has("list_reasons") or not shows_partition:
         groups = [group for group in groups if group.nodes]
     order = request.options.get("sort")
-    ordered = sort_groups(groups, order if order is not None else "N" if by_node else "#P,-t")
-    if not (request.has("format") or request.has("Format")):
-        columns = [_widen_to_fit(column, ordered) for column in columns]
-    return list(render(columns, ordered, None, header=not request.has("noheader")))
+    return columns, sort_groups(groups, order if order is not None else "N" if by_node else "#P,-t")
 
 
 def _default_format_name(request: SinfoRequest) -> str:

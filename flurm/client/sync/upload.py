@@ -62,6 +62,8 @@ def attach_snapshot(
     for option, name in _STREAMS.items():
         if (path := options.get(option)) and path.lower() != "none":
             setattr(job, name, _relative_if_inside(path, root, work_dir))
+    if job.argv and job.argv[0]:  # Scripts find their neighbors through the Command that scontrol shows.
+        job.argv = [_relative_if_inside(job.argv[0], root, work_dir), *job.argv[1:]]
     return snapshot.tree
 
 

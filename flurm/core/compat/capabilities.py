@@ -13,3 +13,8 @@ from flurm.core.records.cluster import Cluster
 def supports_script_exits(cluster: Cluster) -> bool:
     """Return whether the state can record that a job's script has exited while its files are being synced."""
     return cluster.machine_version >= 10
+
+
+def supports_leftovers(cluster: Cluster) -> bool:
+    """Return whether the state can record what ended jobs have left in /dev/shm."""
+    return cluster.machine_version >= 10

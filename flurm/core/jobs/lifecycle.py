@@ -12,6 +12,7 @@ EpilogSlurmctld has finished, and on a requeued job until its previous run canno
 
 import os
 from collections.abc import Iterable
+from functools import partial
 
 from flurm.core.commands import (
     BatchEnded,
@@ -416,7 +417,9 @@ def finish(
     if job.array and counts_as_failure(ended):
         cluster = _check_max_failures(cluster, job.array.job_id, job.spec.fault_tolerance.max_failures or 0)
     cluster = mail.notify_end(cluster, ended, now_s)
-    cluster, notifications = completion.end_job_steps(cluster, job)
+    # An srun that has released its allocation is gone, and the next one may have its port.
+    is_gone = partial(interactive.is_own_step, job) if event in _CLIENT_END_EVENTS else lambda step: False
+    cluster, notifications = completion.end_job_steps(cluster, job, is_gone)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects = (TerminateJob(ended.id, tuple(cluster.names_in(mask))), JobEnded(ended.id, ended.state.name))
     if event not in _CLIENT_END_EVENTS:

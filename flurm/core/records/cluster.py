@@ -430,6 +430,8 @@ class Cluster(Record, frozen=True):
     """The full disks that keep each uid's jobs off nodes (`flurm.core.storage.full_disks`)."""
     rollout: Rollout | None = None
     """The latest upgrade of all hosts with a package (`flurm.core.nodes.rollout`)."""
+    leftovers: Map[str, str] = Map()
+    """What ended jobs have left in each node's /dev/shm. Empty before machine version 10."""
     directory: UserDirectory | None = None
     """The users of a joined cluster by name (`flurm.core.users`), or None if users are only uids."""
 

@@ -6,6 +6,7 @@ retry is assumed to have exited. Shortly afterwards, the next batch (step_retry_
 remain.
 """
 
+from collections.abc import Callable
 from itertools import accumulate
 
 from flurm.core.commands import WakeWaitingSteps
@@ -82,7 +83,9 @@ def extern_step(cluster: Cluster, job: Job) -> Step:
     return Step(EXTERN_STEP, StepSpec(name="extern", num_tasks=len(job.node_names)), shares, job.start_s)
 
 
-def end_job_steps(cluster: Cluster, job: Job) -> tuple[Cluster, tuple[Effect, ...]]:
+def end_job_steps(
+    cluster: Cluster, job: Job, is_srun_gone: Callable[[Step], bool] = lambda step: False
+) -> tuple[Cluster, tuple[Effect, ...]]:
     """Remove all steps of an ending job and notify their sruns. `job` is the record from before its end."""
     job_id, steps = job.id, cluster.steps.get(job.id, NO_STEPS)
     extern = (extern_step(cluster, job),) if cluster.accounting.has_extern_steps else ()
@@ -90,7 +93,7 @@ def end_job_steps(cluster: Cluster, job: Job) -> tuple[Cluster, tuple[Effect, ..
         cluster = put_job(cluster, cluster.jobs[job_id].with_(ending_steps=ending))
     if steps is NO_STEPS:
         return cluster, ()
-    ids = [(step.spec.srun, step.id) for step in steps.running]
+    ids = [(step.spec.srun, step.id) for step in steps.running if not is_srun_gone(step)]
     sruns = [entry for entry in (*ids, *((entry.srun, None) for entry in steps.waiting)) if entry[0].port]
     effects = (NotifySruns(job_id, tuple(sruns)),) if sruns else ()
     retries = release_effects(cluster, job_id, steps.running)

@@ -1,9 +1,11 @@
 """Measures the disks that have had no room for a user's job, so that the leader learns when they do."""
 
+import json
 import os
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import structlog
 
@@ -42,6 +44,13 @@ def measure(disks: Sequence[WatchedDisk], cache: Cache, system: NodeSystem) -> I
                 disk.needed_bytes - int(reply), kept={version_id for each in disks for version_id in each.inputs}
             )
         yield disk.uid, disk.path, int(reply)
+
+
+def measure_leftovers(system: NodeSystem, request: dict[str, Any]) -> int:
+    """Return the size of some `paths` in /dev/shm, as far as their user can tell."""
+    paths = json.dumps(request.pop("paths")).encode()
+    error_number, reply = request_file_op(request | {"do": "measure_leftovers"}, system, paths)
+    return 0 if error_number else int(reply)
 
 
 def describe_damage(store: Store, cache: Cache) -> str:

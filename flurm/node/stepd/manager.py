@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, Any, cast
 from flurm.node import cgroups, containers, output_records, processes, scratch, shutdown, spool, starter
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.event_loop import EventLoop, wait_readable
+from flurm.node.login_env import NOT_FOUND, NOT_FOUND_ADVICE
 from flurm.node.stepd import helper_processes, instant_freeze, settling, task
 from flurm.node.stepd.control_socket import ControlServer
 from flurm.node.stepd.full_disk import find_full_disk
@@ -133,7 +134,7 @@ class Stepd:
         self._await_shutdown_signal()
         self._finish_stop()
         self._linger()
-        self._check_disks()
+        self._explain_failure()
         self._clean_up()
         self._settle()
         self._finish()
@@ -504,12 +505,14 @@ class Stepd:
         ):
             self._run_once(20)
 
-    def _check_disks(self) -> None:
-        """Note whether a batch script has failed on a full disk, on a cluster without a slurm.conf."""
+    def _explain_failure(self) -> None:
+        """Note whether a batch script has failed on a full disk or for lack of a program, without a slurm.conf."""
         if "tasks" not in self.plan and self.has_lab_defaults:
             script = self.tasks[0]
             if script.wait_status and not (script.full_disk or script.termination_requested):
                 script.full_disk = find_full_disk(self.plan, script.plan.get("stdout"))
+            if script.wait_status == NOT_FOUND << 8 and self.plan["login"]:
+                self._notify(NOT_FOUND_ADVICE)
 
     def _clean_up(self) -> None:
         """Kill and reap the remaining processes, then remove the scratch directory and the cgroup.

@@ -105,10 +105,10 @@ def _describe_over_budget(job: Job) -> str | None:
     """Describe a job held or deferred as too expensive to schedule, or return None for other jobs."""
     if not job.is_pending or job.reason_text not in (HOLD_REASON, DEFERRED_REASON):
         return None
-    advice = "simplify its constraints, node lists or node counts with `scontrol update`"
+    advice = "simplify its constraints, node lists or node counts with `flurm scontrol update`"
     if job.priority:
         return f"is not being scheduled yet ({job.reason_text}): wait, or {advice}"
-    return f"is held ({job.reason_text}): {advice}, then run `scontrol release {_command_line_id(job)}`"
+    return f"is held ({job.reason_text}): {advice}, then run `flurm scontrol release {_command_line_id(job)}`"
 
 
 def has_unknown_start(cluster: Cluster, job: Job, now_s: int) -> bool:
@@ -207,7 +207,7 @@ def _describe_not_pending(cluster: Cluster, job: Job, now_s: int) -> str | None:
         return f"is {job.state.name}, and its burst buffer data is being staged out"
     if job.is_stopped:
         return (
-            "was stopped by a signal, but its time limit still applies; resume it with `scancel -f "
+            "was stopped by a signal, but its time limit still applies; resume it with `flurm scancel -f "
             f"-s CONT {_command_line_id(job)}`"
         )
     if job.prolog_nodes:
@@ -263,7 +263,7 @@ def _describe_hold(job: Job) -> str:
     cause = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
     cause = "because its previous run ended in state SPECIAL_EXIT" if job.flags & JobFlag.SPECIAL_EXIT else cause
     advice = "an operator can release it" if job.hold == "admin" else "release it"
-    return f"is held {cause}; {advice} with `scontrol release {_command_line_id(job)}`"
+    return f"is held {cause}; {advice} with `flurm scontrol release {_command_line_id(job)}`"
 
 
 def _describe_dependencies(job: Job) -> str:
@@ -274,7 +274,7 @@ def _describe_dependencies(job: Job) -> str:
         return f"is waiting for its dependencies: {conditions}{rule}"
     return (
         f"has a dependency that can never be satisfied: {conditions}; cancel the job, or clear the dependency with "
-        f"`scontrol update job={_command_line_id(job)} dependency=`"
+        f"`flurm scontrol update job={_command_line_id(job)} dependency=`"
     )
 
 

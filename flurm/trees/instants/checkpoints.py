@@ -121,6 +121,11 @@ class Checkpoints:
         files, size = self._measure_earlier(checkpoint)
         return bool(files) and len(checkpoint.files) >= files and _add_sizes(checkpoint.files) >= size
 
+    def is_first_of_several(self, checkpoint: Checkpoint) -> bool:
+        """Return whether there is none before a checkpoint, and its program has gone on to another."""
+        later = (each for each in self._all.values() if each.first_ns >= checkpoint.last_ns and each is not checkpoint)
+        return not self.list_earlier(checkpoint) and any(checkpoint in self.list_earlier(each) for each in later)
+
     def find_unfinished(self, *, was_killed: bool, since_ns: int = 0) -> Checkpoint | None:
         """Return the last checkpoint if it is much shorter than before. After a kill, one missing file is enough."""
         newest = max(self._all.values(), key=lambda each: each.last_ns, default=None)

@@ -170,7 +170,7 @@ class _Examiner:
     def _is_known_whole(self, file: Entry, open_s: float) -> bool:
         """Return whether a file that was closed just before a death was closed by its program."""
         if checkpoint := self.checkpoints.find(file.path):
-            if self.checkpoints.is_as_large_as_before(checkpoint):
+            if self.checkpoints.is_as_large_as_before(checkpoint) or self.checkpoints.is_first_of_several(checkpoint):
                 return True
             if checkpoint.paths != {file.path}:  # Its next file may have been about to be opened.
                 return False

@@ -100,7 +100,7 @@ def test_job_commands_refuse_only_known_options_of_26_05():
         ("sbatch --res=r --reso=a", ([("reservation", "r"), ("resources", "a")], [])),
         ("srun --par=p", ([("partition", "p")], [])),
         ("sacct -U", "help"),
-        ("sinfo --json=list", UNSUPPORTED),
+        ("sinfo --json=list", ([("json", "list")], [])),
         ("sbatch --requeue=expedite", ([("requeue", "expedite")], [])),
         ("sbatch --requeue", ([("requeue", None)], [])),
     ],

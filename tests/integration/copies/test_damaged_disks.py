@@ -28,7 +28,8 @@ def project(lab, request):
 
 
 def damage(node, pattern):
-    change = "printf damaged! | dd of={} bs=1 seek=100000 conv=notrunc status=none; echo {}"
+    change = "t=$(stat -c %.9Y {}); printf damaged! | dd of={} bs=1 seek=100000 conv=notrunc status=none"
+    change += "; touch -d @$t {}; echo {}"  # A disk changes no times.
     assert node.check(f"find {pattern} -type f -size +200k -exec sh -c '{change}' ';'")
 
 

@@ -361,7 +361,7 @@ def test_root_is_warned_about_install_inaccessible_to_users(tmp_path, monkeypatc
     [
         ("slurm 26.11.0", "warning", "belongs to Slurm 26.11; FLURM supports Slurm 22.05 to 26.05"),
         ("slurm-wlm 21.08.5", "warning", "belongs to Slurm 21.08"),
-        ("slurm 22.05.8-flurm", "warning", ""),
+        ("slurm 22.05.8", "warning", ""),
         ("", "note", "did not report its release"),
     ],
 )

@@ -10,6 +10,7 @@ from flurm.client.errors import CommandError
 from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr import command as sacctmgr
 from flurm.client.scontrol import command as scontrol
+from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.sshare import command as sshare
 from flurm.rest import operations, versions
@@ -299,6 +300,15 @@ def test_json_and_yaml_output_matches_rest_response(server, job_id, command, arg
     ]
     expected = assert_ok(server.client().request("GET", path.format(job=job_id)))[key]
     assert [(list(item), item[field]) for item in printed] == [(list(item), item[field]) for item in expected] != []
+
+
+@pytest.mark.parametrize("version", versions.BY_NAME)
+def test_sinfo_json_has_a_line_with_each_partition(server, version):
+    lines = json.loads(server.run_command(sinfo, f"--json={version} -N"))["sinfo"]
+    partitions = assert_ok(server.client().request("GET", f"/slurm/{version}/partitions"))["partitions"]
+    limits = {partition["name"]: partition["maximums"]["time"] for partition in partitions}
+    assert lines and all(line["partition"]["maximums"]["time"] == limits[line["partition"]["name"]] for line in lines)
+    assert all(line["nodes"]["total"] == len(line["nodes"]["nodes"]) == 1 for line in lines)
 
 
 def test_sshare_prints_json_and_unsupported_requests_are_explained(server):

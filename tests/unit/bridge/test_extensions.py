@@ -72,6 +72,7 @@ ON_THE_WIRE = [
     (data_sets.ListData(), "data", b'{"type":"ListData","of_all_users":false}'),
     (data_sets.ListFullDisks(), "fulldisks", b""),
     (data_sets.ListDamagedDisks(), "damageddisks", b""),
+    (data_sets.ListLeftovers(), "leftovers", b""),
     (SendAgain(7, "", "n1"), "sendagain", b'{"job_id":7,"name":"","holder":"n1"}'),
     (FindFiles([JobFiles(7, "a.0", 0, True)]), "hasfiles", b'{"files":[[7,"a.0",0,true,""]]}'),
     (data_sets.ListUsedVersions("n1"), "storage", b'{"type":"ListUsedVersions","node":"n1"}'),
@@ -154,7 +155,7 @@ def test_gateway_relays_only_the_expected_extensions():
     relayed = [*allowed.CONTROLLER_EXTENSIONS.values(), *allowed.NODE_EXTENSIONS.values()]
     names = "gpus runs retained tolerance quotas notify credentials output files gather clean"
     names += " copy copiedoutput holders copies singlecopies pin named"
-    names += " data cache batch fulldisks damageddisks pause continue drain curves events await awaitoutput"
+    names += " data cache batch fulldisks damageddisks leftovers pause continue drain curves events await awaitoutput"
     assert {row.name for row in relayed} == set(names.split())
 
 
@@ -179,6 +180,7 @@ def test_only_the_expected_extensions_are_open_to_users():
         "/dev/null/flurm-singlecopies",
         "/dev/null/flurm-fulldisks",
         "/dev/null/flurm-damageddisks",
+        "/dev/null/flurm-leftovers",
         "/dev/null/flurm-gpus",
         "/dev/null/flurm-quotas",
         "/dev/null/flurm-notify",

@@ -13,7 +13,7 @@ from flurm.client.cp.whole_saves import locate
 from flurm.jobdir.unpack import unpack
 from flurm.node.copies import scrubbing
 from flurm.node.copies.output_store import OutputStore
-from flurm.node.data_sets import checksums, holding
+from flurm.node.data_sets import checksums, holding, metadata
 from flurm.node.data_sets.cache import Cache
 from flurm.storage.code_store import open_store
 from flurm.trees import holders, restoring
@@ -140,7 +140,7 @@ def test_cached_data_set_is_reread_and_repaired_in_place(top, harm, name):
     if name.startswith("files/"):
         assert checksums.list_damaged(directory) == [name.removeprefix("files/")]
         assert harm == "delete" or not (directory / name).stat().st_mode & 0o444
-    checksums.repair(directory, StoredTree(call, call(GetHead()).pages))
+    metadata.repair(directory, StoredTree(call, call(GetHead()).pages))
     scrub(top)
     assert (read_tree(directory / "files"), checksums.list_damaged(directory)) == (stored.LEFT, [])
 

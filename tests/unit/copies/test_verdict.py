@@ -70,6 +70,12 @@ def test_whole_archive_a_short_note_and_a_log_survive_a_death(tree, files):
     assert Run(tree).write(files).end(dies=True).verdict.cut == []
 
 
+def test_first_checkpoint_is_whole_if_the_next_was_begun_before_a_death(tree):
+    run = Run(tree).write({"ckpt-1/model.pt": WHOLE})
+    time.sleep(0.02)  # The times of files are coarse.
+    assert run.write({"ckpt-2/model.pt": HALF}).end(dies=True).verdict.cut == ["ckpt-2"]
+
+
 def test_file_that_was_renamed_into_place_survives_a_death(tree):
     run = Run(tree, {"model.pt": WHOLE}).write({"model.new": HALF})
     (tree / "model.new").rename(tree / "model.pt")

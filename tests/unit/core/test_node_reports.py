@@ -44,3 +44,10 @@ def test_jobs_without_a_copy_survive_a_snapshot():
     lab = Lab()
     lab.report(COPIED, count := CopyCount(1, 1, "no other node has room", (lab.id,)))
     assert snapshot.load(snapshot.dump(lab.cluster)).copy_counts["n1"] == count
+
+
+def test_leftovers_are_shown_until_their_node_withdraws_them():
+    world = World(nodes=2)
+    for name, text in (("n1", "alice has 1 GiB"), ("n2", "bob has 2 GiB"), ("gone", "carol"), ("n1", "")):
+        world.do(c.RecordLeftovers(name, text, now_s=world.now_s))
+    assert dict(world.cluster.leftovers) == {"n2": "bob has 2 GiB"}

@@ -262,6 +262,16 @@ def test_job_end_ends_steps_and_notifies_sruns():
     assert not job.cluster.steps
 
 
+def test_srun_that_has_released_its_own_allocation_is_not_told_of_its_end():
+    job = RunningJob(response_host="login", submit_line="srun true")
+    job.step(srun=make_srun(1), submit_line="srun true")
+    job.step(srun=make_srun(2), submit_line="srun --jobid 1 true")
+    job.do(c.BatchEnded(job.id, "n1", 0, now_s=job.now_s))
+    assert [each for each in job.effects if isinstance(each, NotifySruns)] == [
+        NotifySruns(job.id, ((make_srun(2), 1),))
+    ]
+
+
 def test_step_ids_restart_after_requeue():
     job = RunningJob()
     job.step()

@@ -227,7 +227,7 @@ def test_explains_held_component():
     first = submit_hetjob(site, make_spec(), make_spec(), hold=True)
     assert site.explain(first) == (
         "Job 1+0 must start together with component 1+1, which is held by the user; release it "
-        "with `scontrol release 1`."
+        "with `flurm scontrol release 1`."
     )
 
 
@@ -244,7 +244,9 @@ def test_admin_hold_advice_refers_to_operator():
     site = SchedulingSite()
     job = site.submit()
     site.execute(c.UpdateJob(0, Target(job), priority=0, now_s=site.now_s))
-    assert site.explain(job) == "Job 1 is held by the admin; an operator can release it with `scontrol release 1`."
+    assert (
+        site.explain(job) == "Job 1 is held by the admin; an operator can release it with `flurm scontrol release 1`."
+    )
 
 
 def test_explains_singleton_dependency():
@@ -260,7 +262,7 @@ def test_failed_dependency_explanation_suggests_remedies():
     job = site.execute(c.SubmitJob(make_spec(), dependencies=parse(f"afterok:{first}"), now_s=site.now_s)).job_id
     site.cancel(first)
     assert site.explain(job).endswith(
-        "(failed); cancel the job, or clear the dependency with `scontrol update job=2 dependency=`."
+        "(failed); cancel the job, or clear the dependency with `flurm scontrol update job=2 dependency=`."
     )
 
 
@@ -391,7 +393,7 @@ def test_explains_requeue_delay_and_special_exit():
     site.execute(c.RequeueJob(0, Target(special), hold=True, special_exit=True, now_s=site.now_s))
     assert site.explain(delayed).startswith("Job 1 was requeued and is not eligible to start for another ")
     assert site.explain(special).startswith(
-        "Job 2 is held because its previous run ended in state SPECIAL_EXIT; release it with `scontrol release"
+        "Job 2 is held because its previous run ended in state SPECIAL_EXIT; release it with `flurm scontrol release"
     )
 
 
@@ -439,8 +441,8 @@ def test_explains_stopped_job_and_running_prolog():
     stopped, in_prolog = site.run(), patch_job(site, site.run(), prolog_nodes=1)
     site.execute(c.KillJob(0, Target(stopped), signal.SIGSTOP, now_s=site.now_s))
     assert (
-        site.explain(stopped)
-        == "Job 1 was stopped by a signal, but its time limit still applies; resume it with `scancel -f -s CONT 1`."
+        site.explain(stopped) == "Job 1 was stopped by a signal, but its time limit still applies; "
+        "resume it with `flurm scancel -f -s CONT 1`."
     )
     assert observer_columns(site, stopped) == ["STOPPED", "n1"]
     assert site.explain(in_prolog) == "Job 2 is waiting for the Prolog to finish on its allocated nodes."
